@@ -52,6 +52,7 @@ CLUSTER_NAME_CHARACTERS_MAX = 64
 STATE_MACHINES = ("disk", "memory")
 """The kinds of state machine. The first kind is the default."""
 SCRUB_INTERVAL_S = 24 * 3600
+_SCRUB_INTERVAL_MAX_S = 365 * 24 * 3600
 SNAPSHOTS_TO_KEEP_MAX = 1000
 """A larger number is probably a typing error."""
 NODE_ID_MAX = 2**63 - 1
@@ -132,14 +133,15 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
     cluster = _cluster_name(_need(document, "cluster", str))
     node_id = _node_id(_need(document, "node_id", int), "node_id")
     directory = _directory_name(_need(document, "data_dir", str))
-    data_dir, data_dir_alarms = _data_dir(directory, base, target or base, cluster, node_id)
+    legacy_base = target or base  # 0.1.0 resolved relative paths against the directory of the link's target
+    data_dir, data_dir_alarms = _data_dir(directory, base, legacy_base, cluster, node_id)
     listen = _table(document, "listen")
     listen_management = check_host_port(_need(listen, "listen.management", str), "listen.management")
     listen_raft = check_host_port(_need(listen, "listen.raft", str), "listen.raft")
     tls = read_tls(document, base, cluster)
     advertise = _advertise(document, listen_management, listen_raft, tls)
     security_table = _table(document, "security")
-    tokens_file = _token_path(security_table, base, target or base)
+    tokens_file = _token_path(security_table, base, legacy_base)
     hosts = _optional(security_table, "security.allowed_hosts", list) or []
     proxies = _optional(security_table, "security.trusted_proxies", list) or []
     security, tokens_alarms = read_security(
@@ -271,7 +273,7 @@ def _bootstrap(document: Mapping[str, object], node_id: NodeId) -> dict[NodeId, 
         where = f"bootstrap.members.{key}"
         if not key.isdecimal():
             raise ConfigError(f"{where}: a member is named by its node_id, a positive integer")
-        table = _table(listed, key, where, "bootstrap.members.ID")
+        table = _table(listed, key, table_name=where, described_as="bootstrap.members.ID")
         raft = _need(table, f"{where}.raft", str)
         management = _need(table, f"{where}.management", str).rstrip("/")
         address = check_address(NodeAddress(raft, management), where)
@@ -300,8 +302,8 @@ def check_scrub_interval(interval_s: int, name: str) -> int:
     Raises:
         ConfigError: The value is out of range.
     """
-    if not 0 <= interval_s <= 365 * SCRUB_INTERVAL_S:
-        raise ConfigError(f"{name} must be 0 (never) to {365 * SCRUB_INTERVAL_S} (a year), not {interval_s}")
+    if not 0 <= interval_s <= _SCRUB_INTERVAL_MAX_S:
+        raise ConfigError(f"{name} must be 0 (never) to {_SCRUB_INTERVAL_MAX_S} (a year), not {interval_s}")
     return interval_s
 
 
@@ -485,15 +487,15 @@ _TOP_LEVEL_KEYS = ("cluster", "node_id", "data_dir")
 """Settings that belong above the first section."""
 
 
-def _refuse_unknown_keys(table: Mapping[str, object], where: str, known: list[str]) -> None:
-    """Refuse a key that is not among `known`. `where` is the table's name with a dot, or "" at the top level."""
+def _refuse_unknown_keys(table: Mapping[str, object], prefix: str, known: list[str]) -> None:
+    """Refuse a key that is not among `known`. `prefix` is the table's name with a dot, or "" at the top level."""
     for key, value in table.items():
         if key in known:
             continue
-        if isinstance(value, dict) and not where:  # an unknown section
+        if isinstance(value, dict) and not prefix:  # an unknown section
             _check_has_no_top_level_key(key, value)
-        _check_not_misplaced(where, key)
-        raise ConfigError(f"{where}{key} is not a setting{nearest(key, known)}")
+        _check_not_misplaced(prefix, key)
+        raise ConfigError(f"{prefix}{key} is not a setting{nearest(key, known)}")
 
 
 def _check_has_no_top_level_key(section: str, table: Mapping[str, object]) -> None:
@@ -503,10 +505,10 @@ def _check_has_no_top_level_key(section: str, table: Mapping[str, object]) -> No
             raise ConfigError(f"{key} is in [{section}]; move it above the first [section], and remove that line")
 
 
-def _check_not_misplaced(where: str, key: str) -> None:
+def _check_not_misplaced(prefix: str, key: str) -> None:
     """Refuse a setting of another table, which is the usual result of appending a line to the file."""
     if table := table_with(key):
-        raise ConfigError(f"{where}{key} is not a setting; write {key} below a line [{table}]")
+        raise ConfigError(f"{prefix}{key} is not a setting; write {key} below a line [{table}]")
 
 
 def _raft(document: Mapping[str, object]) -> Config:
@@ -519,45 +521,45 @@ def _raft(document: Mapping[str, object]) -> Config:
     return config_from_mapping(converted)
 
 
-def _table(document: Mapping[str, object], key: str, where: str = "", described_as: str = "") -> Mapping[str, object]:
+def _table(document: Mapping[str, object], key: str, table_name: str = "", described_as: str = "") -> Mapping[str, object]:
     """Return a table after checking its keys against `SETTINGS`. `config_from_mapping` checks the
     keys of [raft].
 
     Args:
-        where: The table's full name for messages, if that is not `key`.
+        table_name: The table's full name for messages, if that is not `key`.
         described_as: The table's name in `SETTINGS`, if that is not its full name.
     """
-    where = where or key
+    table_name = table_name or key
     table = document.get(key, {})
     if not isinstance(table, dict):
-        raise ConfigError(f"{where} must be a table")
-    if known := keys_of(described_as or where):
-        _refuse_unknown_keys(table, f"{where}.", known)
+        raise ConfigError(f"{table_name} must be a table")
+    if known := keys_of(described_as or table_name):
+        _refuse_unknown_keys(table, f"{table_name}.", known)
     return table
 
 
-def _optional(table: Mapping[str, object], where: str, kind: type[T]) -> T | None:
-    """Return the setting with the full name `where`, or None if it is absent."""
-    _, _, key = where.rpartition(".")
+def _optional(table: Mapping[str, object], setting: str, kind: type[T]) -> T | None:
+    """Return the setting with the full name `setting`, or None if it is absent."""
+    _, _, key = setting.rpartition(".")
     value = unquoted(table.get(key), kind)
     if value is None:
         return None
     is_bool_for_int = kind is int and isinstance(value, bool)  # in Python, a bool is an int
     if not isinstance(value, kind) or is_bool_for_int:
-        raise ConfigError(f"{where} must be {_KINDS[kind]}, not {value!r}")
+        raise ConfigError(f"{setting} must be {_KINDS[kind]}, not {value!r}")
     return value
 
 
-def _need(table: Mapping[str, object], where: str, kind: type[T]) -> T:
-    """Return the required setting with the full name `where`."""
-    value = _optional(table, where, kind)
+def _need(table: Mapping[str, object], setting: str, kind: type[T]) -> T:
+    """Return the required setting with the full name `setting`."""
+    value = _optional(table, setting, kind)
     if value is not None:
         return value
     # TOML puts a top-level setting into a section if it is written below that section's header.
     for section, content in table.items():
-        if isinstance(content, dict) and where in content:
-            raise ConfigError(f"{where} is in [{section}]; move it above the first [section]")
-    raise ConfigError(f"{where} is missing")
+        if isinstance(content, dict) and setting in content:
+            raise ConfigError(f"{setting} is in [{section}]; move it above the first [section]")
+    raise ConfigError(f"{setting} is missing")
 
 
 def _directory_as_typed(path: Path) -> Path:

@@ -39,7 +39,9 @@ class Needs(enum.Flag):
     LOCK = enum.auto()
     """No runbook is running."""
     REJOIN = enum.auto()
+    """The rules for rejoining a node hold."""
     DEFRAGMENT = enum.auto()
+    """The rules for defragmenting the members of etcd hold."""
 
 
 class Unsupported(NamedTuple):
@@ -97,7 +99,8 @@ class Entry(NamedTuple):
         explains: `raftctl explain` offers the command.
         changes: The command may change the cluster or a file, so its plans and results have `data.changed`.
         needs: The rules that would refuse the command.
-        etcd: None if the command is refused on etcd.
+        etcd: What differs on etcd, or None if the command is refused there. A row that also has `instead` is
+            refused itself, and its `etcd` only describes its group.
         instead: What helps on etcd in place of the command, or of the refused commands of the group.
     """
 
@@ -488,16 +491,17 @@ _SET_UP: Final = {
 
 _TRIGGERS: Final = ("elect", "heartbeat", "snapshot", "purge-log", "transfer-leader", "allow-next-revert")
 _ROWS: Final = _MAIN | _OBSERVE | _OPERATE | _SET_UP
-_SECOND_NAMES: Final = {
-    **{f"trigger {path}": _ROWS[path] for path in _TRIGGERS},
-    **{f"explain {path}": row for path, row in _ROWS.items() if row.explains},
+_TRIGGER_ALIASES: Final = {f"trigger {path}": _ROWS[path] for path in _TRIGGERS}
+_EXPLAIN_ALIASES: Final = {f"explain {path}": row for path, row in _ROWS.items() if row.explains}
+_ALIAS_ROWS: Final = {
+    path: row._replace(summary="", listed=Listed.WITH_SUMMARY) for path, row in (_TRIGGER_ALIASES | _EXPLAIN_ALIASES).items()
 }
 
 PANELS: Final = {"Main": _MAIN, "Observe": _OBSERVE, "Operate": _OPERATE, "Set-up": _SET_UP}
 """The headings of `raftctl --help`, and the commands under each."""
 COMMANDS: Final = {
     **_ROWS,
-    **{path: row._replace(summary="", listed=Listed.WITH_SUMMARY) for path, row in _SECOND_NAMES.items()},
+    **_ALIAS_ROWS,
     "explain member": Entry(summary="Membership changes."),
 }
 """Every command and group, by the words that follow `raftctl`."""

@@ -1,8 +1,10 @@
 """`--timeout`: one deadline for all requests of a command, and the default of each command.
 
-The client checks every request against the deadline. The clock starts with the first request, and is paused
-while the user answers a question. A runbook is planned within the deadline, and then runs without a deadline.
-Its steps have limits of their own, so a rollback is always possible.
+The client checks every request against the deadline. The session creates the deadline when it is first needed,
+so the clock starts with the first request. It is paused while the user answers a question.
+
+A runbook is planned within the deadline, and then runs without a deadline. Its steps have limits of
+their own, so a rollback is always possible.
 """
 
 from __future__ import annotations
@@ -26,13 +28,16 @@ _TOO_LITTLE_S: Final = 0.01
 """Less time than this is too little for any request, even to a node on the same machine."""
 _TO_ANSWER_S: Final = 5.0
 """The default time limit of one request."""
-_IN_ALL: Final = "Give up after this time"
-_NAME: Final = "raftctl_takes"
+_USUAL_MEANING: Final = "Give up after this time"
+_MEANING_ATTRIBUTE: Final = "raftctl_takes"
 """The attribute in which `timeout_means` marks the function of a command."""
 
 
 class Deadline:
     """The point in time after which no request is sent.
+
+    With a limit, requests are repeated until it is reached. Without one (`--timeout 0`, or after `lift`), nothing
+    expires and nothing is repeated: `is_over` and `again` are both always false.
 
     Args:
         seconds: The time from now. With 0 there is no deadline, and everything is tried once.
@@ -46,25 +51,24 @@ class Deadline:
 
     def restart(self) -> None:
         """Restart the clock, so that the next operation has the whole time again."""
-        self._ends_at = time.monotonic() + self.seconds if self._repeats else math.inf
+        self._ends_at = time.monotonic() + self.seconds if self._has_limit else math.inf
 
     def begin(self, seconds: float, option: str = "--timeout") -> None:
-        """Set the deadline. `option` names the option that sets the deadline, for messages."""
+        """Set a new limit, and start the clock. `option` names the option that sets the limit, for messages."""
         self.seconds = seconds
         self.option = option
         self.is_default = False
-        self._repeats = seconds > 0
-        """Whether there is a deadline, so that a request may be repeated until it is reached."""
+        self._has_limit = seconds > 0
         self.restart()
 
-    def excuse(self, seconds: float) -> None:
+    def extend_if_default(self, seconds: float) -> None:
         """Give back time in which the command made progress, unless the operator chose the deadline."""
         if self.is_default:
             self._ends_at += seconds
 
     def lift(self) -> None:
-        """Remove the deadline."""
-        self._repeats = False
+        """Remove the limit. `seconds` keeps its value, which still bounds `within`."""
+        self._has_limit = False
         self._ends_at = math.inf
 
     @property
@@ -79,7 +83,7 @@ class Deadline:
     def again(self, every_s: float = 0.1) -> bool:
         """Wait a moment; return whether there is time for another try."""
         left_s = self.left_s
-        if not self._repeats or left_s <= _TOO_LITTLE_S:
+        if not self._has_limit or left_s <= _TOO_LITTLE_S:
             return False
         time.sleep(min(every_s, left_s / 2))
         return True
@@ -87,9 +91,13 @@ class Deadline:
     def within(self, most_s: float) -> Deadline:
         """Return a deadline for a wait of at most `most_s`, shortened to the time that this deadline has left.
 
-        The `seconds` of the result are suitable for a message to the user.
+        The time that is left is rounded up to whole seconds, because messages show the `seconds` of the result.
         """
-        return Deadline(min(most_s, self.seconds, math.ceil(min(most_s, self.left_s))))
+        limit_s = min(most_s, self.seconds)  # with `--timeout 0` this is 0, so the wait also gets a single try
+        left_s = self.left_s
+        if left_s < limit_s:
+            limit_s = min(limit_s, math.ceil(left_s))
+        return Deadline(limit_s)
 
     def server_wait_s(self, most_s: float, *, is_needed: bool = False) -> float:
         """Return how long a node may hold back its reply (`?wait=`) so that the reply still arrives in time.
@@ -102,7 +110,9 @@ class Deadline:
         """
         if self.seconds <= 0.0:
             return most_s if is_needed else 0.0
-        return min(most_s, max(self.left_s / 2, self.left_s - _TO_ANSWER_S))
+        # Leave `_TO_ANSWER_S` for the reply, but wait for at least half of the time that is left.
+        affordable_s = max(self.left_s / 2, self.left_s - _TO_ANSWER_S)
+        return min(most_s, affordable_s)
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -123,7 +133,7 @@ class TimeoutMeaning(NamedTuple):
     """What `--timeout` means for a command. If `seconds` is None, the option has no effect."""
 
     seconds: float | None = TIMEOUT_S
-    what: str = _IN_ALL
+    what: str = _USUAL_MEANING
     is_extended: bool = False
 
     @property
@@ -144,10 +154,10 @@ class TimeoutMeaning(NamedTuple):
         if self.seconds is None or self == TimeoutMeaning():
             return ""
         default = f"Default: {self._default}."
-        return default if self.what == _IN_ALL else f"{self.what}. {default}"
+        return default if self.what == _USUAL_MEANING else f"{self.what}. {default}"
 
 
-def timeout_means(seconds: float | None, what: str = _IN_ALL, *, is_extended: bool = False) -> Callable[[F], F]:
+def timeout_means(seconds: float | None, what: str = _USUAL_MEANING, *, is_extended: bool = False) -> Callable[[F], F]:
     """Decorate the function of a command for which `--timeout` is not simply a limit of
     `TIMEOUT_S`.
 
@@ -158,7 +168,7 @@ def timeout_means(seconds: float | None, what: str = _IN_ALL, *, is_extended: bo
     """
 
     def declare(function: F) -> F:
-        function.__dict__[_NAME] = TimeoutMeaning(seconds, what, is_extended)
+        function.__dict__[_MEANING_ATTRIBUTE] = TimeoutMeaning(seconds, what, is_extended)
         return function
 
     return declare
@@ -166,7 +176,7 @@ def timeout_means(seconds: float | None, what: str = _IN_ALL, *, is_extended: bo
 
 def timeout_meaning_of(function: Callable[..., None]) -> TimeoutMeaning:
     """Return what `timeout_means` declared."""
-    found: TimeoutMeaning = function.__dict__.get(_NAME, TimeoutMeaning())
+    found: TimeoutMeaning = function.__dict__.get(_MEANING_ATTRIBUTE, TimeoutMeaning())
     return found
 
 

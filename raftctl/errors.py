@@ -41,7 +41,7 @@ class ExitCode(enum.IntEnum):
     INTERRUPTED = 130
 
 
-_ERROR_CODES: Final = {
+_ERROR_CODES_BY_EXIT_CODE: Final = {
     ExitCode.BUG: ("bug", "internal", "output_lost", "target_failed"),
     ExitCode.USAGE: (
         *("usage", "confirmation_needed"),
@@ -92,9 +92,11 @@ _ERROR_CODES: Final = {
     ExitCode.DECLINED: ("declined",),
     ExitCode.INTERRUPTED: ("interrupted",),
 }
-"""The codes of raftctl's own errors and of the nodes' errors, by their exit code."""
+"""The codes of raftctl's own errors and of the nodes' errors. The `*(…)` groups only keep related codes on one line."""
 
-EXIT_CODES: Final[Mapping[str, ExitCode]] = {code: exit_code for exit_code, codes in _ERROR_CODES.items() for code in codes}
+EXIT_CODES: Final[Mapping[str, ExitCode]] = {
+    code: exit_code for exit_code, codes in _ERROR_CODES_BY_EXIT_CODE.items() for code in codes
+}
 """The exit code of each error code. An unknown code from a newer endpoint gets the exit code of its HTTP status."""
 
 _BY_STATUS: Final[Mapping[int, ExitCode]] = {
@@ -124,9 +126,13 @@ _TRANSIENT: Final = (UNKNOWN_OUTCOMES - {"unclear_answer"}) | {
 
 
 _LOGIN_IN_URL: Final = r"""(?x)
-    (:/+)
-    (?: [^/\s:,"'\[]* : (?!\d+(?:[/,"'?\#\s]|$)) \S*   # a name, and after its colon no port but a password, even with a slash
-      | [^/\s]*                                        # or anything before the path
+    (:/+)                             # the end of the scheme
+    (?:
+        [^/\s:,"'\[]*                 # either a user name,
+        : (?!\d+(?:[/,"'?\#\s]|$))    # a colon that does not begin a port,
+        \S*                           # and a password, even with a slash, as in https://me:a/b@host
+      |
+        [^/\s]*                       # or anything before the path, as in https://me@host
     ) @
 """
 """People paste passwords without encoding them, so a login ends only at the last `@`."""
@@ -152,8 +158,8 @@ class CtlError(Exception):
         message: What failed, and where.
         reasons: Several causes, which are printed on one line each. `message` and JSON append the causes
             after a colon.
-        unchanged: Whether the failed request changed nothing. The output reports that, not the message, because
-            only the session knows whether an earlier request of the command changed something.
+        unchanged: Whether the failed request changed nothing. Do not say so in the message. The output adds it,
+            because only the session knows whether an earlier request of the command changed something.
         hint: What to do next.
         rule_ids: The rules that have refused the action.
         status: The HTTP status of the node's reply, if there was one.

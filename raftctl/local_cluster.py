@@ -238,18 +238,22 @@ class Sandbox:
             return False
         if os.fsencode(self._config(number)) not in arguments:
             return False
-        with self._editing(number) as node:
+        with self._editing(number) as node:  # `start` is editing too, which is fine because the lock is reentrant
             node.pid = pid
             node.began = _began(pid) or 0
         return self.running(number)
 
     def stop(self, number: int) -> bool:
-        """Stop the process of a node with SIGTERM, then with SIGKILL. Return whether SIGTERM was enough."""
+        """Stop the process of a node with SIGTERM, and with SIGKILL if it is still running after a while.
+
+        Returns:
+            Whether it ended without SIGKILL. The process is gone in either case.
+        """
         if not self.running(number):
             self._adopt_process(number)
         signalled_pid = self.state.nodes[number].pid
-        self._signal_and_wait(number, signal.SIGTERM)
-        needed_kill = self._signal_and_wait(number, signal.SIGKILL)
+        self._signal_if_running(number, signal.SIGTERM)
+        needed_kill = self._signal_if_running(number, signal.SIGKILL)
         if self.running(number):
             raise CtlError("not_observed", f"process {signalled_pid} of node {number} cannot be stopped")
         with self._editing(number) as saved:
@@ -257,7 +261,7 @@ class Sandbox:
                 saved.pid = saved.began = 0
         return not needed_kill
 
-    def _signal_and_wait(self, number: int, how: signal.Signals) -> bool:
+    def _signal_if_running(self, number: int, how: signal.Signals) -> bool:
         """Signal a node's process if it is running, and wait a limited time for its exit. Return whether it was running."""
         wait_a_moment = poll(_STOP_S, every_s=0.05)
         was_running = self.running(number)

@@ -16,12 +16,12 @@ from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.cluster_identity import ClusterIdentity
-from raftctl.client.context_members import addresses_in, context_with, follow_members
+from raftctl.client.context_members import addresses_in, context_with_credentials, follow_members
 from raftctl.client.etcd.naming import node_named
 from raftctl.client.http import Http, is_plain, no_node_answers
 from raftctl.client.http_types import Tls
 from raftctl.client.interface import ClusterClient
-from raftctl.client.tls import ending, speak_no_tls
+from raftctl.client.tls import certificates_due_for_renewal, servers_use_plaintext
 from raftctl.client.transport import load_httpx
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.node_hosts import parse_node
@@ -96,16 +96,17 @@ class Session:
         """The members' addresses at the start of the interrupted run that this command continues."""
 
     def only_explain(self) -> None:
-        """Explain actions instead of sending them. Like a dry run, this only reads."""
+        """Explain actions instead of sending them. As in a dry run, the command then only reads."""
         self.explains = True
         self.flags = self.flags.but(dry_run=True)
 
     def override_flags(self, **flags: object) -> None:
         """Change options as if they had been typed. Endpoints must be changed before the first use of `client`."""
+        old_context_name = self.settings.flags.context
         self.flags = self.flags.but(**flags)
-        means_same_cluster = self.settings.flags.context == self.flags.context and not self.flags.endpoint
         self.settings = Settings(self.flags)
-        if self._assumed_context is not None and means_same_cluster:
+        names_other_cluster = self.flags.context != old_context_name or bool(self.flags.endpoint)
+        if self._assumed_context is not None and not names_other_cluster:
             self.assume_context(self._assumed_context)
 
     def assume_context(self, context: ContextEntry | None) -> None:
@@ -165,11 +166,11 @@ class Session:
         self._fall_back_to_plaintext()
         self._resolve_bare_hosts()
         identity = self._expected_identity()
-        return self._client(self.settings.endpoints, identity)
+        return self._new_client(self.settings.endpoints, identity)
 
     def _resolve_bare_hosts(self) -> None:
         """Replace each endpoint that is a bare host with its URLs."""
-        urls_by_bare_host = self.ports_of_bare_hosts()
+        urls_by_bare_host = self.candidate_urls_of_bare_hosts()
         endpoints: list[str] = []
         for endpoint in self.settings.endpoints:
             endpoints += urls_by_bare_host.get(endpoint, [endpoint])
@@ -187,7 +188,7 @@ class Session:
     @property
     def engine(self) -> HttpClusterClient:
         """The client of a raft_engine cluster, for the calls that only raft_engine supports."""
-        return _of_engine(self.client)
+        return _require_engine(self.client)
 
     @property
     def etcd(self) -> EtcdClient:
@@ -196,7 +197,7 @@ class Session:
             raise CtlError("not_supported", "this command is for etcd clusters")
         return cast("EtcdClient", self.client)
 
-    def ports_of_bare_hosts(self) -> dict[str, list[str]]:
+    def candidate_urls_of_bare_hosts(self) -> dict[str, list[str]]:
         """Return the URLs to use for each endpoint that is a bare host."""
         hosts = self.settings.bare_hosts
         return urls_of_bare_hosts(hosts, self.tls_files, self.settings.poll_timeout_s) if hosts else {}
@@ -204,25 +205,31 @@ class Session:
     def update_context(self) -> None:
         """Store the members' addresses in the context and the cluster's directory after a change of members.
 
+        The cluster's directory is the folder with its certificates and tokens file (`CertificateFolder`).
         The command has already succeeded, so a failure is only a warning.
         """
         name = self.settings.context_name
         before = self._addresses_before_change()
         if not before or self.flags.dry_run:
             return
-        is_of_context = bool(name) and self.settings.endpoints_are_of_context
-        if not is_of_context and not self.settings.cacert:  # there is neither a context nor a directory to update
+        has_context = bool(name) and self.settings.endpoints_are_of_context
+        if not has_context and not self._may_have_directory:
             return
         self.deadline.restart()
         try:
             after = addresses_in(self.client.observe())
-            if self.settings.cacert:
+            if self._may_have_directory:
                 self._update_directory(before, after)
-            if name and is_of_context:
+            if name and has_context:
                 follow_members(name, before, after)
         except CtlError as error:
             message = f"the endpoints of the context were not updated: {error.message}"
             self.output.warn(message, "to update them later", Command("context refresh", c=name))
+
+    @property
+    def _may_have_directory(self) -> bool:
+        """Whether the settings name a CA file, without which the cluster's directory is not looked for."""
+        return bool(self.settings.cacert)
 
     def _addresses_before_change(self) -> Mapping[str, str]:
         """Return the members' addresses before the run or the command that has changed them, if there is one."""
@@ -239,11 +246,16 @@ class Session:
         for folder in folders:
             if record_members(folder, before, after):
                 self.output.note(f"recorded the removal in {folder.tokens_file}")
+        directory = folders[0].path if folders else Path(FOLDER)
+        self._advise_on_removed_services(before, after, directory)
+
+    def _advise_on_removed_services(self, before: Mapping[str, str], after: Mapping[str, str], directory: Path) -> None:
+        """Say how to disable the services of removed members, if `cluster apply` manages those services."""
         if not after:  # the poll names no members, which does not mean that all were removed
             return
         removed = [int(node) for node in before if node not in after]
         if removed and self.seen is not None and self.is_deployed_by_apply(self.seen):
-            apply = in_folder(Command("cluster apply"), folders[0].path if folders else Path(FOLDER))
+            apply = in_folder(Command("cluster apply"), directory)
             self.output.note(Advice(f"to disable the service and the timers of {node_list(removed)}", apply))
 
     def is_deployed_by_apply(self, observed: Observation) -> bool:
@@ -255,7 +267,7 @@ class Session:
 
     def _fall_back_to_plaintext(self) -> None:
         settings = self.settings
-        if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and speak_no_tls(settings.endpoints):
+        if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and servers_use_plaintext(settings.endpoints):
             about_token = ", and no token is sent" if settings.token is not None else ""
             self.output.warn(
                 f"the nodes do not use TLS, so raftctl uses http{about_token}",
@@ -269,7 +281,7 @@ class Session:
         The context's token and certificates still apply.
         """
         self._fall_back_to_plaintext()
-        self.client = self._client(endpoints, ClusterIdentity(named=cluster_id))
+        self.client = self._new_client(endpoints, ClusterIdentity(named=cluster_id))
 
     def pin_context(self, observed: Observation) -> None:
         """Bind the context to the observed cluster, which has replaced the one that the context was for.
@@ -302,29 +314,33 @@ class Session:
         """
         if tls is None:
             self._fall_back_to_plaintext()
-        return self._client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
+        return self._new_client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
     def engine_at(self, endpoints: Sequence[str]) -> HttpClusterClient:
-        """Return `client_of` for nodes of raft_engine."""
-        return _of_engine(self.client_of(endpoints))
+        """Return a client of the raft_engine nodes at these endpoints, with the credentials of the settings."""
+        return _require_engine(self.client_of(endpoints))
 
-    def _client(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None = None) -> ClusterClient:
+    def _new_client(
+        self, endpoints: Sequence[str], identity: ClusterIdentity, other_cluster_tls: Tls | None = None
+    ) -> ClusterClient:
         if self.settings.engine is Engine.ETCD:
-            return self._client_of_etcd(endpoints, tls)
-        return self._client_of_engine(endpoints, identity, tls)
+            return self._new_etcd_client(endpoints, other_cluster_tls)
+        return self._new_engine_client(endpoints, identity, other_cluster_tls)
 
-    def _client_of_engine(self, endpoints: Sequence[str], identity: ClusterIdentity, tls: Tls | None) -> HttpClusterClient:
-        """Return a client of raft_engine. `tls` is as for `client_of`."""
+    def _new_engine_client(
+        self, endpoints: Sequence[str], identity: ClusterIdentity, other_cluster_tls: Tls | None
+    ) -> HttpClusterClient:
+        """Return a client of raft_engine. It has the certificates and the token of the settings, unless it is for
+        another cluster. In that case it has only `other_cluster_tls`, and sends no token.
+        """
         load_httpx()
         settings = self.settings
         self.changes.reason = self.flags.reason or self.changes.reason
-        uses_own_credentials = tls is None
-        if tls is None:
-            always = settings.always_tls or not all(map(is_plain, endpoints))
-            tls = Tls(settings.cacert, settings.cert, settings.key, always=always)
+        uses_own_credentials = other_cluster_tls is None
+        tls = other_cluster_tls or self._own_engine_tls(endpoints)
         http = Http(
             request_timeout_s=settings.request_timeout_s,
-            poll_limit_s=settings.poll_timeout_s,
+            configured_poll_timeout_s=settings.poll_timeout_s,
             deadline=self.deadline,
             token=settings.token if uses_own_credentials else None,
             tls=tls,
@@ -338,7 +354,13 @@ class Session:
             self._warn_of_credentials(tls)
         return HttpClusterClient(http, endpoints, identity)
 
-    def _client_of_etcd(self, endpoints: Sequence[str], tls: Tls | None) -> ClusterClient:
+    def _own_engine_tls(self, endpoints: Sequence[str]) -> Tls:
+        settings = self.settings
+        always = settings.always_tls or not all(map(is_plain, endpoints))
+        return Tls(settings.cacert, settings.cert, settings.key, always=always)
+
+    def _new_etcd_client(self, endpoints: Sequence[str], other_cluster_tls: Tls | None) -> ClusterClient:
+        """Return a client of etcd. `other_cluster_tls` replaces the certificates of the settings, but not their login."""
         from raftctl.client.etcd.connecting import connect  # noqa: PLC0415 (the client that wraps grpc)
 
         row = COMMANDS[self.command]
@@ -351,7 +373,7 @@ class Session:
         # A member may advertise an http URL. A login that began over TLS never goes there.
         logs_in_over_tls = settings.user is not None and all(url.startswith("https:") for url in endpoints)
         always = settings.always_tls or logs_in_over_tls
-        tls = tls or Tls(settings.cacert, settings.cert, settings.key, always=always, direct=True)
+        tls = other_cluster_tls or Tls(settings.cacert, settings.cert, settings.key, always=always, direct=True)
         if self.warns_of_credentials:
             self._warn_of_credentials(tls)
         return connect(
@@ -372,7 +394,7 @@ class Session:
 
         if not tls.always:
             return
-        for what, path, ends_at in ending(tls):
+        for what, path, ends_at in certificates_due_for_renewal(tls):
             how = how_to_renew(path, is_of_etcd=self.settings.engine is Engine.ETCD)
             self.output.warn(Advice(how).under(f"{what} {expiry(ends_at)}; renew it"))
 
@@ -402,13 +424,11 @@ class Session:
             return observed
         answers = len(observed.statuses)
         answers_before = len(last.statuses)
-        if answers > answers_before:
+        if answers > answers_before:  # the new poll says more, even if it is incomplete
             return observed
-        if self.deadline.is_over and answers < answers_before:
-            return last
-        if any(node.is_unknown for node in observed.nodes):  # some node was not polled in time
-            return last
-        return observed
+        lost_answers_to_deadline = self.deadline.is_over and answers < answers_before
+        has_unpolled_node = any(node.is_unknown for node in observed.nodes)
+        return last if lost_answers_to_deadline or has_unpolled_node else observed
 
     def observe_with_leader(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all nodes, and return the last observation, which may have no leader.
@@ -428,9 +448,9 @@ class Session:
             if time_to_elect.is_over or not self.deadline.again():
                 break
             polled = self.client.observe(full_timeout_for=full_timeout_for)
-            was_cut_short = not polled.statuses or (polled.leader is None and polled.quorum.unknown)
-            if was_cut_short:
-                break  # the previous poll says more
+            says_less = not polled.statuses or (polled.leader is None and polled.quorum.unknown)
+            if says_less:
+                break  # keep the previous poll
             observed = polled
             self.seen = polled
         return observed
@@ -506,7 +526,7 @@ class Session:
 
     def _add_hint_of_credentials(self, error: CtlError) -> None:
         """Say which credentials were used, or were not, in a command that has reached no node."""
-        if name := context_with(self.settings):
+        if name := context_with_credentials(self.settings):
             error.add_hint(
                 f"with --endpoint, the credentials of context {name} are not used", f"to use them, add -c {name}", first=True
             )
@@ -535,7 +555,7 @@ def _statuses_of_cluster(observed: Observation, endpoints: Sequence[str], cluste
     return by_endpoint
 
 
-def _of_engine(client: ClusterClient) -> HttpClusterClient:
+def _require_engine(client: ClusterClient) -> HttpClusterClient:
     if not isinstance(client, HttpClusterClient):
         raise CtlError("not_supported", "etcd does not support this request", hint=Command("", engine="etcd", help=True))
     return client

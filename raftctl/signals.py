@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Final
 
-from raft_engine.common.signals import end_by_interrupt as end
+from raft_engine.common.signals import end_by_interrupt as kill_with_sigint
 
 _ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _ALL: Final = (*_ASKED_TO_END, signal.SIGHUP, signal.SIGALRM)
@@ -28,7 +28,7 @@ milliseconds.
 """
 
 _sigterm_came: Final[list[int]] = []
-"""Not empty once SIGTERM has arrived."""
+"""Not empty once SIGTERM has arrived. It is a list, so that the handler can change it without `global`."""
 
 
 def block_interrupts() -> None:
@@ -71,7 +71,7 @@ def end_by_interrupt() -> None:
     """Kill the process with SIGINT, once nothing is left to do. If the interrupt was SIGTERM, return instead."""
     if _sigterm_came:
         return
-    end()
+    kill_with_sigint()
 
 
 def interrupt(number: int, frame: FrameType | None) -> None:

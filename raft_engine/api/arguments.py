@@ -35,8 +35,8 @@ Check = Callable[[str, Any], Any]
 def checked(method: Method) -> Method:
     """Decorate a coroutine method, so that each of its arguments passes the check for its name.
 
-    A parameter without a row in `_CHECKS` fails at import. None passes where it is the default.
-    Writes and reads call their checks directly, which is faster.
+    A parameter without a row in `_CHECKS` fails at import. None is accepted for a parameter whose
+    default is None. Writes and reads call their checks directly, which is faster.
     """
     signature = inspect.signature(method)
     checks = {
@@ -48,7 +48,9 @@ def checked(method: Method) -> Method:
     @functools.wraps(method)
     async def call(*args: Any, **kwargs: Any) -> Any:
         given = signature.bind(*args, **kwargs).arguments
-        return await method(given.pop("self"), **{name: checks[name](name, value) for name, value in given.items()})
+        instance = given.pop("self")
+        checked_arguments = {name: checks[name](name, value) for name, value in given.items()}
+        return await method(instance, **checked_arguments)
 
     return cast("Method", call)
 
@@ -100,7 +102,8 @@ def _switch(name: str, value: object) -> bool:
 def _text(name: str, value: object) -> str:
     if not isinstance(value, str):
         raise _wrong(name, value, "a string")
-    return value.encode().decode()  # neither a subclass nor a lone surrogate can be stored
+    # This turns a subclass into a plain string, and raises for a lone surrogate. Neither can be stored.
+    return value.encode().decode()
 
 
 def entry_data(name: str, value: object) -> bytes:
@@ -145,7 +148,8 @@ def expectation(name: str, value: object) -> Expectation:
 
 def runtime_flags(name: str, value: object) -> RuntimeFlags:
     """Return the switches of the timers."""
-    return _fields(name, value, RuntimeFlags, **dict.fromkeys(RuntimeFlags.__struct_fields__, _switch))
+    check_by_field = dict.fromkeys(RuntimeFlags.__struct_fields__, _switch)
+    return _fields(name, value, RuntimeFlags, **check_by_field)
 
 
 def _hard_state(name: str, value: object) -> HardState:

@@ -228,20 +228,20 @@ class BackupMaker:
             raise Refused(
                 Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
             )
-        # The description needs the membership at the view's last entry, but only the newest one is
-        # available. So take views until one is not older than that membership. A damaged node may
-        # apply nothing more, so its first view has to do.
-        while True:
-            if skip_damaged:
-                view, left_out = await in_thread(store.intact_view)
-            else:
-                view = await in_thread(store.present_view)
-                left_out = None
+        # The description needs the membership at the view's last entry, but only the newest one is available.
+        if skip_damaged:  # a damaged node may apply nothing more, so its first view has to do
+            view, left_out = await in_thread(store.intact_view)
             membership = await membership_after(view.last_applied)
-            if skip_damaged or membership.log_id.index <= view.last_applied.index:
-                break
-            view.close()  # the membership has changed since the view was taken
-            await membership_after(membership.log_id)  # wait until the change is applied
+        else:
+            left_out = None
+            while True:
+                view = await in_thread(store.present_view)
+                membership = await membership_after(view.last_applied)
+                if membership.log_id.index <= view.last_applied.index:
+                    break
+                # The membership has changed since the view was taken. Wait until that is applied, and take a new view.
+                view.close()
+                await membership_after(membership.log_id)
         description = msgspec.structs.replace(describe(view.last_applied, membership), left_out=left_out)
         work = partial(BackupStream, description, store, view)
         return await self._open_in_thread(work, threading.Event())
@@ -254,19 +254,23 @@ class BackupMaker:
         if confirm is not None:
             await confirm()
         names = self.names()
-        return lambda last_log_id, membership: BackupDescription(
-            cluster=names.cluster,
-            cluster_id=names.cluster_id,
-            node_id=self.me.node_id,
-            incarnation=self.me.incarnation,
-            taken_at=taken_at,
-            last_log_id=last_log_id,
-            current=confirm is not None,
-            id=backup_id,
-            membership=membership,
-            state_machine=kind_of(self.state_machine),
-            program=f"raft_engine {__version__}",
-        )
+
+        def describe(last_log_id: LogId, membership: StoredMembership) -> BackupDescription:
+            return BackupDescription(
+                cluster=names.cluster,
+                cluster_id=names.cluster_id,
+                node_id=self.me.node_id,
+                incarnation=self.me.incarnation,
+                taken_at=taken_at,
+                last_log_id=last_log_id,
+                current=confirm is not None,
+                id=backup_id,
+                membership=membership,
+                state_machine=kind_of(self.state_machine),
+                program=f"raft_engine {__version__}",
+            )
+
+        return describe
 
     async def _open_in_thread(self, work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
         """Return the backup that `work` makes, and remember to close it when the engine stops."""

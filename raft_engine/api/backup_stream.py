@@ -17,7 +17,6 @@ import tempfile
 import threading
 from collections import deque
 from collections.abc import Iterator
-from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import IO, Final
@@ -40,8 +39,9 @@ BEHIND_BYTES: Final = 4 * PART_BYTES
 """How many bytes are kept in memory ahead of and behind the start of the latest read."""
 _LOOK_EVERY_S: Final = 0.25
 _ROW_BYTES: Final = 10
-_REMEMBERED_BYTES: Final = 64
-"""The usual size of the headers of a key, and of an idempotency key with its result."""
+"""The usual size of the headers of a key."""
+_IDEMPOTENCY_KEY_BYTES: Final = 64
+"""The usual size of an idempotency key that the store remembers, with its result."""
 _NAME: Final = "the backup"
 
 
@@ -67,7 +67,7 @@ class BackupStream:
         self.description = description
         self.is_closed = False
         self.sha256 = ""
-        self.size_bytes = store.data_bytes + view.key_count * _ROW_BYTES + view.remembered_count * _REMEMBERED_BYTES
+        self.size_bytes = store.data_bytes + view.key_count * _ROW_BYTES + view.remembered_count * _IDEMPOTENCY_KEY_BYTES
         self._store = store
         self._changed = threading.Condition()
         self._pieces: deque[tuple[int, bytes]] = deque()
@@ -172,24 +172,34 @@ class BackupStream:
         """
         with self._changed:
             while self._spool is None and self._made_bytes >= self._read_from + AHEAD_BYTES and not self.is_closed:
-                if (directory := self._store.spool_directory()) is not None:
-                    with suppress(SnapshotDeferred):  # there is no space for the file
-                        require_space(Files(), directory, self.size_bytes - self._made_bytes)
-                        self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
-                        self._directory = directory
-                        self._spooled_from = self._made_bytes
-                        return
+                if self._open_spool_if_wanted():
+                    return
                 self._changed.wait(_LOOK_EVERY_S)
+
+    def _open_spool_if_wanted(self) -> bool:
+        """Open the temporary file if the store wants its view back and there is space. Return whether it was opened."""
+        directory = self._store.spool_directory()
+        if directory is None:  # the store names a directory only while the open views cost too much space
+            return False
+        try:
+            require_space(Files(), directory, self.size_bytes - self._made_bytes)
+        except SnapshotDeferred:
+            return False
+        self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
+        self._directory = directory
+        self._spooled_from = self._made_bytes
+        return True
 
     def _add(self, piece: bytes) -> None:
         """Append an encoded piece to the temporary file or to memory, and wake the reader."""
         if self._spool is not None:
             self._spool.write(piece)
             self._spool.flush()
+            # After every `WRITE_BEHIND_BYTES`, start writing to the disk, and check that enough space is left.
             has_crossed_step = self._made_bytes % WRITE_BEHIND_BYTES + len(piece) >= WRITE_BEHIND_BYTES
             if has_crossed_step:
                 write_behind(self._spool.fileno())
-                require_space(Files(), self._directory, 0, self._made_bytes - self._spooled_from)
+                require_space(Files(), self._directory, size_bytes=0, written_bytes=self._made_bytes - self._spooled_from)
         with self._changed:
             if self._spool is None:
                 self._pieces.append((self._made_bytes, piece))

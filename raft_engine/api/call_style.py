@@ -38,7 +38,10 @@ class Style(Protocol):
     def signal(self) -> Signal: ...
 
     async def result(self, call: Any) -> Any:
-        """Return the result of a call that was made in this style."""
+        """Return the result of a call that was made in this style.
+
+        With asyncio, `call` is an awaitable. A blocking call has already finished, so `call` is its result.
+        """
 
     def run(self, work: Coroutine[Any, Any, Any]) -> Any:
         """Run `work` as a call in this style: return an awaitable, or block and return the result."""

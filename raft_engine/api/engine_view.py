@@ -38,6 +38,7 @@ class EngineView:
     def __init__(self, loop: EngineLoop, watch: Watch) -> None:
         self._loop = loop
         self._watch = watch
+        """What waits and subscriptions use. Unlike `_loop.watch`, it may belong to a handle that outlasts the engine."""
 
     def metrics(self) -> RaftMetrics:
         """Return the current metrics of the engine, or the last metrics if the engine has stopped."""

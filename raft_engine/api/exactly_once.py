@@ -52,7 +52,7 @@ class Expired(msgspec.Struct, frozen=True):
     session: int
 
 
-class _Client(msgspec.Struct):
+class _SessionState(msgspec.Struct):
     """One session. The client has received the results of all writes below `floor`."""
 
     floor: int = 1
@@ -74,20 +74,23 @@ class SessionTable:
     def __init__(self, sessions_max: int = SESSIONS_MAX, results_max: int = RESULTS_MAX) -> None:
         self._sessions_max = sessions_max
         self._results_max = results_max
-        self._clients: OrderedDict[int, _Client] = OrderedDict()
+        self._sessions: OrderedDict[int, _SessionState] = OrderedDict()
 
     def __len__(self) -> int:
-        return len(self._clients)
+        return len(self._sessions)
 
     def open(self, session: int) -> None:
         """Add a session with the id `session`."""
-        self._clients[session] = _Client()
-        while len(self._clients) > self._sessions_max:
-            self._clients.popitem(last=False)
+        self._sessions[session] = _SessionState()
+        while len(self._sessions) > self._sessions_max:
+            self._sessions.popitem(last=False)
 
     def find(self, session: int, serial: int, floor: int) -> tuple[bool, object]:
-        """Look up the result of a write. If there is no result yet, the caller applies the write
-        and calls `keep`.
+        """Register a write in the table, and return its result if it has one. If there is no result
+        yet, the caller applies the write and calls `keep`.
+
+        This changes the replicated table: it marks the session as used, drops the results below
+        `floor`, and reserves a place for a new write. So call it only while applying the write's entry.
 
         Args:
             session: The session's id.
@@ -98,19 +101,19 @@ class SessionTable:
             Whether the write is answered already, and its result. The result is `Expired` if the
             session or the write is no longer known.
         """
-        client = self._clients.get(session)
-        if client is None or serial < client.floor:
+        state = self._sessions.get(session)
+        if state is None or serial < state.floor:
             return True, Expired(session)
-        self._clients.move_to_end(session)
-        client.floor = max(client.floor, min(floor, serial))
-        for answered in [number for number in client.results if number < client.floor]:
-            del client.results[answered]
-        if serial in client.results:
-            return True, client.results[serial]
-        if len(client.results) >= self._results_max:
+        self._sessions.move_to_end(session)
+        state.floor = max(state.floor, min(floor, serial))
+        for answered in [number for number in state.results if number < state.floor]:
+            del state.results[answered]
+        if serial in state.results:
+            return True, state.results[serial]
+        if len(state.results) >= self._results_max:
             return True, Expired(session)
         # Reserve the place now, so that the state does not depend on how writes are batched.
-        client.results[serial] = None
+        state.results[serial] = None
         return False, None
 
     def keep(self, session: int, serial: int, result: object) -> None:
@@ -121,13 +124,13 @@ class SessionTable:
             serial: The number of the write within its session.
             result: What the state machine returned.
         """
-        client = self._clients.get(session)
-        if client is not None and serial in client.results:
-            client.results[serial] = result
+        state = self._sessions.get(session)
+        if state is not None and serial in state.results:
+            state.results[serial] = result
 
     def writes(self) -> list[tuple[int, int]]:
         """Return the session and number of each write whose result a client may still request."""
-        return [(session, serial) for session, client in self._clients.items() for serial in client.results]
+        return [(session, serial) for session, state in self._sessions.items() for serial in state.results]
 
     def to_bytes(self) -> bytes:
         """Return the table as bytes.
@@ -135,7 +138,7 @@ class SessionTable:
         Raises:
             TypeError: A result cannot be encoded as msgpack.
         """
-        return msgspec.msgpack.encode([(session, client.floor, client.results) for session, client in self._clients.items()])
+        return msgspec.msgpack.encode([(session, state.floor, state.results) for session, state in self._sessions.items()])
 
     def replace(self, data: bytes) -> None:
         """Replace the table with `data` from `to_bytes`.
@@ -147,7 +150,7 @@ class SessionTable:
             stored = msgspec.msgpack.decode(data, type=list[tuple[int, int, dict[int, object]]])
         except msgspec.MsgspecError as error:
             raise ValueError(f"invalid session table: {error}") from error
-        self._clients = OrderedDict((session, _Client(floor, results)) for session, floor, results in stored)
+        self._sessions = OrderedDict((session, _SessionState(floor, results)) for session, floor, results in stored)
 
 
 class ExactlyOnce:
@@ -203,62 +206,18 @@ class ExactlyOnce:
             session's id.
         """
         results: list[object] = []
-        # The entries for the wrapped machine are collected, so that it applies them in one call.
-        collected: list[Entry] = []
-        # For each new write among them, by session and number: its position in `results`.
-        unanswered: dict[tuple[int, int], int] = {}
+        batch = _Batch(self.inner, self.table)
         for entry in entries:
             write = split(entry)
-            if write is not None and write[:2] in unanswered:
-                # A write is repeated within one batch, so the result of its first copy is needed
-                # now.
-                self._apply_collected(collected, unanswered, results)
-            collected.append(self._prepare(entry, write, results, unanswered))
-        self._apply_collected(collected, unanswered, results)
+            if write is None:
+                batch.add_unnumbered(entry)
+                continue
+            session, serial, floor, data = write
+            if (session, serial) in batch.new_writes:  # a repetition needs the result of its first copy
+                results += batch.flush()
+            batch.add_numbered(entry, session, serial, floor, data)
+        results += batch.flush()
         return results
-
-    def _prepare(
-        self,
-        entry: Entry,
-        write: tuple[int, int, int, bytes] | None,
-        results: list[object],
-        unanswered: dict[tuple[int, int], int],
-    ) -> Entry:
-        """Append one item to `results`, and return what the wrapped machine gets in place of `entry`.
-
-        If the session table decides the result, the wrapped machine gets a blank entry. Otherwise
-        the item is the placeholder `_FROM_INNER`.
-        """
-        if write is None:
-            if entry.kind != EntryKind.NORMAL or entry.data != OPEN:
-                results.append(_FROM_INNER)
-                return entry
-            self.table.open(entry.index)
-            results.append(entry.index)
-            return _blank(entry)
-        session, serial, floor, data = write
-        is_answered, result = self.table.find(session, serial, floor)
-        if is_answered:
-            results.append(result)
-            return _blank(entry)
-        unanswered[session, serial] = len(results)
-        results.append(_FROM_INNER)
-        return make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, data)
-
-    def _apply_collected(
-        self, collected: list[Entry], unanswered: dict[tuple[int, int], int], results: list[object]
-    ) -> None:
-        """Apply the collected entries, fill in their results, and empty `collected` and `unanswered`."""
-        if not collected:
-            return
-        first = len(results) - len(collected)
-        for position, result in enumerate(self.inner.apply(collected), first):
-            if results[position] is _FROM_INNER:
-                results[position] = result
-        for (session, serial), position in unanswered.items():
-            self.table.keep(session, serial, results[position])
-        collected.clear()
-        unanswered.clear()
 
     def snapshot(self) -> Iterator[bytes]:
         """Return the sessions and then the wrapped state, both from the same moment."""
@@ -292,6 +251,58 @@ class ExactlyOnce:
 
 _FROM_INNER: Final = object()
 """A placeholder for a result of the wrapped machine."""
+
+
+class _Batch:
+    """Collects entries, so that the wrapped machine applies them in one call.
+
+    If the session table decides the result of an entry, the wrapped machine gets a blank entry in its place.
+    """
+
+    def __init__(self, inner: StateMachine, table: SessionTable) -> None:
+        self._inner = inner
+        self._table = table
+        self._entries: list[Entry] = []
+        self._results: list[object] = []
+        """For each of `_entries`, the result that the table has decided, or `_FROM_INNER`."""
+        self.new_writes: dict[tuple[int, int], int] = {}
+        """The position in this batch of each write that has no result yet, by session and number."""
+
+    def add_unnumbered(self, entry: Entry) -> None:
+        """Add an entry that opens a session, or that has nothing to do with sessions."""
+        if entry.kind == EntryKind.NORMAL and entry.data == OPEN:
+            self._table.open(entry.index)
+            self._entries.append(_blank(entry))
+            self._results.append(entry.index)
+        else:
+            self._entries.append(entry)
+            self._results.append(_FROM_INNER)
+
+    def add_numbered(self, entry: Entry, session: int, serial: int, floor: int, data: bytes) -> None:
+        """Add a write of a session. The wrapped machine gets its `data` only if the write is new."""
+        is_answered, result = self._table.find(session, serial, floor)
+        if is_answered:
+            self._entries.append(_blank(entry))
+            self._results.append(result)
+        else:
+            self.new_writes[session, serial] = len(self._entries)
+            self._entries.append(make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, data))
+            self._results.append(_FROM_INNER)
+
+    def flush(self) -> list[object]:
+        """Apply the entries, store the results of the new writes, empty the batch, and return all its results."""
+        if not self._entries:
+            return []
+        results = self._results
+        for position, result in enumerate(self._inner.apply(self._entries)):
+            if results[position] is _FROM_INNER:
+                results[position] = result
+        for (session, serial), position in self.new_writes.items():
+            self._table.keep(session, serial, results[position])
+        self._entries.clear()
+        self._results = []
+        self.new_writes.clear()
+        return results
 
 
 def write_data(session: int, serial: int, floor: int, data: bytes) -> bytes:

@@ -46,7 +46,9 @@ def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress
     members = peer_addresses("members", members)
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {', '.join(map(str, sorted(members)))}")
-    data = encode_membership(uniform(members, {peer.node_id: address for peer, address in members.items()}))
+    addresses = {peer.node_id: address for peer, address in members.items()}
+    membership = uniform(voters=members, nodes=addresses)  # one voter set, and no learner
+    data = encode_membership(membership)
     entry = make_entry(Term(0), NOBODY, LogIndex(1), EntryKind.MEMBERSHIP, data)
     state = log.state()
     if state.last == BEFORE_LOG:
@@ -56,7 +58,8 @@ def initialize(log: LogStorage, me: PeerId, members: Mapping[PeerId, NodeAddress
         log.sync()
         return True
     if state.purged == BEFORE_LOG:  # otherwise the first entry is gone, and cannot be compared
-        first_entries = log.read(LogIndex(0), LogIndex(1), len(entry.record))  # after 0, up to 1, at most these bytes
+        after, upto, bytes_max = LogIndex(0), LogIndex(1), len(entry.record)
+        first_entries = log.read(after, upto, bytes_max)
         if first_entries != [entry]:
             raise NotAllowed(f"the log of node {me} begins with other members than those given, and ends with {state.last}")
     return False

@@ -59,14 +59,17 @@ class Progress(Generic[Seen]):
             Stopped: The engine stopped first.
         """
 
+        def index_or_term(seen: Seen) -> int:
+            if isinstance(seen, LogId):
+                return seen.index
+            term_of_vote, _is_committed = self._rank(seen)
+            return term_of_vote
+
         def reached(metrics: RaftMetrics) -> bool:
             seen = self._read(metrics)
-            if not isinstance(value, int):
-                return self._rank(seen) >= self._rank(value)
-            if isinstance(seen, LogId):
-                return seen.index >= value
-            term, _is_committed = self._rank(seen)  # of a vote
-            return term >= value
+            if isinstance(value, int):
+                return index_or_term(seen) >= value
+            return self._rank(seen) >= self._rank(value)
 
         return self._read(await Wait(self._watch, timeout_s).metrics(reached, f"{self._name} >= {value}"))
 
@@ -89,12 +92,14 @@ class Progresses:
     """
 
     def __init__(self, watch: Watch) -> None:
-        self.log = _pointer(watch, "log", lambda seen: seen.last_log)
-        self.vote: Progress[Vote] = Progress(watch, "vote", lambda seen: seen.vote, lambda vote: (vote.term, vote.committed))
-        self.committed = _pointer(watch, "committed", lambda seen: seen.committed)
-        self.applied = _pointer(watch, "applied", lambda seen: seen.applied)
-        self.snapshot = _pointer(watch, "snapshot", lambda seen: seen.snapshot)
-        self.purged = _pointer(watch, "purged", lambda seen: seen.purged)
+        self.log = _pointer(watch, "log", lambda metrics: metrics.last_log)
+        self.vote: Progress[Vote] = Progress(
+            watch, "vote", lambda metrics: metrics.vote, lambda vote: (vote.term, vote.committed)
+        )
+        self.committed = _pointer(watch, "committed", lambda metrics: metrics.committed)
+        self.applied = _pointer(watch, "applied", lambda metrics: metrics.applied)
+        self.snapshot = _pointer(watch, "snapshot", lambda metrics: metrics.snapshot)
+        self.purged = _pointer(watch, "purged", lambda metrics: metrics.purged)
 
 
 def _pointer(watch: Watch, name: str, read: Callable[[RaftMetrics], LogId]) -> Progress[LogId]:
@@ -138,17 +143,17 @@ async def leader_changes(watch: Watch) -> AsyncIterator[LeaderChange]:
     is None.
     """
 
-    def leads(metrics: RaftMetrics) -> LeaderChange:
+    def current_leader(metrics: RaftMetrics) -> LeaderChange:
         return LeaderChange(metrics.term, metrics.leader)
 
-    async for metrics in _changes(watch, leads):
-        yield leads(metrics)
+    async for metrics in _changes(watch, current_leader):
+        yield current_leader(metrics)
 
 
 LeadershipCallback = Callable[[Term], Awaitable[None] | None]
 
 
-def leads_since(metrics: RaftMetrics) -> Term | None:
+def leading_term(metrics: RaftMetrics) -> Term | None:
     """Return the term in which this node leads, or None. The result is None until all writes of
     earlier terms are applied here.
     """
@@ -173,8 +178,8 @@ class LeadershipWatch:
 
     async def _follow(self, watch: Watch) -> None:
         try:
-            async for metrics in _changes(watch, leads_since):
-                await self._change(leads_since(metrics))
+            async for metrics in _changes(watch, leading_term):
+                await self._change(leading_term(metrics))
         finally:
             if self._leading is not None:
                 _term, work = self._leading

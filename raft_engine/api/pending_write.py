@@ -70,10 +70,10 @@ class PendingWrite:
         assert isinstance(outcome, WriteOutcome), outcome
         return outcome
 
-    async def _answer(self, answer: asyncio.Future[Outcome], timeout_s: float | None) -> Outcome:
+    async def _answer(self, future: asyncio.Future[Outcome], timeout_s: float | None) -> Outcome:
         try:
             async with asyncio.timeout(timeout_s):
-                outcome = await asyncio.shield(answer)
+                outcome = await asyncio.shield(future)
         except TimeoutError:
             outcome = timed_out(timeout_s, self._cause())
         if isinstance(outcome, Refusal):
@@ -99,11 +99,11 @@ def timed_out(timeout_s: float | None, cause: str = "") -> Refusal:
     return Refusal(RefusalCode.TIMED_OUT, detail, hint="check the current state before you retry")
 
 
-def missing_quorum(seen: RaftMetrics) -> str:
+def missing_quorum(metrics: RaftMetrics) -> str:
     """Return why nothing can be committed at present, or an empty string if no reason is known."""
-    voters = ", ".join(map(str, seen.membership.membership.voter_ids()))
-    if any(alarm.code == "no_quorum" for alarm in seen.alarms):
-        return f"node {seen.me.node_id} leads, but no quorum of the voters {voters} answers it"
-    if seen.leader is None and voters:
+    voters = ", ".join(map(str, metrics.membership.membership.voter_ids()))
+    if any(alarm.code == "no_quorum" for alarm in metrics.alarms):
+        return f"node {metrics.me.node_id} leads, but no quorum of the voters {voters} answers it"
+    if metrics.leader is None and voters:
         return f"there is no leader, and electing one needs a quorum of the voters {voters}"
     return ""

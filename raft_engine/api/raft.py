@@ -351,7 +351,7 @@ class Raft(Writes, EngineView):
         """
         return self._loop.withdraw(ticket)
 
-    # -- snapshots and timers ---------------------------------------------------------------------
+    # -- snapshots, backups, timers and waits -----------------------------------------------------
 
     def get_snapshot(self) -> tuple[SnapshotMeta, Iterator[bytes]] | None:
         """Return the description and the chunks of the newest snapshot, or None if there is none.

@@ -55,8 +55,9 @@ class Trigger:
         self, ask: Ask, log: Callable[[], object] = lambda: None, snapshots: Callable[[], object] = lambda: None
     ) -> None:
         self._ask = ask
-        self._log = log
-        self._snapshots = snapshots
+        # These two return the running engine's stores, which may be of any class.
+        self._get_log_store = log
+        self._get_snapshot_store = snapshots
 
     @checked
     async def elect(
@@ -113,9 +114,9 @@ class Trigger:
         Raises:
             Refused: Nothing is applied yet, or the state machine deferred the snapshot.
         """
-        snapshots = self._snapshots()
-        is_lost = isinstance(snapshots, SnapshotFiles) and await in_thread(snapshots.is_newest_missing)
-        return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect, is_lost), wait_s)
+        snapshots = self._get_snapshot_store()
+        is_file_missing = isinstance(snapshots, SnapshotFiles) and await in_thread(snapshots.is_newest_missing)
+        return await self._trigger(lambda ticket: SnapshotRequested(ticket, wait_s * 1000, expect, is_file_missing), wait_s)
 
     @checked
     async def purge_log(
@@ -139,7 +140,7 @@ class Trigger:
             Refused: There is no snapshot, or `strict` is set and the snapshot ends before `upto`.
             StorageFailed: The entries were purged, but a spare file could not be deleted.
         """
-        log = self._log()
+        log = self._get_log_store()
         deadline = time.monotonic() + wait_s
         removed_before = log.removed_bytes if isinstance(log, SegmentLog) else 0
         outcome = await self._trigger(

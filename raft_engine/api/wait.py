@@ -104,7 +104,8 @@ class Wait:
             nonlocal goal
             # The goal is the first commit index of the current term that this node sees. That index
             # covers everything that earlier leaders have committed.
-            if goal is None and seen.leader is not None and seen.committed.term == seen.term > 0:
+            is_commit_of_current_term = seen.term > 0 and seen.committed.term == seen.term
+            if goal is None and seen.leader is not None and is_commit_of_current_term:
                 goal = seen.committed.index
             return goal is not None and seen.recovery is None and seen.applied.index >= goal
 

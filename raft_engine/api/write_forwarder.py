@@ -47,12 +47,12 @@ class Attempt:
     """The state of a write across its attempts.
 
     Attributes:
-        is_sent: Whether a leader may have accepted the write.
+        may_be_appended: Whether a leader may have appended the write to its log.
         is_checked: Whether the data has been checked. A leader checks it when it submits the write.
         trouble: Why the last attempt failed.
     """
 
-    is_sent = is_checked = False
+    may_be_appended = is_checked = False
     trouble: RaftError | None = None
 
 
@@ -69,7 +69,8 @@ class WriteForwarder(ABC):
 
         Args:
             cluster: Returns the name and id of the cluster.
-            no_leader: Returns the error, with a given detail, for a write that found no leader.
+            no_leader: Returns the error, with a given detail, for a write that found no leader. If it is a
+                `ForwardToLeader`, `_is_final` decides on another attempt, as after a leader's refusal.
         """
         self.raft = raft
         self._cluster = cluster
@@ -111,7 +112,7 @@ class WriteForwarder(ABC):
                 return await self._write(data, attempt)
         except TimeoutError as error:
             cause = self.raft.why_not_committed()
-            if attempt.is_sent:
+            if attempt.may_be_appended:
                 raise OutcomeUnknown(timed_out(timeout_s, cause)) from error
             if isinstance(attempt.trouble, Overloaded):
                 raise attempt.trouble from error
@@ -125,7 +126,7 @@ class WriteForwarder(ABC):
             try:
                 seen = outline_of(self.raft)
                 if seen.leader == self.raft.node_id:
-                    attempt.is_sent = True
+                    attempt.may_be_appended = True
                     return await self._write_here(data)
                 if not attempt.is_checked:
                     self.raft._check_data(data)  # noqa: SLF001 (not for applications)
@@ -135,7 +136,7 @@ class WriteForwarder(ABC):
                     raise self._no_leader("no leader is known")
                 return await self._pass_on(seen, data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
-                attempt.is_sent = False
+                attempt.may_be_appended = False  # each of these errors proves that the write was not appended
                 attempt.trouble = error
                 if await self._is_final(error):
                     raise
@@ -153,9 +154,10 @@ class WriteForwarder(ABC):
             detail = f"node {seen.leader} leads, and this node does not know its address yet"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail, seen.leader))
         connection = self._connection_to(address)
-        self._watch = self._watch or asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
+        if self._watch is None:
+            self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
         await connection.open(*self._cluster())
-        attempt.is_sent = True
+        attempt.may_be_appended = True
         reply = await connection.write(data)
         if reply.log_id is None:
             raise _error(reply)

@@ -51,7 +51,7 @@ class Writes(Requests):
         if self._loop.is_over:
             raise self._stopped()
         if get_ident() != self._thread:
-            self._home.check("await raft.client_write(data)")  # raises
+            self._home.check("await raft.client_write(data)")  # raises, and suggests this call instead
         # This repeats the tests of `_check_data`, which saves that call for an ordinary write.
         if not isinstance(data, bytes) or len(data) > DATA_BYTES_MAX or self._check is not None:
             self._check_data(data)
@@ -135,7 +135,7 @@ class Writes(Requests):
             Fatal: The engine has stopped. A write in progress may still be committed.
         """
         loop = asyncio.get_running_loop()
-        if loop is not self._home.loop:
+        if loop is not self._home.loop:  # the caller is not on the engine's event loop
             return await self._home.run(lambda: self.client_write(data, timeout_s=timeout_s, expect=expect))
         if timeout_s is not None and type(timeout_s) is not int:  # an int, such as the default, is used as it is
             timeout_s = number("timeout_s", timeout_s)
@@ -200,18 +200,18 @@ class Writes(Requests):
         self._check_running()
         expect = expectation("expect", expect)
         try:
-            loop = asyncio.get_running_loop()
+            caller_loop = asyncio.get_running_loop()
         except RuntimeError:
             # No event loop runs here. If this is not the engine's thread, the next line raises a clearer error.
             self._home.check("await raft.client_write(data), or raft_engine.sync")
             raise
-        committed: asyncio.Future[Outcome] = loop.create_future()
-        applied: asyncio.Future[Outcome] = loop.create_future()
-        if loop is self._home.loop:
+        committed: asyncio.Future[Outcome] = caller_loop.create_future()
+        applied: asyncio.Future[Outcome] = caller_loop.create_future()
+        if caller_loop is self._home.loop:
             self._loop.write_on_conditions(data, expect, resolve(committed), resolve(applied))
         else:
-            on_commit = _resolve_on(loop, committed)
-            on_applied = _resolve_on(loop, applied)
+            on_commit = _resolve_on(caller_loop, committed)
+            on_applied = _resolve_on(caller_loop, applied)
             self._home.loop.call_soon_threadsafe(lambda: self._loop.write_on_conditions(data, expect, on_commit, on_applied))
         return PendingWrite(
             committed, applied, as_error=lambda refusal: self._error(refusal, refused), cause=self.why_not_committed
@@ -231,7 +231,7 @@ class Writes(Requests):
             Rejected: The state machine's `check` refused the data. Nothing was written.
             Fatal: The engine has stopped.
         """
-        if not self._home.is_here:
+        if not self._home.is_here:  # the caller is in another thread
             self._check_data(data)
             self._home.loop.call_soon_threadsafe(self._loop.write, data, _ignore)
             return

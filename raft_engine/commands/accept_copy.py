@@ -56,18 +56,18 @@ def run(options: argparse.Namespace) -> int:
     path, cluster, node_id = target_of(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
         identity = data_dir.identity
-        _refuse_if_outdated(path, identity, identity.fenced)
+        _refuse_if_outdated(path, identity, reason=identity.fenced)  # why the node was fenced, if it was
         evidence = _gather(path, identity, _tls(options))
         _say_evidence(options, path, identity, evidence)
         _refuse_if_runs_elsewhere(path, node_id, evidence)
-        _refuse_if_outdated(path, identity, evidence.outdated)
+        _refuse_if_outdated(path, identity, reason=evidence.outdated)
         if _voters_can_confirm(evidence):
             say(f"nothing was changed: start node {node_id}, and the other voters will confirm this copy")
             return DONE
         if not _confirmed(options, cluster, _question(node_id, evidence)):
             return report_unconfirmed(options)
         if identity.copied is Copied.RUNNING:
-            _mark_as_copy(data_dir.state_machine_path)
+            _distrust_state(data_dir.state_machine_path)
         data_dir.accept_copy()
         note_change(path, node_id, "accept-copy")
     say(f"the copy is accepted: node {node_id} participates after its next start")
@@ -86,7 +86,7 @@ def _voters_can_confirm(evidence: Evidence) -> bool:
     return evidence.knows_members and not evidence.silent and not evidence.on_copies
 
 
-def _mark_as_copy(state_machine_path: Path) -> None:
+def _distrust_state(state_machine_path: Path) -> None:
     """Make the node distrust its state until that has been compared with the state of the other nodes.
 
     Even the newest copy may be inconsistent if its files were being written while they were copied.
@@ -104,16 +104,16 @@ def _refuse_if_runs_elsewhere(path: Path, node_id: int, evidence: Evidence) -> N
         )
 
 
-def _refuse_if_outdated(path: Path, identity: Identity, outdated: str) -> None:
-    """Refuse the copy if `outdated` gives a reason.
+def _refuse_if_outdated(path: Path, identity: Identity, reason: str) -> None:
+    """Refuse the copy if there is a `reason` to consider it outdated.
 
     Raises:
         WouldLose: A later copy is known.
     """
-    if outdated:
+    if reason:
         node_id = identity.node_id
         raise WouldLose(
-            f"this is an older copy, and a later one is known: {outdated}; nothing was changed",
+            f"this is an older copy, and a later one is known: {reason}; nothing was changed",
             path=str(path),
             hint=f"start node {node_id} with an empty directory, then raftctl rejoin-node {node_id}",
         )
@@ -164,7 +164,10 @@ def _extent(starts: int, last_index: int) -> str:
 
 
 def _question(node_id: NodeId, evidence: Evidence) -> str:
-    """Return a text that says what accepting the copy does, and asks what only the operator can know."""
+    """Return a text that says what accepting the copy does, and asks what only the operator can know.
+
+    The text begins with a verb, because it completes a sentence that begins with "this".
+    """
     lines = [
         f"lets node {node_id} vote with this copy",
         "writes that the node acknowledged after the copy was taken may be lost",

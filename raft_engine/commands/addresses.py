@@ -57,16 +57,16 @@ def why_not(setting: str, address: str) -> str | None:
     """
     try:
         family, place = _resolved(address)
-        with socket.socket(family, socket.SOCK_STREAM) as tried:
-            tried.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as a start does
-            tried.bind(place)
+        with socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as a start does
+            probe.bind(place)
     except socket.gaierror as error:
         return f"{setting} {address}: the host name cannot be resolved ({error.strerror}); write it as an IP address"
     except UnicodeError as error:
         return f"{setting} {address}: the host name is not valid ({error}); write it as an IP address"
     except OSError as error:
-        said, hint = _REASONS.get(error.errno or 0, (f"cannot be used ({error.strerror})", "choose another address"))
-        return f"{setting} {address} {said}; {hint}"
+        reason, hint = _REASONS.get(error.errno or 0, (f"cannot be used ({error.strerror})", "choose another address"))
+        return f"{setting} {address} {reason}; {hint}"
     return None
 
 

@@ -36,12 +36,10 @@ def entry_head(entry: Entry) -> dict[str, Any]:
 
 
 def entry_report(entry: Entry) -> dict[str, Any]:
-    """Return the content of an entry."""
+    """Return the content of an entry: a command of the key-value store in decoded form, and any other data in hex."""
     report = entry_head(entry) | {"data_bytes": len(entry.data)}
     if entry.kind == EntryKind.MEMBERSHIP:
-        report["membership"] = str(decode_membership(entry.data))
-    elif entry.kind == EntryKind.NORMAL:
-        command = describe_command(entry.data)
-        if command is not None:
-            return report | {"command": command}
+        return report | {"membership": str(decode_membership(entry.data)), "data_hex": entry.data.hex()}
+    if entry.kind == EntryKind.NORMAL and (command := describe_command(entry.data)) is not None:
+        return report | {"command": command}
     return report | {"data_hex": entry.data.hex()}

@@ -1,7 +1,7 @@
 """The content of a data directory as lines of JSON, which other programs can read and verify.
 
     {"line": "head", "format": 1, …}             identity, hard state, and where the log begins and ends
-    {"line": "snapshot", …}                      the newest snapshot (for a point: the database), with its content:
+    {"line": "snapshot", …}                      the newest snapshot, with its content:
     {"line": "item", …}                            a key, its value and revision, or
     {"line": "idempotency_key", …}                 a command that must not be repeated, or
     {"line": "chunk", …}                           bytes of another state machine's snapshot
@@ -9,7 +9,10 @@
     {"line": "end", "complete": true, …}         the number of lines, and the SHA-256 of all lines before this one
 
 Check the file with `head -n -1 FILE | sha256sum`. Data after a damaged place cannot be exported:
-`complete` is false then. etcd's and databend's exports also consist of lines.
+`complete` is false then.
+
+A *point* is a snapshot without data of its own, which only says that the database has applied an entry.
+For a point, the content of the database is exported.
 """
 
 from __future__ import annotations
@@ -110,9 +113,11 @@ def _snapshot(path: Path) -> Iterator[Line]:
     try:
         first = next(blocks, None)
     except StorageError as error:
-        if error.offset is not None:  # the offset is set for damage of the file, not of its content
+        is_file_damaged = error.offset is not None
+        if is_file_damaged:
             raise
-        # The snapshot is not the key-value store's. Decoding has used up its first chunks, so read it again as bytes.
+        # The file is intact, but does not have the key-value store's format. Decoding has used up its first chunks,
+        # so read it again as bytes.
         _, chunks = newest_snapshot(path) or (meta, iter(()))
         yield from ({"line": "chunk", "data_base64": _base64(chunk)} for chunk in chunks)
         return

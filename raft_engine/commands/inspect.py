@@ -49,10 +49,10 @@ _STDOUT: Final = "-"
 def add_options(command: argparse.ArgumentParser) -> None:
     add_directory(command)
     add_option(command, "-o --output", "default: text", default="text", choices=["text", "json"])
-    text = "also list this inclusive range of log entries: 1100..1180, 1100.., 1180"
-    add_option(command, "--entries A..B", text, type=entry_range)
-    text = "also write the snapshot and the entries to a new file as JSON lines (- prints them instead of the report)"
-    add_option(command, "--export FILE", text, type=file_or_pipe)
+    entries_help = "also list this inclusive range of log entries: 1100..1180, 1100.., 1180"
+    add_option(command, "--entries A..B", entries_help, type=entry_range)
+    export_help = "also write the snapshot and the entries to a new file as JSON lines (- prints them instead of the report)"
+    add_option(command, "--export FILE", export_help, type=file_or_pipe)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -94,16 +94,22 @@ def _run(directory: Path, options: argparse.Namespace) -> int:
     if options.export != _STDOUT:
         _print(directory, report, options)
     is_export_complete = options.export is None or _write_export(directory, report, options.export)
-    log = report["log"]
-    lacks_entries = options.entries is not None and log is not None and not _has_any(log, *options.entries)
-    if lacks_entries:
-        say(f"warning: none of these entries is in the log: {_extent(log)}")
+    lacks_entries = _warn_if_entries_are_missing(report["log"], options.entries)
     if report["problems"] or not is_export_complete:
         return DAMAGED
     return NOT_FOUND if lacks_entries else DONE
 
 
+def _warn_if_entries_are_missing(log: Report | None, wanted: tuple[LogIndex, LogIndex] | None) -> bool:
+    """Warn if the log has none of the entries that `--entries` asks for, and return whether that is so."""
+    if wanted is None or log is None or _has_any(log, *wanted):
+        return False
+    say(f"warning: none of these entries is in the log: {_extent(log)}")
+    return True
+
+
 def _describe(directory: Path) -> Report:
+    """Return the report, and show one progress bar in bytes. The state machine counts keys, which `_by_bytes` converts."""
     state_machine = directory / STATE_MACHINE_DIRECTORY
     state_machine_bytes = sum(size for _, size, _ in fingerprint(state_machine))
     done = 0

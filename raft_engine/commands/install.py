@@ -49,8 +49,8 @@ def run(options: argparse.Namespace) -> int:
         environment=environment,
         timers={name: True for name, timer in TIMERS.items() if timer.token in files},
         sender=f"raft-engine install {directory}",
-        copy="install",
-        switches=True,
+        copy="install",  # takes the place of the id of an operator's copy of the cluster's directory
+        switches=True,  # also install what takes effect only at a restart
         allows_revoked=options.allow_revoked,
         dry_run=options.dry_run,
     )

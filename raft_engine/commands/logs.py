@@ -27,6 +27,7 @@ _STDERR: Final = 2
 _REPEATED_AFTER_S: Final = 1.0
 _REMEMBERED_MAX: Final = 256
 _PRIORITIES: Final = ((logging.ERROR, 3), (logging.WARNING, 4), (logging.INFO, 6), (0, 7))
+"""The syslog priority of the messages at or above each level."""
 
 
 def log_to_stderr(level: str, form: str) -> None:
@@ -120,6 +121,7 @@ class NoRepetition(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         message = (record.name, record.levelno, record.getMessage())
+        # Taking a message out and putting it back moves it to the end, so the least recently seen is dropped first.
         written = self._written.pop(message, None)
         if written is not None and 0 <= record.created - written < _REPEATED_AFTER_S:
             self._written[message] = written

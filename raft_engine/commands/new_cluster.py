@@ -113,13 +113,13 @@ def run(options: argparse.Namespace) -> int:
 
         has_left_keys_out = False
         if plan is not None:
-            retired, has_left_keys_out = _follow(site, kind, plan, identity)
+            old_data_name, has_left_keys_out = _follow(site, kind, plan, identity)
         elif options.join is not None:
-            retired = _join(site, options.join, members)
+            old_data_name = _join_and_advise(site, options.join, members)
         else:
-            retired = _restore(site, kind, options.backup, identity, _tls_of(config), replaces=options.replace)
-        _audit(options, site, retired)
-    _name_old_data(site, retired)
+            old_data_name = _restore(site, kind, options.backup, identity, _tls_of(config), replaces=options.replace)
+        _audit(options, site, old_data_name)
+    _name_old_data(site, old_data_name)
     if here().is_service:
         say(f"to start the node: sudo systemctl start {SERVICE}")
     if has_left_keys_out:
@@ -160,23 +160,23 @@ def _report_done(options: argparse.Namespace, site: Site, directory: Locked, clu
         say(f"{state} already; nothing was changed{old_data}")
 
 
-def _audit(options: argparse.Namespace, site: Site, retired: str) -> None:
+def _audit(options: argparse.Namespace, site: Site, old_data_name: str) -> None:
     asked = {"plan": str(options.plan or ""), "join": options.join, "from": options.backup}
-    note_change(site.directory, site.node_id, "new-cluster", **asked, retired=retired)
+    note_change(site.directory, site.node_id, "new-cluster", **asked, retired=old_data_name)
 
 
-def _name_old_data(site: Site, retired: str) -> None:
-    if retired:
-        print(site.directory / retired)
-        back = command_line("raft-engine restore --config node.toml --retired", retired)
+def _name_old_data(site: Site, old_data_name: str) -> None:
+    if old_data_name:
+        print(site.directory / old_data_name)
+        back = command_line("raft-engine restore --config node.toml --retired", old_data_name)
         say(f"the old data is kept; to go back: {back}")
 
 
 def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
     """Begin a cluster with a backup, and return the name of the old data, or "" if there was none."""
     check = partial(refuse_second_cluster, site, identity, tls=tls)
-    with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read:
-        begun = begin_with_backup(site, kind, read, backup, identity, replaces=replaces, check=check)
+    with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read_bytes:
+        begun = begin_with_backup(site, kind, read_bytes, backup, identity, replaces=replaces, check=check)
     about = begun.description
     say(
         f"node {site.node_id} now holds the data of cluster {about.cluster!r} as of {entry_text(about.last_log_id)} ({about.taken_at})"
@@ -191,9 +191,9 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
 
 
 class _Followed(NamedTuple):
-    """The result of a recovery plan on this node. `retired` is the name of the old data."""
+    """The result of a recovery plan on this node. `old_data_name` is empty if there was no old data."""
 
-    retired: str
+    old_data_name: str
     has_left_keys_out: bool
 
 
@@ -205,7 +205,7 @@ def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity 
         say_left_out(damaged)  # list the keys before the data is replaced, because a repetition would not list them
         left_out.append(damaged)
 
-    retired = follow_plan(site, kind, plan, identity, report)
+    old_data_name = follow_plan(site, kind, plan, identity, report)
     if site.node_id == plan.chosen:
         survivor = plan.survivor(site.node_id)
         last_index = survivor.last.index if survivor is not None else "-"
@@ -214,7 +214,7 @@ def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity 
         say("then run: raftctl recover finish")
     else:
         say(f"node {site.node_id} is empty, and waits to be added to cluster {plan.new_cluster_id}; start it")
-    return _Followed(retired, has_left_keys_out=bool(left_out))
+    return _Followed(old_data_name, has_left_keys_out=bool(left_out))
 
 
 def _check_id_is_free(site: Site, cluster_id: str, members: Membership | None) -> None:
@@ -236,9 +236,9 @@ def _check_id_is_free(site: Site, cluster_id: str, members: Membership | None) -
     )
 
 
-def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
+def _join_and_advise(site: Site, cluster_id: str, members: Membership | None) -> str:
     """Empty the node for another cluster, and return the name of the old data. `members` is None if they are unknown."""
-    retired = join(site, cluster_id)
+    old_data_name = join(site, cluster_id)
     node_id = site.node_id
     member = f"{node_id}={site.address.raft},{site.address.management}"
     add = f"raftctl member add {member}, then raftctl member promote {node_id}"
@@ -253,4 +253,4 @@ def _join(site: Site, cluster_id: str, members: Membership | None) -> str:
         say(f"start it, then: raftctl rejoin-node {node_id}")
     else:
         say(f"start it, then: {add}; or repeat raftctl recover finish")
-    return retired
+    return old_data_name

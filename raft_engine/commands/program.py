@@ -55,7 +55,7 @@ def run(arguments: Sequence[str] | None) -> int:
         parser.error(wrong)
     try:
         deployment = deployment_of(getattr(options, "config", None), getattr(options, "directory", None))
-        with working_on(deployment):
+        with working_on(deployment):  # inside the block, `here()` returns this deployment
             code: int = options.run(options)
     except RaftError as error:
         return _failed(error)

@@ -67,10 +67,10 @@ def run(options: argparse.Namespace) -> int:
     except (StorageError, StorageFailed) as error:
         hint = sandbox_hint(os.environ) if _failed_with(error, "EROFS") else ""
         log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
-        # Exit code 4 tells the service manager not to restart the node. That would be wrong for an error that may
+        # `DIRECTORY` tells the service manager not to restart the node. That would be wrong for an error that may
         # pass, such as a disk that is still full at the first restart.
-        is_passing = _failed_with(error, *_DISK_FULL) or (options.stay_on_damage and may_pass(error))
-        return ENGINE_FAILED if options.exit_on_failure and is_passing else DIRECTORY
+        is_transient = _failed_with(error, *_DISK_FULL) or (options.stay_on_damage and may_pass(error))
+        return ENGINE_FAILED if options.exit_on_failure and is_transient else DIRECTORY
     except RaftError as error:
         log_failure(str(error), options.log_format)
         return exit_code(error)
@@ -103,9 +103,13 @@ def _serve(options: argparse.Namespace) -> int:
 
 
 def run_check(options: argparse.Namespace) -> int:
-    """Run the checks of a start, with the same messages and exit codes. An address in use is only a
-    warning, as this node may be running. An application's data is no error either, as `serve` may be given its class.
-    Data that is found at another path also causes only a warning.
+    """Run the checks of a start, with the same messages and exit codes.
+
+    Three findings are not errors here:
+
+    - An address in use causes only a warning, because this node may be running.
+    - A directory with an application's data causes only a note, because `serve --state-machine` can open it.
+    - Data that is found at another path causes only a warning.
     """
     from raft_engine.commands.addresses import check_apart, why_not, why_other_family
     from raft_engine.commands.directory import check_usable, why_not_new

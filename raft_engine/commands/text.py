@@ -31,37 +31,37 @@ def report_lines(report: Report) -> list[str]:
     """Return the whole report."""
     snapshots = [_snapshot(snapshot) for snapshot in report["snapshots"] or ()]
     lines = [
-        *_head(report),
-        *_vote(report["hard_state"]),
-        *_log(report["log"]),
-        *_contact(report["contact"]),
+        *_head_lines(report),
+        *_vote_lines(report["hard_state"]),
+        *_log_lines(report["log"]),
+        *_contact_lines(report["contact"]),
         *(_row("snapshot", text) for text in snapshots or ["-"]),
-        *_state_machine(report["state_machine"], report["unverified"]),
+        *_state_machine_lines(report["state_machine"], report["unverified"]),
         *(_row("retired", _retired_directory(each)) for each in report["retired"]),
         *(_row("note", note) for note in report["notes"]),
     ]
-    return [printable(line) for line in (*lines, *_verdict(report))]
+    return [printable(line) for line in (*lines, *_verdict_lines(report))]
 
 
-def entry_line(stored: Entry) -> str:
-    """Return one entry: `1180  term 5, leader 1  normal  put color (4 bytes) "blue"`."""
-    entry = entry_report(stored)
-    content = _content(stored, entry)
-    what = entry["kind"] if content is None else f"{entry['kind']}  {content}"
-    return f"{entry['index']:>10}  {_written_by(entry)}  {printable(what)}"
+def entry_line(entry: Entry) -> str:
+    """Return one entry: `1180  term 5, leader 1  normal  put 'color' (4 bytes)`."""
+    report = entry_report(entry)
+    content = _content(entry, report)
+    what = report["kind"] if content is None else f"{report['kind']}  {content}"
+    return f"{report['index']:>10}  {_written_by(report)}  {printable(what)}"
 
 
-def _content(stored: Entry, entry: Report) -> str | None:
-    """Return what an entry holds, in words or else in hex. Return None if it has no data. `entry` is its report."""
-    if "command" in entry:
-        return "; ".join(map(_operation, entry["command"]["operations"]))
-    if stored.kind == EntryKind.MEMBERSHIP:
-        return _members(decode_membership(stored.data))
-    if not entry["data_bytes"]:
+def _content(entry: Entry, report: Report) -> str | None:
+    """Return what an entry holds, in words or else in hex. Return None if it has no data."""
+    if "command" in report:
+        return "; ".join(map(_operation, report["command"]["operations"]))
+    if entry.kind == EntryKind.MEMBERSHIP:
+        return _members(decode_membership(entry.data))
+    if not report["data_bytes"]:
         return None
-    digits = entry["data_hex"]
+    digits = report["data_hex"]
     ellipsis = "…" if len(digits) > _HEX_DIGITS_MAX else ""
-    return f"{entry['data_bytes']} bytes {digits[:_HEX_DIGITS_MAX]}{ellipsis}"
+    return f"{report['data_bytes']} bytes {digits[:_HEX_DIGITS_MAX]}{ellipsis}"
 
 
 def _written_by(entry_or_run: Report) -> str:
@@ -95,7 +95,7 @@ def _row(name: str, text: str) -> str:
     return f"{name:<14} {text}"
 
 
-def _head(report: Report) -> list[str]:
+def _head_lines(report: Report) -> list[str]:
     directory = report["path"]
     if report["running_process"] is not None:
         directory += f" (process {report['running_process']} has it open)"
@@ -111,7 +111,7 @@ def _head(report: Report) -> list[str]:
     return lines
 
 
-def _vote(hard_state: Report | None) -> list[str]:
+def _vote_lines(hard_state: Report | None) -> list[str]:
     if hard_state is None:
         return [_row("vote", "-")]
     vote = hard_state["vote"]
@@ -127,7 +127,7 @@ def _vote(hard_state: Report | None) -> list[str]:
     return lines
 
 
-def _log(log: Report | None) -> list[str]:
+def _log_lines(log: Report | None) -> list[str]:
     if log is None:
         return [_row("log", "-")]
     last = log["last"]
@@ -135,12 +135,12 @@ def _log(log: Report | None) -> list[str]:
     if not log["is_complete"]:
         extent += " are readable, later ones are not"
     lines = [_row("log", f"{extent}; purged up to {log_id_text(log['purged'])}")]
-    lines += _runs(log["runs"], last["index"] if last is not None else 0)
+    lines += _runs_lines(log["runs"], last["index"] if last is not None else 0)
     lines += [_row("", _segment(segment)) for segment in log["segments"]]
     return lines
 
 
-def _runs(runs: list[Report], last_index: int) -> list[str]:
+def _runs_lines(runs: list[Report], last_index: int) -> list[str]:
     """Return a row for each *run*: the consecutive entries that one leader wrote in one term.
 
     A run ends before the next one begins, or else at `last_index`.
@@ -153,7 +153,7 @@ def _runs(runs: list[Report], last_index: int) -> list[str]:
     return rows
 
 
-def _contact(contact: Report | None) -> list[str]:
+def _contact_lines(contact: Report | None) -> list[str]:
     if contact is None:
         return []
     return [_row("last in sync", f"{contact['at']}, with the leader (node {contact['leader']})")]
@@ -172,7 +172,7 @@ def _snapshot(snapshot: Report) -> str:
     return text if snapshot["is_whole"] else text + ", damaged"
 
 
-def _state_machine(state_machine: Report | None, unverified: list[str]) -> list[str]:
+def _state_machine_lines(state_machine: Report | None, unverified: list[str]) -> list[str]:
     if unverified:
         return [_row("state machine", f"an application's files, not verified: {', '.join(unverified[:_NAMES_MAX])}")]
     if state_machine is None:
@@ -190,7 +190,7 @@ def _retired_directory(retired: Report) -> str:
     return f"{text}: {retired['reason']}" if retired["reason"] else text
 
 
-def _verdict(report: Report) -> list[str]:
+def _verdict_lines(report: Report) -> list[str]:
     problems = report["problems"]
     if not problems and report["unverified"]:
         return [

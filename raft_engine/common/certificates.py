@@ -118,7 +118,10 @@ def has_signed(issuer: Certificate, certificate: Certificate) -> bool:
 
 @functools.lru_cache(maxsize=256)
 def _has_signed(issuer: bytes, certificate: bytes) -> bool:
-    """Check a signature. The result is cached, because every status request and every scrape needs it."""
+    """Check a signature. If it cannot be checked here but OpenSSL may accept it, equal names count instead.
+
+    The result is cached, because every status request and every scrape needs it.
+    """
     from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
     signer = _parsed(issuer)
@@ -129,7 +132,8 @@ def _has_signed(issuer: bytes, certificate: bytes) -> bool:
         return False
     except ValueError:
         # Either the key is of another kind, or the two names are encoded differently. OpenSSL accepts only the latter.
-        return signer.subject == signed.issuer and signer.subject.public_bytes() != signed.issuer.public_bytes()
+        has_equal_names = signer.subject == signed.issuer
+        return has_equal_names and signer.subject.public_bytes() != signed.issuer.public_bytes()
     except (UnsupportedAlgorithm, TypeError):  # OpenSSL knows more algorithms
         return signer.subject == signed.issuer
     return True
@@ -155,6 +159,7 @@ def _parsed(der: bytes) -> x509.Certificate:
     # Some public CAs have the serial number 0, and users cannot change that.
     # So the warning about it is ignored. The filter is added and removed by hand, because
     # `catch_warnings` would undo what another thread does to the filters meanwhile.
+    # An item of `warnings.filters` is (action, message, category, module, line).
     ignored = ("ignore", re.compile("Parsed a (negative )?serial number"), Warning, re.compile(__name__), 0)
     filters = cast("list[object]", warnings.filters)
     filters.insert(0, ignored)

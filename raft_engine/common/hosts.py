@@ -46,11 +46,16 @@ def host_named(text: str) -> str:
         host = urlsplit(written if "//" in written else f"//{written}").hostname or ""
         if ":" in host:
             return f"[{host}]"
-        if any(unicodedata.category(character)[0] not in "LMN" and character not in "-._" for character in host):
-            raise ValueError("it contains an invalid character")  # noqa: TRY301 (as the next line does)
+        if not all(map(_may_be_in_name, host)):
+            raise ValueError("it contains an invalid character")  # noqa: TRY301 (the handler words it like an error of `encode`)
         named = host.encode("idna").decode("ascii").lower()
     except ValueError as error:
         raise ValueError(f"{text!r} is not the name of a host: {error}") from error
     if not named:
         raise ValueError(f"{text!r} is not the name of a host")
     return named
+
+
+def _may_be_in_name(character: str) -> bool:
+    is_letter_mark_or_number = unicodedata.category(character)[0] in "LMN"
+    return is_letter_mark_or_number or character in "-._"

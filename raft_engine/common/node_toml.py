@@ -40,18 +40,31 @@ def as_plain_toml(text: str) -> str:
     lines = text.split("\n")
     for table in _TABLES:
         headers = [at for at, line in enumerate(lines) if re.fullmatch(rf"\s*\[\s*{table}\s*]\s*(#.*)?", line)]
-        if len(headers) > 1 and headers[0] > 0 and lines[headers[0] - 1].strip() == INHERITED:
-            lines = _merged(lines, *headers[:2])
+        if len(headers) < 2:
+            continue
+        is_inherited = headers[0] > 0 and lines[headers[0] - 1].strip() == INHERITED
+        if is_inherited:
+            lines = _merged(lines, inherited_at=headers[0], later_at=headers[1])
     return "\n".join(lines)
 
 
-def _merged(lines: list[str], first: int, second: int) -> list[str]:
-    """Move the values below the header at `first` to the header at `second`. Overridden ones become comments."""
-    own = set(map(_key_in, _body(lines, second))) - {""}
-    inherited = [f"# {line}" if _key_in(line) in own else line for line in _body(lines, first)]
-    between = lines[first + 1 + len(inherited) : second]
-    # Two empty lines replace the comment `INHERITED` and the first header, which keeps the number of lines.
-    return [*lines[: first - 1], "", "", *between, lines[second], *inherited, *lines[second + 1 :]]
+def _merged(lines: list[str], inherited_at: int, later_at: int) -> list[str]:
+    """Move the values below the header at `inherited_at` to the one at `later_at`. Overridden ones become comments.
+
+    Two empty lines replace the comment `INHERITED` and the first header, which keeps the number of lines:
+
+        # Inherited …
+        [raft]
+        a = 1             [raft]
+        b = 2       →     a = 1
+        [raft]            # b = 2
+        b = 3             b = 3
+    """
+    overridden_keys = set(map(_key_in, _body(lines, later_at))) - {""}
+    inherited = [f"# {line}" if _key_in(line) in overridden_keys else line for line in _body(lines, inherited_at)]
+    before_comment = lines[: inherited_at - 1]
+    between_tables = lines[inherited_at + 1 + len(inherited) : later_at]
+    return [*before_comment, "", "", *between_tables, lines[later_at], *inherited, *lines[later_at + 1 :]]
 
 
 def _body(lines: list[str], header: int) -> list[str]:

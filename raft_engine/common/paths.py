@@ -1,4 +1,4 @@
-"""Paths as users write them in files: with `~`, `$HOME` or a trailing space."""
+"""Paths as users write them in files: with `~`, `$HOME` or a trailing space. Also tells pipes from files."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def expand(text: str, base: Path | None = None) -> Path:
         return base / written
     path = _VARIABLE.sub(_value, written)
     if path.startswith("~"):
-        home = os.path.expanduser(path)  # noqa: PTH111 (Path.expanduser needs a home to exist)
-        if home.startswith("~"):
+        expanded = os.path.expanduser(path)  # noqa: PTH111 (Path.expanduser needs a home to exist)
+        if expanded.startswith("~"):
             raise ValueError(f"{text!r}: there is no home directory for that user")
-        path = home
+        path = expanded
     return base / path
 
 

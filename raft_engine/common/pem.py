@@ -14,11 +14,11 @@ import codecs
 import re
 from pathlib import Path
 from shlex import quote
-from typing import Final
+from typing import Final, NamedTuple
 
 _BEGIN: Final = b"-----BEGIN CERTIFICATE-----"
 _END: Final = b"-----END CERTIFICATE-----"
-_REGULAR: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (_BEGIN, _END), re.MULTILINE)
+_READABLE_BY_OPENSSL: Final = re.compile(rb"^%b *\r?\n(?:[A-Za-z0-9+/=]+ *\r?\n)+%b *\r?$" % (_BEGIN, _END), re.MULTILINE)
 """A certificate with the line breaks that OpenSSL needs, and without indentation."""
 _ESCAPED_LINE_END: Final = re.compile(rb"\\[nr]")
 """A backslash with `n` or `r`, as in a certificate that was copied from a JSON string."""
@@ -30,6 +30,13 @@ _PKCS_7: Final = re.compile(rb"\x30(\x80|\x82..|\x83...)\x06\x09\x2a\x86\x48\x86
 """The start of a binary PKCS#7 file: an ASN.1 sequence, its length, and the identifier of `signedData`."""
 _BEGIN_IN_BASE64: Final = b"LS0tLS1CRUdJTi"
 """How `-----BEGIN ` starts in base64."""
+
+
+class Defect(NamedTuple):
+    """What is wrong with a file, as the rest of a sentence that begins with the file, and what to do about it."""
+
+    problem: str
+    remedy: str
 
 
 def certificates_in(data: bytes) -> tuple[bytes, ...]:
@@ -54,61 +61,67 @@ def certificates_in(data: bytes) -> tuple[bytes, ...]:
     return tuple(certificates)
 
 
-def is_regular(data: bytes) -> bool:
+def is_readable_by_openssl(data: bytes) -> bool:
     """Return whether OpenSSL finds the same certificates in the file as `certificates_in`."""
     text = data.removeprefix(codecs.BOM_UTF8)
-    return not data.startswith(_UTF_16) and len(_REGULAR.findall(text)) == text.count(_BEGIN)
+    return not data.startswith(_UTF_16) and len(_READABLE_BY_OPENSSL.findall(text)) == text.count(_BEGIN)
 
 
-def why_no_certificate(path: Path, data: bytes) -> tuple[str, str]:
+def why_no_certificate(path: Path, data: bytes) -> Defect:
     """Return what a file without a certificate in PEM form holds, and the remedy."""
     file = quote(str(path))
     if b"BEGIN TRUSTED CERTIFICATE" in data:
-        return "holds a TRUSTED CERTIFICATE, a form that only OpenSSL reads", f"convert it: openssl x509 -in {file} -out NEW"
+        return Defect(
+            "holds a TRUSTED CERTIFICATE, a form that only OpenSSL reads", f"convert it: openssl x509 -in {file} -out NEW"
+        )
     if b"CERTIFICATE REQUEST-----" in data:
-        return "holds a certificate request", "use the certificate that the CA issued for this request"
+        return Defect("holds a certificate request", "use the certificate that the CA issued for this request")
     if b"BEGIN PKCS7" in data or _PKCS_7.match(data):
         form = " -inform der" if _PKCS_7.match(data) else ""
-        return "is a PKCS#7 file", f"convert it: openssl pkcs7{form} -in {file} -print_certs -out NEW"
+        return Defect("is a PKCS#7 file", f"convert it: openssl pkcs7{form} -in {file} -print_certs -out NEW")
     if b"PRIVATE KEY-----" in data:
-        return "holds a key and no certificate", "certificate and key may be swapped"
+        return Defect("holds a key and no certificate", "certificate and key may be swapped")
     if _PKCS_12.match(data):
-        return "is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nokeys -out NEW"
-    return _why_not_pem(file, data, "x509") or ("holds no certificate in PEM form", "give the path of the certificate file")
+        return Defect("is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nokeys -out NEW")
+    return _why_not_pem(file, data, "x509") or Defect(
+        "holds no certificate in PEM form", "give the path of the certificate file"
+    )
 
 
-def why_no_key(path: Path, data: bytes) -> tuple[str, str] | None:
+def why_no_key(path: Path, data: bytes) -> Defect | None:
     """Return why OpenSSL finds no private key in a file, and the remedy. Return None if OpenSSL
     finds a key.
     """
     file = quote(str(path))
     if b"ENCRYPTED" in data:
-        return "is encrypted, and passphrases are not supported", f"openssl pkey -in {file} -out NEW"
+        return Defect("is encrypted, and passphrases are not supported", f"openssl pkey -in {file} -out NEW")
     has_begin_line = _KEY.search(data.removeprefix(codecs.BOM_UTF8)) is not None
     runs_into_next_block = b"PRIVATE KEY----------" in data  # the five dashes of two markers, without a line break
     if has_begin_line and not runs_into_next_block:
         return None
     if b"PRIVATE KEY-----" in data:
-        return (
+        return Defect(
             "lacks a line break before or after its key",
             "put each -----BEGIN and -----END on a line of its own, not indented",
         )
     if data.startswith(_UTF_16):
-        return "is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW"
+        return Defect("is in UTF-16", f"convert it: iconv -f UTF-16 -t UTF-8 {file} > NEW")
     if _PKCS_12.match(data):
-        return "is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nocerts -nodes -out NEW"
-    return _why_not_pem(file, data, "pkey") or (
+        return Defect("is a PKCS#12 file", f"convert it: openssl pkcs12 -in {file} -nocerts -nodes -out NEW")
+    return _why_not_pem(file, data, "pkey") or Defect(
         "holds no private key in PEM form",
         "give the path of the certificate's private key",
     )
 
 
-def _why_not_pem(file: str, data: bytes, command: str) -> tuple[str, str] | None:
+def _why_not_pem(file: str, data: bytes, command: str) -> Defect | None:
     """Return the problem and the remedy for an empty, base64 or DER file. `command` is the subcommand of `openssl`."""
     if not data.strip():
-        return "is empty", "copy the file again"
+        return Defect("is empty", "copy the file again")
     if data.lstrip().startswith(_BEGIN_IN_BASE64):
-        return "is PEM that was encoded again in base64, as in a Kubernetes secret", f"decode it: base64 -d {file} > NEW"
+        return Defect(
+            "is PEM that was encoded again in base64, as in a Kubernetes secret", f"decode it: base64 -d {file} > NEW"
+        )
     if data.startswith(b"\x30") and not data.isascii():
-        return "is in DER form", f"convert it to PEM: openssl {command} -inform der -in {file} -out NEW"
+        return Defect("is in DER form", f"convert it to PEM: openssl {command} -inform der -in {file} -out NEW")
     return None

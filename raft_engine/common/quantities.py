@@ -53,7 +53,8 @@ def _sum_of_parts(text: str) -> float | None:
         if part is None:
             return None
         number, unit_name = part.groups()
-        if not unit_name and part[0] != text:  # only a number that stands alone means seconds
+        stands_alone = part.group() == text
+        if not unit_name and not stands_alone:  # only a number that stands alone means seconds
             return None
         unit_s = _UNITS_S.get(unit_name)
         if unit_s is None or unit_s >= previous_unit_s:

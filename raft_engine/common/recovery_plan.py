@@ -28,7 +28,12 @@ class EntryId(msgspec.Struct, frozen=True, order=True):
 
 
 class Start(msgspec.Struct, frozen=True):
-    """The last known start of a node."""
+    """The last known start of a node, which the engine calls a `Boot`.
+
+    Attributes:
+        number: Counts the node's starts on its data directory.
+        name: A random name of this start. An older copy of the directory repeats the numbers, but not the names.
+    """
 
     node_id: int
     incarnation: str

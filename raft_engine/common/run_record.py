@@ -18,7 +18,9 @@ TTL_S: Final = 120.0
 to wait for after a crash.
 """
 CLOCK_SKEW_S: Final = 15.0
-"""The tolerated difference between clocks. The compare-and-set catches larger differences."""
+"""The tolerated difference between clocks. With a larger one, another run may take the lock too early. The former
+holder then notices at its next renewal, which is a compare-and-set.
+"""
 _TEXT_MAX: Final = 300
 _NODES_MAX: Final = 100
 """These two limits keep a status small, whatever was written to the key."""
@@ -54,7 +56,7 @@ class RunProgress(msgspec.Struct):
 
 
 class Stage(msgspec.Struct, frozen=True, kw_only=True):
-    """The progress of a run, in enough detail for the same command to finish the run without its
+    """A run's plan and progress, in enough detail for the same command to finish the run without its
     journal.
 
     Attributes:

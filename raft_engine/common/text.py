@@ -62,7 +62,7 @@ def encoding_of(head: bytes) -> tuple[str, int]:
     for mark, encoding in _MARKS:
         if head.startswith(mark):
             return encoding, len(mark)
-    return _without_mark(head), 0
+    return _encoding_without_mark(head), 0
 
 
 def read_text(path: Path) -> str:
@@ -124,7 +124,7 @@ def _escaped(character: str) -> str:
     return f"\\x{code:02x}" if code < 0x100 else f"\\u{code:04x}"
 
 
-def _without_mark(data: bytes) -> str:
+def _encoding_without_mark(data: bytes) -> str:
     """Return the encoding of text without a byte-order mark. In UTF-16, every other byte of plain
     text is zero.
     """
@@ -156,8 +156,7 @@ def _typographic(lines: list[str], error_line: int) -> str:
     The line at which parsing failed is searched first. `error_line` is its number, or 0 if that is unknown.
     """
     numbers = list(range(1, len(lines) + 1))
-    if error_line in numbers:
-        numbers.insert(0, error_line)
+    numbers.sort(key=lambda number: number != error_line)  # moves that line to the front
     for number in numbers:
         code = lines[number - 1].split("#", 1)[0]
         found = next((character for character in code if character in _TYPOGRAPHIC), None)

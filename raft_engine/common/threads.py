@@ -25,7 +25,10 @@ _workers: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, Workers] = weakre
 
 
 class Workers(ThreadPoolExecutor):
-    """An executor that works until `shutdown`, or until the process ends."""
+    """An executor that works until `shutdown`, or until the process ends.
+
+    It uses none of the threads and queues of `ThreadPoolExecutor`, which stop when the main thread ends.
+    """
 
     def __init__(self, count: int, name: str) -> None:
         """Prepare for at most `count` threads, which are started when they are needed."""
@@ -43,7 +46,8 @@ class Workers(ThreadPoolExecutor):
         with self._gate:
             if self._is_over:
                 raise RuntimeError("the I/O threads were shut down")
-            if len(self._started) <= self._unfinished and len(self._started) < self._count:
+            has_idle_thread = len(self._started) > self._unfinished
+            if not has_idle_thread and len(self._started) < self._count:
                 self._add_thread()
             self._unfinished += 1
             self._jobs.put((future, lambda: fn(*args, **kwargs)))
@@ -112,7 +116,8 @@ async def in_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwar
     context = contextvars.copy_context()
     if loop not in _workers:
         _workers[loop] = Workers(THREADS_PER_LOOP, "raft-worker")
-        weakref.finalize(loop, _workers[loop].shutdown, wait=False).atexit = False  # a node may stop at the exit
+        finalizer = weakref.finalize(loop, _workers[loop].shutdown, wait=False)
+        finalizer.atexit = False  # a node that stops while the interpreter exits still needs these threads
     return await loop.run_in_executor(_workers[loop], lambda: context.run(function, *args, **kwargs))
 
 

@@ -12,16 +12,16 @@ import ssl
 import stat
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raft_engine.common.certificate_path import CertificatePath, path_in_use
 from raft_engine.common.certificates import Certificate, has_signed, read_certificates, utc
 from raft_engine.common.hosts import is_domain
-from raft_engine.common.pem import is_regular, why_no_certificate, why_no_key
+from raft_engine.common.pem import is_readable_by_openssl, why_no_certificate, why_no_key
 from raft_engine.common.text import UnreadableTextError
 
 FILE_BYTES_MAX: Final = 1024 * 1024
@@ -163,7 +163,7 @@ def _certificates(path: Path, irregular: set[Path]) -> tuple[Certificate, ...]:
     if not found:
         why, hint = why_no_certificate(path, data)
         raise TlsFileError(f"{path} {why}", hint)
-    if not is_regular(data):
+    if not is_readable_by_openssl(data):
         irregular.add(path)
     return found
 
@@ -345,7 +345,7 @@ _OF_VERIFY_CODE: Final = {
 """The reason for each of OpenSSL's X509_V_ERR numbers, with which this side refuses a certificate."""
 _OF_ALERT: Final = {
     "ALERT_CERTIFICATE_EXPIRED": "expired",
-    "ALERT_BAD_CERTIFICATE": "not_yet_valid",
+    "ALERT_BAD_CERTIFICATE": "not_yet_valid",  # a client also sends this alert for a name that the certificate lacks
     "ALERT_UNKNOWN_CA": "unknown_authority",
     "ALERT_UNSUPPORTED_CERTIFICATE": "wrong_purpose",
     "ALERT_CERTIFICATE_REQUIRED": "no_certificate",
@@ -354,6 +354,32 @@ _OF_ALERT: Final = {
 error names, because the beginnings depend on OpenSSL's version.
 """
 _NO_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "RECORD_LAYER_FAILURE"})
+
+
+class _DateFault(NamedTuple):
+    """One of the two ways in which a certificate can be outside its period of validity.
+
+    Attributes:
+        wording: Says what is wrong, without a date.
+        dated_wording: Says what is wrong with a given certificate, and since or until when.
+        suspect_in: Picks the certificate of a path that is the likeliest to have this fault.
+    """
+
+    wording: str
+    dated_wording: Callable[[Certificate], str]
+    suspect_in: Callable[[CertificatePath], Certificate]
+
+
+_EXPIRED: Final = _DateFault(
+    wording="expired",
+    dated_wording=lambda certificate: f"expired on {utc(certificate.not_after)}",
+    suspect_in=lambda path: path.first_to_end,
+)
+_NOT_YET_VALID: Final = _DateFault(
+    wording="is not valid yet",
+    dated_wording=lambda certificate: f"is not valid before {utc(certificate.not_before)}",
+    suspect_in=lambda path: path.last_to_begin,
+)
 
 
 def explain(
@@ -372,7 +398,7 @@ def explain(
     openssl_name = str(getattr(error, "reason", None) or "")
     for alert, reason in _OF_ALERT.items():
         if openssl_name.endswith(alert):
-            return _refused(reason, other, own or Credentials(), now)
+            return _explain_refusal_by_other_side(reason, other, own or Credentials(), now)
     if openssl_name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
         return Explanation(
             "no_certificate", f"{other} sent no certificate", "give the node a certificate in its tls settings"
@@ -391,11 +417,11 @@ def _explain_refusal_by_this_side(
     """Explain why this side refuses the certificate of `other`."""
     match reason:
         case "expired":
-            return Explanation(
-                reason, _dated(other, own, theirs, now, has_ended=True), "renew the certificate, or correct the clock"
-            )
+            detail = _describe_date_fault(_EXPIRED, other, own, theirs, now)
+            return Explanation(reason, detail, "renew the certificate, or correct the clock")
         case "not_yet_valid":
-            return Explanation(reason, _dated(other, own, theirs, now, has_ended=False), "correct the clock that is wrong")
+            detail = _describe_date_fault(_NOT_YET_VALID, other, own, theirs, now)
+            return Explanation(reason, detail, "correct the clock that is wrong")
         case "wrong_name":
             detail = f"the certificate of {other} does not name {host or 'it'}"
             if theirs:
@@ -420,21 +446,20 @@ def _explain_refusal_by_this_side(
             return Explanation("other", f"the certificate of {other} is refused: {message}")
 
 
-def _dated(other: str, own: Credentials, theirs: Certificate | None, now: float, *, has_ended: bool) -> str:
-    """Say which certificate on the path of `other` has expired (`has_ended`), or is not valid yet.
+def _describe_date_fault(fault: _DateFault, other: str, own: Credentials, theirs: Certificate | None, now: float) -> str:
+    """Say which certificate on the path of `other` has the fault.
 
     `ssl` does not reveal the intermediates that `other` has sent. They are often the same as this
     side's, so the path is built with this side's intermediates.
     """
-    state = "expired" if has_ended else "is not valid yet"
     if theirs is None:
-        return f"the certificate of {other}, or one that vouches for it, {state}; {_clock(now)}"
+        return f"the certificate of {other}, or one that vouches for it, {fault.wording}; {_clock(now)}"
     trust_path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
-    suspect = trust_path.first_to_end if has_ended else trust_path.last_to_begin
+    suspect = fault.suspect_in(trust_path)
     if suspect.is_valid_at(now):  # then the fault is in an intermediate that only `other` has
         above = f"the intermediate certificate {trust_path.certificates[-1].issuer} that it sends, or one above that,"
-        return f"the certificate of {other} is valid, but {above} {state}; {_clock(now)}"
-    when = f"expired on {utc(suspect.not_after)}" if has_ended else f"is not valid before {utc(suspect.not_before)}"
+        return f"the certificate of {other} is valid, but {above} {fault.wording}; {_clock(now)}"
+    when = fault.dated_wording(suspect)
     where = f" (in {own.ca})" if suspect is trust_path.authority else ""
     return f"{trust_path.name_of(suspect)} of {other}{where} {when}; {_clock(now)}"
 
@@ -443,14 +468,14 @@ def _clock(now: float) -> str:
     return f"this machine's clock says {utc(now)}"
 
 
-def _refused(reason: str, other: str, own: Credentials, now: float) -> Explanation:
+def _explain_refusal_by_other_side(reason: str, other: str, credentials: Credentials, now: float) -> Explanation:
     """Explain why `other` refuses the certificate of this side.
 
-    If `own` has no certificate, the explanation leaves out the dates, the names and the issuer.
+    If `credentials` have no certificate, the explanation leaves out the dates, the names and the issuer.
     """
-    trust_path = own.path(now) if own.chain else None
+    trust_path = credentials.path(now) if credentials.chain else None
     clock = _clock(now)
-    subject = f"the certificate {own.cert}" if own.cert else "this certificate"
+    subject = f"the certificate {credentials.cert}" if credentials.cert else "this certificate"
     match reason:
         case "expired":
             expiry = _describe_expiry(trust_path) if trust_path else ""

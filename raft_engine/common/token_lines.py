@@ -25,10 +25,11 @@ DIGEST_PREFIX: Final = "sha256:"
 HOST_PREFIX: Final = "cert:"
 ID_DIGITS: Final = 8
 _WITH_ID: Final = re.compile(rf"([0-9a-f]{{{ID_DIGITS}}})\.(client-.+)")
+"""Matches a client's DNS name with an id, which begins like `5f3a9c1e.client-alice`. The groups are the id and the rest."""
 
 
 class TokenLine(NamedTuple):
-    """One client. It has either the SHA-256 of a token or the DNS name in a certificate."""
+    """One client. It has either the SHA-256 of a token (`digest`), or the DNS name in a certificate (`host`)."""
 
     role: str
     name: str

@@ -54,8 +54,9 @@ class Role(enum.IntEnum):
 
 
 class Token(msgspec.Struct, frozen=True):
-    """The SHA-256 of a token, or the DNS name in a certificate, with its role and the name of its
-    owner.
+    """One line of the tokens file: a credential, with its role and the name of its owner.
+
+    The credential is either a token, whose SHA-256 is `digest`, or a certificate with the DNS name `host`.
     """
 
     role: Role
@@ -145,7 +146,9 @@ def allowed_hosts(listen: str, advertised: str, extra: Iterable[str] = ()) -> fr
         advertised: The advertised URL.
         extra: Further names from node.toml.
     """
-    hosts = {host_name(listen), host_name(advertised.partition("://")[2].partition("/")[0]), *map(host_name, extra)}
+    without_scheme = advertised.partition("://")[2]
+    advertised_authority = without_scheme.partition("/")[0]
+    hosts = {host_name(listen), host_name(advertised_authority), *map(host_name, extra)}
     hosts.update(_LOOPBACK_NAMES)
     return frozenset(hosts - {"", "0.0.0.0", "::"})  # noqa: S104 (taken out: no host has this name)
 

@@ -44,7 +44,7 @@ UNSENT_BYTES_MAX: Final = 512 * 1024 * 1024
 """The limit for the total size of the replies that clients have not read."""
 _STALLED_BYTES: Final = 256 * 1024
 """The memory counted for a stalled client's pending requests, in addition to its unsent replies."""
-_CANDIDATES: Final = 256
+_CANDIDATES_MAX: Final = 256
 _LOOK_EVERY_S: Final = 0.1
 """The interval between two searches for idle connections, because checking thousands of connections
 takes milliseconds.
@@ -164,7 +164,7 @@ class Admission:
             return group, since
 
         self._looked_at = now
-        first_to_close = nsmallest(_CANDIDATES, self._idle(now), key=closing_order)
+        first_to_close = nsmallest(_CANDIDATES_MAX, self._idle(now), key=closing_order)
         self._candidates.extend((since, client) for client, since in first_to_close)
 
     def _idle(self, now: float) -> Iterator[tuple[Client, float]]:

@@ -2,6 +2,11 @@
 their handlers.
 
 Every error of a request is handled here, as a problem in the reply or as a line in the log.
+
+A `Call` is any decoded request. A *method call* is a request that runs a command or query of the application's
+class, as `connect` sends it. A `FastPathCall` is a method call that the fast path has parsed and admitted.
+The *standing* headers are the status headers that every reply has, such as the term and the leader.
+
 Source: ASGI specification 3.0.
 """
 
@@ -22,7 +27,7 @@ from raft_engine.management.conditions import check_untagged
 from raft_engine.management.context import Context
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.endpoint import Call, Endpoint, PlainCall
+from raft_engine.management.endpoint import Call, Endpoint, FastPathCall
 from raft_engine.management.events import EventLog
 from raft_engine.management.page import PAGE
 from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
@@ -62,10 +67,19 @@ from raft_engine.types.outcomes import RefusalCode
 
 _WHOLE_SERVER: Final = (b"/", b"*")
 """The path of an OPTIONS request for the whole server, which HAProxy sends by default."""
+_LARGE_LENGTH_DIGITS: Final = len(str(JSON_BODY_BYTES_MAX))
+"""A Content-Length with at least this number of digits announces a body that is too large to be worth skipping.
+Counting the digits needs no parsing, so it cannot fail.
+"""
 
 
 class ManagementApp:
-    """The application. The caller that runs it closes it."""
+    """The application. The caller that runs it closes it.
+
+    A client may lose access while its request is open. A read is then cancelled, and sends the refusal in
+    `RequestState.revoked`. A change goes on, but `RequestState.refusal_task` sends the refusal, and the reply of
+    the handler is dropped. A read also checks `why_revoked` before it replies, and a stream before each piece.
+    """
 
     def __init__(self, node: NodeControl) -> None:
         self.context: Final = Context(node)
@@ -73,11 +87,11 @@ class ManagementApp:
         self._key_values = KeyValueRoutes(self.context)
         self._open = OpenRequests(self.context, self._reply_problem)
         apps = [_EndpointApp(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
-        call_apps = [app for app in apps if app.endpoint.is_call]
-        other_apps = [app for app in apps if not app.endpoint.is_call]
-        self._decoders = {app.endpoint.path: app.decoder for app in call_apps}
-        # The router tries the routes in order, so those of calls come first.
-        self._routes = [_route_to(app) for app in (*call_apps, *other_apps)]
+        method_call_apps = [app for app in apps if app.endpoint.is_method_call]
+        other_apps = [app for app in apps if not app.endpoint.is_method_call]
+        self._decoders = {app.endpoint.path: app.decoder for app in method_call_apps}
+        # The router tries the routes in order, so those of method calls come first.
+        self._routes = [_route_to(app) for app in (*method_call_apps, *other_apps)]
         self._router = Router(self._routes, redirect_slashes=False)
 
     def standing(self) -> HeaderList:
@@ -85,7 +99,7 @@ class ManagementApp:
 
         If the node has tokens, they do not reveal the term or the leader.
         """
-        return PLAIN_HEADERS if self.context.node.security.tokens else self.context.standing()
+        return PLAIN_HEADERS if self.context.node.security.tokens else self.context.status_headers()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         assert scope["type"] == "http", scope["type"]
@@ -102,7 +116,7 @@ class ManagementApp:
             admit_addressee(self.context.node.cluster_id, self.context.node.node_id, fields)
             if self._key_values.takes(scope["raw_path"]):
                 reply = await self._key_values.answer(scope, arriving, fields)
-                await self.reply(scope, send, reply, self.context.standing())
+                await self.reply(scope, send, reply, self.context.status_headers())
             else:
                 # With this key, the router raises an exception for an unknown path instead of answering in plain text.
                 scope["app"] = self
@@ -117,8 +131,8 @@ class ManagementApp:
             # Break the reference cycle with `arriving`, which the garbage collector would have to free.
             state.arriving = None
 
-    async def answer_call(self, plain: PlainCall, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a call that has bypassed the parser and the router."""
+    async def answer_call(self, plain: FastPathCall, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a method call that has bypassed the parser and the router."""
         context = self.context
         endpoint = plain.endpoint
         state = state_of(scope)
@@ -152,7 +166,7 @@ class ManagementApp:
         if reply.stream is not None and scope["method"] != "HEAD":
             await self.stream(scope, receive, send, reply)
         else:
-            await self.reply(scope, send, reply, self.context.standing(fresh=True))
+            await self.reply(scope, send, reply, self.context.status_headers(fresh=True))
 
     async def _reply_error(self, scope: Scope, send: Send, error: Exception | asyncio.CancelledError) -> None:
         """Answer a request that has failed, or that this endpoint has cancelled."""
@@ -190,8 +204,8 @@ class ManagementApp:
     async def stream(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
         """Send a reply in pieces, as long as its client has access."""
         state = state_of(scope)
-        if state.answering is not None:  # the client has lost access, and `reply` only waits for its refusal to be sent
-            await self.reply(scope, send, reply, PLAIN_HEADERS)
+        if state.refusal_task is not None:
+            await self._drop_reply(scope, reply, state.refusal_task)
             return
         self.count(scope, reply)
         state.stream = reply.content_type
@@ -202,7 +216,7 @@ class ManagementApp:
             await send(message)
 
         try:
-            await send_stream(receive, send_if_admitted, reply, self.context.standing(fresh=True))
+            await send_stream(receive, send_if_admitted, reply, self.context.status_headers(fresh=True))
         except ProblemError as problem:
             await self._end_stream(scope, send, problem)
 
@@ -211,27 +225,42 @@ class ManagementApp:
         its client notices.
         """
         self._open.discard(scope)
-        self.context.node.audit.refuse(scope, problem)
+        self.context.node.audit.record_refusal(scope, problem)
         if state_of(scope).stream == EVENT_STREAM:
             await send({"type": "http.response.body", "body": b""})
 
-    async def reply(self, scope: Scope, send: Send, reply: Reply, standing: HeaderList) -> None:
-        """Send a complete reply with the status headers `standing`, after the audit log has the end of the change."""
+    async def _drop_reply(self, scope: Scope, reply: Reply, refusal_task: asyncio.Task[None]) -> None:
+        """Record a reply in the audit log, and wait until its client, which has lost access, has the refusal instead."""
         self._open.discard(scope)
+        if state_of(scope).change is not None:
+            await self._end_change(scope, reply)
+        await refusal_task
+
+    async def _end_change(self, scope: Scope, reply: Reply) -> None:
+        """Write the result of the request's change to the audit log."""
         state = state_of(scope)
         change = state.change
+        assert change is not None
         state.change = None
-        if change is not None:
-            await self.context.node.audit.end(change, reply)
-        if state.answering is not None:  # the client has lost access, and another task is sending the refusal
-            await state.answering
+        await self.context.node.audit.end(change, reply)
+
+    async def reply(self, scope: Scope, send: Send, reply: Reply, status_headers: HeaderList) -> None:
+        """Send a complete reply, after the audit log has the end of the change.
+
+        Only a client that the node knows gets `status_headers`.
+        """
+        self._open.discard(scope)
+        state = state_of(scope)
+        if state.change is not None:
+            await self._end_change(scope, reply)
+        if state.refusal_task is not None:  # the client has lost access, so the reply is dropped
+            await state.refusal_task
             return
         self.count(scope, reply)
-        if not self.context.knows(scope):
-            standing = PLAIN_HEADERS
-        if _leaves_body(scope):
+        visible_headers = status_headers if self.context.may_see_status(scope) else PLAIN_HEADERS
+        if _must_close_connection(scope):
             reply = reply._replace(headers=(*reply.headers, (b"connection", b"close")))
-        await send_reply(send, reply, standing)
+        await send_reply(send, reply, visible_headers)
 
     def count(self, scope: Scope, reply: Reply) -> None:
         self.context.requests[scope["method"], state_of(scope).route, reply.status] += 1
@@ -259,19 +288,19 @@ class ManagementApp:
         return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all paths")
 
     async def _reply_problem(self, scope: Scope, send: Send, problem: ProblemError) -> None:
-        if scope["method"] == "OPTIONS" and _lists_methods(problem, scope["raw_path"]):
-            await self.reply(scope, send, Reply(204, headers=problem.headers), self.context.standing())
+        if scope["method"] == "OPTIONS" and _is_unhandled_options(problem, scope["raw_path"]):
+            await self.reply(scope, send, Reply(204, headers=problem.headers), self.context.status_headers())
             return
         if problem.code in REFUSALS:
-            self.context.node.audit.refuse(scope, problem)
+            self.context.node.audit.record_refusal(scope, problem)
         metrics = metrics_of(self.context.node)
         if problem.code == RefusalCode.NOT_LEADER and state_of(scope).wants_redirect:
             leader = leader_body(metrics, problem.leader or metrics.leader, self.context.node.tls)
             if leader is not None and leader.management is not None:
                 self._make_redirect(problem, leader.management, scope)
-        visible_metrics = metrics if self.context.knows(scope) else None
+        visible_metrics = metrics if self.context.may_see_status(scope) else None
         reply = problem_reply(problem, visible_metrics, self.context.node.tls)
-        await self.reply(scope, send, reply, self.context.standing(fresh=True))
+        await self.reply(scope, send, reply, self.context.status_headers(fresh=True))
 
     def _make_redirect(self, problem: ProblemError, leader_url: str, scope: Scope) -> None:
         """Turn a problem into a redirect to the same path and query on the leader."""
@@ -289,9 +318,9 @@ class _EndpointApp:
 
     def __init__(self, app: ManagementApp, endpoint: Endpoint) -> None:
         self.endpoint = endpoint
+        # A probe also answers OPTIONS, which HAProxy's health checks use by default.
         is_probe = endpoint.role is Role.OPEN and endpoint is not PAGE
         self.methods: Final = [endpoint.method, "OPTIONS"] if is_probe else [endpoint.method]
-        """HAProxy's health checks use OPTIONS by default."""
         self._app = app
         self.decoder: msgspec.json.Decoder[Any] = msgspec.json.Decoder(endpoint.request or msgspec.Struct)
 
@@ -312,29 +341,30 @@ class _EndpointApp:
             check_untagged(fields, scope["method"])
         state.is_read = not endpoint.mutates or endpoint.role is Role.READ
         if endpoint.mutates:
-            reply = await self._mutate(scope, await read_body(receive, fields, endpoint.body_bytes_max), call, caller)
+            body = await read_body(receive, fields, endpoint.body_bytes_max)
+            reply = await self._handle_mutation(scope, body, call, caller)
         else:
             reply = await endpoint.handle(call)
         await app.reply_result(scope, receive, send, reply)
 
-    async def _mutate(self, scope: Scope, body: bytes, call: Call, caller: Caller) -> Reply:
+    async def _handle_mutation(self, scope: Scope, body: bytes, call: Call, caller: Caller) -> Reply:
         """Decode the body and call the handler, unless the Idempotency-Key shows that the request was answered before."""
         call = self._with_decoded_body(call, body)
         key = idempotency_key(call.fields)
-        if self.endpoint.is_call:
+        if self.endpoint.is_method_call:
             if key is not None:
                 hint = "use a session to make the command safe to retry, as connect() does"
                 raise malformed("this path takes no Idempotency-Key", hint)
             return await self.endpoint.handle(call)
         if key is None:
-            return await self._change(scope, call, caller)
+            return await self._audit_and_handle(scope, call, caller)
         replays = call.context.replays
         first_reply = replays.begin(key, self.endpoint.method.encode(), scope["raw_path"], scope["query_string"], body)
         if first_reply is not None:
             return first_reply
         reply: Reply | None = None  # stays None if the change fails
         try:
-            reply = await self._change(scope, call, caller)
+            reply = await self._audit_and_handle(scope, call, caller)
         finally:
             replays.end(key, reply)
         return reply
@@ -349,7 +379,7 @@ class _EndpointApp:
             decoded = msgspec.structs.replace(decoded, expect=expect)
         return msgspec.structs.replace(call, body=decoded)
 
-    async def _change(self, scope: Scope, call: Call, caller: Caller) -> Reply:
+    async def _audit_and_handle(self, scope: Scope, call: Call, caller: Caller) -> Reply:
         if self.endpoint.is_logged(call.body):
             state_of(scope).change = await call.context.node.audit.begin(scope, caller, call.body)
         return await self.endpoint.handle(call)
@@ -361,12 +391,12 @@ def _route_to(app: _EndpointApp) -> Route:
     return Route(path, app, methods=app.methods)
 
 
-def _lists_methods(problem: ProblemError, raw_path: bytes) -> bool:
+def _is_unhandled_options(problem: ProblemError, raw_path: bytes) -> bool:
     """Return whether a problem only means that no handler answers OPTIONS for an existing path, or for the server."""
     return problem.code == "method_not_allowed" or (problem.code == "not_found" and raw_path in _WHOLE_SERVER)
 
 
-def _leaves_body(scope: Scope) -> bool:
+def _must_close_connection(scope: Scope) -> bool:
     """Return whether the connection must be closed, as an unread body may follow that could not be
     distinguished from the next request.
 
@@ -379,7 +409,7 @@ def _leaves_body(scope: Scope) -> bool:
         return False
     if not scope["http_version"].startswith("1"):  # later versions give each request a stream of its own
         return False
-    if fields.expect is not None and not arriving.has_begun:  # without 100 Continue, the body may or may not come
+    waits_for_100_continue = fields.expect is not None and not arriving.has_begun
+    if waits_for_100_continue:  # the body may or may not come
         return True
-    # A length with this many digits announces a body that is too large to be worth skipping.
-    return len(fields.content_length or b"") >= len(str(JSON_BODY_BYTES_MAX))
+    return len(fields.content_length or b"") >= _LARGE_LENGTH_DIGITS

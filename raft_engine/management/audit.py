@@ -75,7 +75,7 @@ class AuditLog:
         state = state_of(scope)
         fields = state.headers
         change = Change(secrets.token_hex(8), asyncio.get_running_loop().time())
-        await self._write(
+        await self._log_and_append(
             id=change.id,
             event="begin",
             who=caller.name,
@@ -98,11 +98,11 @@ class AuditLog:
         with suppress(*UNREADABLE):
             outcome = msgspec.json.decode(reply.body, type=_Outcome)
         took_ms = round((asyncio.get_running_loop().time() - change.begun) * 1000)
-        await self._write(
+        await self._log_and_append(
             id=change.id, event="end", status=reply.status, code=outcome.code, effective=outcome.effective, took_ms=took_ms
         )
 
-    def refuse(self, scope: Scope, problem: ProblemError) -> None:
+    def record_refusal(self, scope: Scope, problem: ProblemError) -> None:
         """Write a line about a refused client. If the address got a line within the last minute,
         only count the refusal.
         """
@@ -116,7 +116,7 @@ class AuditLog:
         self._refused[client] = 0
         self._timers[client] = asyncio.get_running_loop().call_later(COUNTING_S, self._log_refused, client)
         self._writing.start(
-            self._write(event="refused", **{"from": client}, count=1, code=problem.code, detail=problem.detail)
+            self._log_and_append(event="refused", **{"from": client}, count=1, code=problem.code, detail=problem.detail)
         )
 
     def _log_refused(self, client: str) -> None:
@@ -126,10 +126,10 @@ class AuditLog:
         last = self._last_refusal.pop(client, None)
         if last is not None:
             self._writing.start(
-                self._write(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail)
+                self._log_and_append(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail)
             )
 
-    def change_access(self, before: Security, now: Security) -> None:
+    def record_access(self, before: Security, now: Security) -> None:
         """Write a line if the reloaded files have changed who may use this endpoint."""
         old = set(before.tokens)
         new = set(now.tokens)
@@ -137,14 +137,14 @@ class AuditLog:
         if old != new or newly_refused:
             granted = sorted(f"{one.role} {one.name}" for one in new - old)
             revoked = sorted(f"{one.role} {one.name}" for one in old - new)
-            self._writing.start(self._write(event="access", granted=granted, revoked=revoked, refuse=newly_refused))
+            self._writing.start(self._log_and_append(event="access", granted=granted, revoked=revoked, refuse=newly_refused))
 
     def note(self, event: str, **facts: object) -> None:
         """Write a line about an event that the node's log also reports. No caller waits for the
         line, and its loss raises no alarm.
         """
-        if len(self._writing) < _WAITING_MAX // 2:
-            self._writing.start(self._append(self._line({"event": event, **facts}).encode(), warns=False))
+        if len(self._writing) < _WAITING_MAX // 2:  # the other half is kept for lines whose loss raises the alarm
+            self._writing.start(self._append_in_order(self._line({"event": event, **facts}).encode(), warns=False))
 
     async def newest(self, limit: int) -> tuple[list[dict[str, Any]], bool]:
         """Return the last lines, oldest first and without refused clients, and whether the log has
@@ -165,8 +165,10 @@ class AuditLog:
             return records
 
         await self._wait_for_writes()
-        lines = await in_daemon_thread(read, "raft-history")
-        return lines[:limit][::-1], len(lines) <= limit
+        newest_first = await in_daemon_thread(read, "raft-history")
+        oldest_first = newest_first[:limit][::-1]
+        is_whole_log = len(newest_first) <= limit
+        return oldest_first, is_whole_log
 
     async def close(self) -> None:
         """Write what was counted, and wait a moment for the disk."""
@@ -183,30 +185,31 @@ class AuditLog:
         given = {name: fact for name, fact in facts.items() if fact is not None}
         return printable_json(msgspec.json.encode({"at": at, "node": self._node_id} | given).decode())
 
-    async def _write(self, **facts: object) -> None:
-        """Write one line; return when it is written, or after a second. Never raises."""
+    async def _log_and_append(self, **facts: object) -> None:
+        """Write one line to the logger and the file; return when it is written, or after a second. Never raises."""
         text = self._line(facts)
         line = text.encode()
         summary = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
         extra = {"detail": summary, "audit": msgspec.Raw(line)}
         logger.info("%s", text, extra=extra)
-        if not await self._try_append(line) and not logger.isEnabledFor(logging.INFO):
+        if not await self._append_within_limit(line) and not logger.isEnabledFor(logging.INFO):
             # The alarm promises that the node's log has the line, so use a level that is enabled.
             logger.log(logging.WARNING if logger.isEnabledFor(logging.WARNING) else logging.ERROR, "%s", text, extra=extra)
 
-    async def _try_append(self, line: bytes) -> bool:
+    async def _append_within_limit(self, line: bytes) -> bool:
         """Append a line, and return whether that has succeeded within a second."""
         if len(self._writing) > _WAITING_MAX:
             self.dropped += 1
             return False
-        appending = self._writing.start(self._append(line))
+        appending = self._writing.start(self._append_in_order(line))
         done, _ = await asyncio.wait([appending], timeout=WRITE_S)
         if done:
             return appending.result()
         self._warn("the disk has not responded for one second")
         return False
 
-    async def _append(self, line: bytes, *, warns: bool = True) -> bool:
+    async def _append_in_order(self, line: bytes, *, warns: bool = True) -> bool:
+        """Append a line after all earlier ones, and return whether that succeeded. With `warns`, a failure raises the alarm."""
         async with self._in_order:
             try:
                 await in_daemon_thread(lambda: self._file.append(line), "raft-audit")

@@ -1,9 +1,9 @@
 """Identifies the client of a request, checks its role, and slows down the guessing of tokens.
 
-An address that has sent ten different wrong tokens may send a new token only every two seconds.
-Faster attempts get 429 and are not checked, so a correct guess reveals nothing. A token that the
-same address has sent within the last hour does not count as a new guess. Source: RFC 6750; RFC 6585
-4.
+A network (`network_of`) that has sent ten different wrong tokens may send a new token only every
+two seconds. Faster attempts get 429 and are not checked, so a correct guess reveals nothing. A token
+that the same address has sent within the last hour does not count as a new guess.
+Source: RFC 6750; RFC 6585 4.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ REMEMBERED_S: Final = 3600.0
 NETWORKS_MAX: Final = 1024
 """The most networks whose wrong tokens are counted."""
 TRIED_MAX: Final = 8192
-"""The most pairs of an address and a token that are remembered: twice the number of connections."""
+"""The most pairs of an address and a token that are remembered: twice `admission.CONNECTIONS_MAX`."""
 
 
 class Caller(msgspec.Struct, frozen=True):
@@ -101,6 +101,7 @@ class Authentication:
         if is_new:
             self._check_may_guess(client)
         token = security.token_of(digest)
+        # Remember the attempt, and forget the least recent one if there are too many.
         self._tried[client, digest] = self._now() + REMEMBERED_S
         self._tried.move_to_end((client, digest))
         if len(self._tried) > TRIED_MAX:

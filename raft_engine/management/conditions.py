@@ -35,7 +35,7 @@ class Tags(msgspec.Struct, frozen=True):
 
 
 class Preconditions(msgspec.Struct, frozen=True):
-    """Both headers, each None if it was not sent. For a missing resource, the methods get the `tag` None."""
+    """Both headers, each None if it was not sent. A `tag` of None means that the resource does not exist."""
 
     if_match: Tags | None = None
     if_none_match: Tags | None = None
@@ -52,7 +52,7 @@ class Preconditions(msgspec.Struct, frozen=True):
         return wanted.is_any or tag in wanted.strong
 
     def none_match(self, tag: bytes | None) -> bool:
-        """Return whether If-None-Match accepts the tag."""
+        """Return whether If-None-Match holds, that is, whether none of its tags matches this one."""
         unwanted = self.if_none_match
         if unwanted is None or tag is None:
             return True

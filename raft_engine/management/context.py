@@ -27,7 +27,7 @@ from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import RefusalCode
 
-_STANDING_MAX_AGE_S: Final = 0.01
+_STATUS_HEADERS_MAX_AGE_S: Final = 0.01
 """Reading the engine's metrics costs more than a read of a key, so the X-Raft headers of key-value
 replies may be this old."""
 _STOPPED_POLL_S: Final = 0.1
@@ -36,6 +36,11 @@ _NODE_POLL_S: Final = 1.0
 """A long poll notices within this time what the engine does not report: an alarm of the node, or
 the endpoint stopping.
 """
+
+
+def _has_valid_credentials(refusal: ProblemError) -> bool:
+    """Return whether a refused client has valid credentials, and only its role is too low."""
+    return refusal.code == "forbidden"
 
 
 class Context:
@@ -56,10 +61,10 @@ class Context:
         # The node's own part of the status when `etag` last looked at it, and how often that part has changed.
         self._node_seen: object = None
         self._node_changes = 0
-        # The cached headers of `standing`, the values that they were built from, and when they expire.
-        self._standing: HeaderList = []
-        self._standing_for: object = None
-        self._standing_until = 0.0
+        # The cached headers of `status_headers`, the values that they were built from, and when they expire.
+        self._status_headers: HeaderList = []
+        self._status_headers_for: object = None
+        self._status_headers_until = 0.0
 
     def raft(self) -> Raft:
         """Return the running engine.
@@ -103,7 +108,7 @@ class Context:
         try:
             check_again(self.node.security, state.headers.authorization, state.role, state.certificate)
         except ProblemError as problem:
-            state.is_known = problem.code == "forbidden"
+            state.is_known = _has_valid_credentials(problem)
             return problem.with_traceback(None)
         return None
 
@@ -117,20 +122,21 @@ class Context:
                 self.node.security, state.headers.authorization, client[0] if client else "", needed, state.certificate
             )
         except ProblemError as problem:
-            state.is_known = problem.code == "forbidden"
+            state.is_known = _has_valid_credentials(problem)
             raise
         state.is_known = True
         return caller
 
-    def knows(self, scope: Scope) -> bool:
+    def may_see_status(self, scope: Scope) -> bool:
         """Return whether the response may include the node's term and leader. If the node has
         tokens, only authenticated clients see them.
         """
         if not self.node.security.tokens:
             return True
         state = state_of(scope)
-        if state.is_known is None and state.fields is not None:
-            with suppress(ProblemError):  # the route has not checked the credentials; this check sets `is_known`
+        is_unchecked = state.is_known is None
+        if is_unchecked and state.fields is not None:
+            with suppress(ProblemError):  # this check sets `is_known`
                 self._identify(scope, Role.MONITOR)
         return bool(state.is_known)
 
@@ -147,18 +153,18 @@ class Context:
             hint = "check the current status before you retry"
             raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, unmet, hint=hint)
 
-    def standing(self, *, fresh: bool = False) -> HeaderList:
+    def status_headers(self, *, fresh: bool = False) -> HeaderList:
         """Return the status headers that every reply has. Unless `fresh` is set, all but
         X-Raft-Applied may be a few milliseconds old.
         """
         now = asyncio.get_running_loop().time()
-        if fresh or now >= self._standing_until:
+        if fresh or now >= self._status_headers_until:
             facts = (*self._term_and_leader(), self.node.cluster_id)
-            if facts != self._standing_for:
-                self._standing = standing_headers(self.node.node_id, *facts)
-                self._standing_for = facts
-            self._standing_until = now + _STANDING_MAX_AGE_S
-        return [*self._standing, (b"x-raft-applied", b"%d" % self.node.store.last_applied.index)]
+            if facts != self._status_headers_for:
+                self._status_headers = standing_headers(self.node.node_id, *facts)
+                self._status_headers_for = facts
+            self._status_headers_until = now + _STATUS_HEADERS_MAX_AGE_S
+        return [*self._status_headers, (b"x-raft-applied", b"%d" % self.node.store.last_applied.index)]
 
     def _term_and_leader(self) -> tuple[Term, NodeId | None]:
         raft = self.node.raft

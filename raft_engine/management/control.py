@@ -135,7 +135,7 @@ class NodeControl(Protocol):
 
     @property
     def set_aside(self) -> SetAside | None:
-        """The attributes of a replicated class whose changes are discarded at present."""
+        """The attributes that some version of a replicated class lacks during a deploy. Changes to them are discarded."""
 
     @property
     def program(self) -> str:
@@ -143,7 +143,7 @@ class NodeControl(Protocol):
 
     @property
     def comparison(self) -> Comparison | None:
-        """The result of the last scrub of the running engine; None if there was none."""
+        """The result of the running engine's last scrub, the periodic check of all data; None if there was none."""
 
     @property
     def application(self) -> Application | None:

@@ -133,6 +133,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         out_of_service=metrics.out_of_service or None,
         scrub=None if node.comparison is None else _scrub_body(node.comparison),
         tls=_tls_body(node.tls, metrics.membership.membership),
+        # The next two fields belong together, and are left out if no wait is measured.
         waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
         stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
         sync_ms=_median_sync_ms(node),

@@ -1,4 +1,4 @@
-"""The parts of an endpoint: its description, a decoded request, and the reply to an action."""
+"""The parts of an endpoint: its description, a decoded request, the reply to an action, and a check of addresses."""
 
 from __future__ import annotations
 
@@ -17,8 +17,11 @@ from raft_engine.management.request_response import DEFAULT_WAIT_S, JSON_BODY_BY
 from raft_engine.types.outcomes import Expectation, TriggerOutcome
 
 ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: schema.ActionReply, 202: schema.ActionReply}
+"""The replies of an action, by status."""
 LEADER_ONLY: Final = ("not_leader", "no_leader", "precondition_failed", "raft_stopped", "shutting_down")
+"""The codes of the problems of an action that only the leader takes."""
 ANY_NODE: Final = ("precondition_failed", "recovering", "blank", "raft_stopped", "shutting_down", "timed_out")
+"""The codes of the problems of an action that any node takes."""
 
 
 class Call(msgspec.Struct, frozen=True):
@@ -26,6 +29,7 @@ class Call(msgspec.Struct, frozen=True):
 
     Attributes:
         path: The parameters in the path.
+        fields: The HTTP headers.
         wait_s: How long to wait for the effect.
     """
 
@@ -56,7 +60,7 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
         headers: The request headers, besides those that any request may have.
         replies: For each status, the type of the JSON body or a media type.
         codes: The possible problems, besides those that any request may have.
-        is_call: Whether this is a call of the application's class. Such calls are data: they are
+        is_method_call: Whether this is a call of the application's class. Such calls are data: they are
             not in the audit log, and they use sessions instead of Idempotency-Key.
     """
 
@@ -69,7 +73,7 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
     headers: tuple[str, ...] = ()
     replies: dict[int, type[msgspec.Struct] | str]
     codes: tuple[str, ...] = ()
-    is_call: bool = False
+    is_method_call: bool = False
 
     @property
     def mutates(self) -> bool:
@@ -103,8 +107,8 @@ class Endpoint(Description, frozen=True, kw_only=True):
         return (*self.query, "expect") if self.mutates else self.query
 
 
-class PlainCall(msgspec.Struct, frozen=True):
-    """A complete request for an endpoint with `is_call`, whose client the fast path has admitted."""
+class FastPathCall(msgspec.Struct, frozen=True):
+    """A complete request for an endpoint with `is_method_call`, whose client the fast path has admitted."""
 
     endpoint: Endpoint
     fields: Fields
@@ -118,8 +122,8 @@ class Routes:
     def __init__(self) -> None:
         self.endpoints: list[Endpoint] = []
 
-    def add(self, route: str, role: Role, summary: str, **fields: Any) -> Callable[[Handler], Handler]:
-        """Return a decorator for the handler of `route`, such as `GET /livez`. `fields` are those of `Endpoint`.
+    def add(self, route: str, role: Role, summary: str, **settings: Any) -> Callable[[Handler], Handler]:
+        """Return a decorator for the handler of `route`, such as `GET /livez`. `settings` are fields of `Endpoint`.
 
         By default, a mutation takes the query parameter `forward`. Its request has the type of the
         handler's parameter `body`, or is a plain `Mutation` if there is no such parameter.
@@ -130,16 +134,16 @@ class Routes:
             body_type = get_type_hints(handler).get("body")
             handle = handler if body_type is None else lambda call: handler(call, call.body)
             if method != "GET":
-                fields.setdefault("request", body_type or schema.Mutation)
-                fields.setdefault("query", ("forward",))
-            self.endpoints.append(Endpoint(method=method, path=path, role=role, summary=summary, handle=handle, **fields))
+                settings.setdefault("request", body_type or schema.Mutation)
+                settings.setdefault("query", ("forward",))
+            self.endpoints.append(Endpoint(method=method, path=path, role=role, summary=summary, handle=handle, **settings))
             return handler
 
         return register
 
-    def action(self, route: str, role: Role, summary: str, **fields: Any) -> Callable[[Handler], Handler]:
+    def action(self, route: str, role: Role, summary: str, **settings: Any) -> Callable[[Handler], Handler]:
         """Return a decorator for a handler that waits for its effect, and replies with `acted`."""
-        return self.add(route, role, summary, query=("wait", "forward"), replies=ACTED, **fields)
+        return self.add(route, role, summary, query=("wait", "forward"), replies=ACTED, **settings)
 
 
 def acted(call: Call, action: str, requested: dict[str, object], outcome: TriggerOutcome) -> Reply:
@@ -159,6 +163,8 @@ def check_address(where: str, raft: str, management: str) -> None:
     host, _, port = raft.rpartition(":")
     if not host or not port.isdecimal() or not 0 < int(port) < 65536:
         raise malformed(f"{where}.raft is not host:port")
-    plain = management.isascii() and management.isprintable() and " " not in management
-    if not plain or not management.startswith(("http://", "https://")) or not management.partition("://")[2].strip("/"):
+    is_one_ascii_word = management.isascii() and management.isprintable() and " " not in management
+    has_scheme = management.startswith(("http://", "https://"))
+    has_host = bool(management.partition("://")[2].strip("/"))
+    if not (is_one_ascii_word and has_scheme and has_host):
         raise malformed(f"{where}.management is not an http(s) URL")

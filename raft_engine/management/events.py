@@ -32,7 +32,8 @@ SIGN_OF_LIFE_S: Final = 15.0
 """The interval of comments when there are no events: proxies close silent connections after 30 s or
 more."""
 
-Event = tuple[str, dict[str, Any]]
+StatusChange = tuple[str, dict[str, Any]]
+"""The kind and the data of a server-sent event."""
 
 
 class EventLog:
@@ -45,7 +46,7 @@ class EventLog:
         self._count = 0
         """The number of the latest event. The first one has the number 1."""
         self._next_change = asyncio.Event()
-        """`_wake` sets this event to wake the listeners, and replaces it with a new one."""
+        """`_wake` sets this signal to wake the listeners, and replaces it with a new one."""
         self._watching: asyncio.Task[None] | None = None
         # An event's id is this name and its number, because the numbers of an earlier process mean nothing here.
         self._process_name = f"{context.node.incarnation[:8]}-{context.node.boot_count}"
@@ -98,13 +99,13 @@ class EventLog:
             await self._context.wait_for_change(etag, SIGN_OF_LIFE_S)
             # read before the status, so that later changes end the next wait
             etag = self._context.etag()
-            now = self._status()
-            for kind, data in differences(before, now):
+            after = self._status()
+            for kind, data in differences(before, after):
                 self._count += 1
                 self._kept.append((self._count, _encode(self._event_id(self._count), kind, data)))
-            if self._kept and now != before:
+            if self._kept and after != before:  # this may wake listeners without a new event; they then wait again
                 self._wake()
-            before = now
+            before = after
             await asyncio.sleep(LOOK_EVERY_S)
 
     def _wake(self) -> None:
@@ -123,24 +124,24 @@ def _encode(event_id: str, kind: str, data: object) -> bytes:
     return b"id: %s\nevent: %s\ndata: %s\n\n" % (event_id.encode(), kind.encode(), msgspec.json.encode(data))
 
 
-def differences(before: dict[str, Any], now: dict[str, Any]) -> Iterator[Event]:
+def differences(before: dict[str, Any], after: dict[str, Any]) -> Iterator[StatusChange]:
     """Yield the events between two statuses, in the order of `KINDS`."""
-    if (before["leader"], before["state"]) != (now["leader"], now["state"]):
-        yield "leader", {"leader": now["leader"], "term": now["term"], "state": now["state"]}
-    if before["term"] != now["term"]:
-        yield "term", {"term": now["term"]}
-    if before["membership"] != now["membership"]:
-        yield "membership", now["membership"]
-    yield from _per_target(before, now, "replication", lambda target: {"state": target["state"]})
-    if before["snapshot"] != now["snapshot"]:
-        yield "snapshot", {"upto": now["snapshot"]}
-    if before["purged"] != now["purged"]:
-        yield "purge", {"upto": now["purged"]}
-    yield from _per_target(before, now, "revert", lambda target: {"armed": target["revert_armed"]})
-    yield from _alarm_events(before["alarms"], now["alarms"])
+    if (before["leader"], before["state"]) != (after["leader"], after["state"]):
+        yield "leader", {"leader": after["leader"], "term": after["term"], "state": after["state"]}
+    if before["term"] != after["term"]:
+        yield "term", {"term": after["term"]}
+    if before["membership"] != after["membership"]:
+        yield "membership", after["membership"]
+    yield from _per_target(before, after, "replication", lambda target: {"state": target["state"]})
+    if before["snapshot"] != after["snapshot"]:
+        yield "snapshot", {"upto": after["snapshot"]}
+    if before["purged"] != after["purged"]:
+        yield "purge", {"upto": after["purged"]}
+    yield from _per_target(before, after, "revert", lambda target: {"armed": target["revert_armed"]})
+    yield from _alarm_events(before["alarms"], after["alarms"])
 
 
-def _alarm_events(old_alarms: list[dict[str, Any]], new_alarms: list[dict[str, Any]]) -> Iterator[Event]:
+def _alarm_events(old_alarms: list[dict[str, Any]], new_alarms: list[dict[str, Any]]) -> Iterator[StatusChange]:
     """Yield an event for each alarm that was raised, and then for each one that has ended."""
     old_names = [_name(alarm) for alarm in old_alarms]
     new_names = [_name(alarm) for alarm in new_alarms]
@@ -158,14 +159,14 @@ def _name(alarm: dict[str, Any]) -> tuple[object, object]:
 
 
 def _per_target(
-    before: dict[str, Any], now: dict[str, Any], kind: str, facts_of: Callable[[dict[str, Any]], dict[str, Any]]
-) -> Iterator[Event]:
+    before: dict[str, Any], after: dict[str, Any], kind: str, facts_of: Callable[[dict[str, Any]], dict[str, Any]]
+) -> Iterator[StatusChange]:
     """Yield an event for each follower whose facts have changed. `facts_of` picks them from its replication status.
 
     A follower that is new in the status gets an event only if one of its facts is set.
     """
     old_targets = before.get("replication") or {}
-    new_targets = now.get("replication") or {}
+    new_targets = after.get("replication") or {}
     for node_id, target in new_targets.items():
         facts = facts_of(target)
         if node_id in old_targets:

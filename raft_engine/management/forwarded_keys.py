@@ -65,7 +65,7 @@ class KeyForwarder(WriteForwarder):
         """
         try:
             return await self.write(data, timeout_s)
-        except ForwardingRefusedError as error:
+        except ForwardingRefusedError as error:  # its text begins with the leader's address
             detail = f"node {self.raft.node_id} does not lead, and the leader at {error}"
             hint = "send the write to the leader; a leader accepts forwarded writes of keys from version 0.6 on"
             return Refusal(RefusalCode.NOT_LEADER, detail, hint=hint)
@@ -73,7 +73,7 @@ class KeyForwarder(WriteForwarder):
             return None if error.refusal.code is RefusalCode.TIMED_OUT else error.refusal
         except (ForwardToLeader, Overloaded) as error:
             return error.refusal
-        except Rejected as error:
+        except Rejected as error:  # the leader has answered `TARGET_REFUSED`; see `take_forwarded`
             raise Damaged(str(error), path="the leader's key-value store") from error
 
     async def _write_here(self, data: bytes) -> WriteOutcome:
@@ -106,7 +106,11 @@ class KeyForwarder(WriteForwarder):
 def take_forwarded(
     raft: Raft | None, store: KeyValueStore, data: bytes, done: Callable[[WriteOutcome | Refusal], None]
 ) -> None:
-    """Write a command that another node has forwarded, or refuse it. `raft` is None while the engine is stopped."""
+    """Write a command that another node has forwarded, or refuse it. `raft` is None while the engine is stopped.
+
+    Both refusals mean that nothing was written. After `NO_LEADER`, the sender may try again with the next leader.
+    `TARGET_REFUSED` is final, and the sender reports it as `Damaged`.
+    """
     if raft is None:
         done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
         return

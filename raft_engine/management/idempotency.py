@@ -29,23 +29,24 @@ class Replays:
         self._replies: OrderedDict[bytes, tuple[bytes, Reply]] = OrderedDict()
         """The fingerprint and the reply of each answered request, by its key."""
 
-    def begin(self, key: bytes, *what: bytes) -> Reply | None:
+    def begin(self, key: bytes, *request_parts: bytes) -> Reply | None:
         """Return the first reply if this request was answered before. Otherwise the request counts
         as in progress until `end`.
 
         Args:
-            what: Everything that distinguishes this request from others.
+            request_parts: Everything that distinguishes this request from others.
 
         Raises:
             ProblemError: The key belongs to another request, or the first request is still in
                 progress.
         """
-        fingerprint = sha256(b"\0".join(sha256(part).digest() for part in what)).digest()
-        first_fingerprint = self._running.get(key)
+        fingerprint = sha256(b"\0".join(sha256(part).digest() for part in request_parts)).digest()
         reply: Reply | None = None
-        if first_fingerprint is None and key in self._replies:
+        if key in self._running:
+            first_fingerprint = self._running[key]
+        elif key in self._replies:
             first_fingerprint, reply = self._replies[key]
-        if first_fingerprint is None:
+        else:
             self._running[key] = fingerprint
             return None
         if first_fingerprint != fingerprint:

@@ -85,7 +85,10 @@ class KeptBackup:
         for this range, if known.
         """
         with self._in_use():
-            while wanted and (data := first_part or await self.part(wanted)):
+            while wanted:
+                data = first_part or await self.part(wanted)
+                if not data:
+                    break  # the backup ends before the range does
                 for offset in range(0, len(data), PIECE_BYTES):
                     yield data[offset : offset + PIECE_BYTES]
                     await asyncio.sleep(0)
@@ -118,7 +121,7 @@ class KeptBackup:
 
 
 class KeptBackups:
-    """Manages the current backup. Used on the event loop."""
+    """Keeps a node's backups, one at a time. Used on the event loop."""
 
     def __init__(self) -> None:
         self._kept: KeptBackup | None = None
@@ -146,7 +149,7 @@ class KeptBackups:
         return kept
 
     def find(self, backup_id: str) -> KeptBackup:
-        """Return the backup with this id.
+        """Return the backup with this id. A failed backup is returned too, so that `ready` can raise its error.
 
         Raises:
             ProblemError: There is no such backup (`backup_not_found`).

@@ -1,7 +1,7 @@
 """A logging handler that never waits for the reader of the log.
 
-`logging.handlers.QueueHandler` limits the number of records instead of their size, drops the newest
-records, and its listener cannot be stopped while it is blocked.
+`logging.handlers.QueueHandler` is not used, because it limits the number of records instead of their size,
+it drops the newest records, and its listener cannot be stopped while it is blocked.
 
 The handler queues up to 4 MiB of lines, and then drops the oldest ones. Their number appears in the log
 and in the metric `raft_log_lines_dropped_total`. Before the node exits, it waits up to 2 seconds for the
@@ -81,7 +81,8 @@ class LogWriter(logging.Handler):
             notice = self._notice(missing) if missing else b""
             try:
                 # Only a write to a file is watched for a stalled disk. A pipe or a terminal may just not be read.
-                with DiskCall(None) if stat.S_ISREG(os.fstat(self._descriptor).st_mode) else nullcontext():
+                is_file = stat.S_ISREG(os.fstat(self._descriptor).st_mode)
+                with DiskCall(path=None) if is_file else nullcontext():
                     self._write_all(notice + b"".join(lines))
                 self._reported += missing
             except OSError:
@@ -98,7 +99,9 @@ class LogWriter(logging.Handler):
             self._changed.wait_for(lambda: self._queue or self._is_closed)
             lines: list[bytes] = []
             size = 0
-            while self._queue and (not lines or size + len(self._queue[0]) <= select.PIPE_BUF):
+            while self._queue:
+                if lines and size + len(self._queue[0]) > select.PIPE_BUF:  # the first line is taken however long it is
+                    break
                 lines.append(self._queue.popleft())
                 size += len(lines[-1])
             self._queued_bytes -= size

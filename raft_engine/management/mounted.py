@@ -48,8 +48,11 @@ class MountedApp:
         if self._home.is_current:
             await self._app(_below_root(scope), receive, send)
             return
-        # The endpoint runs on the engine's loop, but `receive` and `send` must run on the loop of the server.
-        server_loop = Home()
+        await self._serve_on_engine_loop(scope, receive, send)
+
+    async def _serve_on_engine_loop(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run the endpoint on the engine's loop, while `receive` and `send` still run on the loop of the server."""
+        server_loop = Home()  # a new `Home` stands for the loop that is running
 
         # `Home.run` needs coroutines, whereas a server's `receive` and `send` may return any awaitable.
         async def receive_coroutine() -> Any:

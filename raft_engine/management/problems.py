@@ -42,7 +42,8 @@ _log = logging.getLogger(__name__)
 
 PROBLEM_JSON: Final = b"application/problem+json"
 _TYPE_PREFIX: Final = "urn:raft-engine:problem:"
-
+_REVEALING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
+"""The codes whose detail says something about the node. An unauthenticated client gets the title instead."""
 
 IF_IT_LASTS: Final = run("if it persists, see GET /v1/cluster, or find the cause with", "raftctl doctor")
 """The hint if other nodes do not answer."""
@@ -244,10 +245,6 @@ def _fatal_problem(error: Fatal) -> ProblemError:
     return ProblemError("fatal", str(error), hint=FAILURE_HINT)
 
 
-_REVEALING: Final = frozenset({"not_ready", "other_cluster", "other_node"})
-"""The codes whose detail says something about the node. An unauthenticated client gets the title instead."""
-
-
 def leader_body(metrics: RaftMetrics, leader: NodeId | None, tls: NodeTls | None) -> schema.LeaderBody | None:
     """Return the leader, with its management address if the membership has one."""
     if leader is None or leader == NOBODY:
@@ -273,7 +270,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
 
     leader = leader_body(metrics, problem.leader or metrics.leader, tls)
     hint = problem.hint or _usual_hint(problem.code, leader)
-    if isinstance(hint, Hint):
+    if isinstance(hint, Hint):  # a `str` that also has steps, whose commands can name this node
         hint = for_node(hint, metrics.me.node_id)
     return msgspec.structs.replace(
         _basic_body(problem, problem.detail, hint),

@@ -44,7 +44,7 @@ class Readiness:
         """Return why the node is not ready, or None if it is ready."""
         node = self._node
         reason = _why_not_serving(node)
-        if reason is not None or node.raft is None:
+        if reason is not None or node.raft is None:  # a stopped engine is a reason too, which mypy cannot see
             self._forget()
             return reason
         read = self._current_read(node.raft)
@@ -87,7 +87,7 @@ class Readiness:
         def done(outcome: Outcome) -> None:
             settle(read, isinstance(outcome, ReadOutcome))
 
-        self._ticket = raft.submit_read(False, _CATCH_UP_MS, done)
+        self._ticket = raft.submit_read(lease=False, wait_ms=_CATCH_UP_MS, done=done)
         return read
 
     def _forget(self) -> None:
@@ -111,7 +111,9 @@ def _why_not_serving(node: NodeControl) -> str | None:
         return f"the node is recovering until its log holds entry {metrics.recovery.until.index}: {metrics.recovery.reason}"
     if metrics.out_of_service:
         return metrics.out_of_service
-    if metrics.held_up_by:  # a stalled disk counts only while entries wait for it, because all disks may be slow together
+    # All disks may be slow at the same time, and all nodes would then be unready. So a stalled disk counts only while
+    # entries wait for it, which is when `held_up_by` is set.
+    if metrics.held_up_by:
         return metrics.held_up_by
     if metrics.leader is None:
         return "no leader is known"

@@ -408,9 +408,9 @@ PLAIN_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-conten
 
 
 def standing_headers(node_id: NodeId, term: Term, leader: NodeId | None, cluster_id: str) -> HeaderList:
-    """Return the *standing* headers, which every reply has, except X-Raft-Applied.
+    """Return the *standing* headers, which every reply has.
 
-    X-Raft-Leader is 0 if no leader is known.
+    X-Raft-Applied is not in the returned list. X-Raft-Leader is 0 if no leader is known.
     """
     cluster = [(b"x-raft-cluster", cluster_id.encode())] if cluster_id else []
     return [

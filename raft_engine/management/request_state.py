@@ -48,7 +48,7 @@ class RequestState(msgspec.Struct):
         change: The line of the audit log that still needs its result.
         stream: The content type of the reply, once the reply has begun as a stream.
         revoked: The refusal to send, if the request is a read that was cancelled because its client lost access.
-        answering: The task that sends the refusal, if the request is a change whose client lost access. The
+        refusal_task: The task that sends the refusal, if the request is a change whose client lost access. The
             change itself goes on, but its handler's reply is dropped.
     """
 
@@ -66,7 +66,7 @@ class RequestState(msgspec.Struct):
     change: Change | None = None
     stream: bytes | None = None
     revoked: ProblemError | None = None
-    answering: asyncio.Task[None] | None = None
+    refusal_task: asyncio.Task[None] | None = None
 
     @property
     def headers(self) -> Fields:

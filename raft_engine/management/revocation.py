@@ -27,8 +27,9 @@ CHANGE_GRACE_S: Final = DEFAULT_WAIT_S
 class OpenRequests:
     """The requests whose reply has not begun, or is a stream.
 
-    When this class cancels a request, it sets `revoked` in the request's state. For a change, it
-    sets `answering` to the task that replies in place of a change's handler.
+    Two fields of a request's state say what became of it when its client lost access. A read is
+    cancelled, and `revoked` says why. A change continues, and `refusal_task` replies in
+    place of its handler.
     """
 
     def __init__(self, context: Context, refuse: Callable[[Scope, Send, ProblemError], Coroutine[Any, Any, None]]) -> None:
@@ -73,7 +74,7 @@ class OpenRequests:
         unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
         # The refusal must not end the change in the audit log. The handler will do that, with the real result.
         without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
-        state.answering = asyncio.get_running_loop().create_task(self._refuse(without_change, send, unknown))
+        state.refusal_task = asyncio.get_running_loop().create_task(self._refuse(without_change, send, unknown))
 
 
 def _changes_nothing(scope: Scope) -> bool:

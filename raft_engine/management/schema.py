@@ -2,7 +2,7 @@
 
 Requests refuse unknown fields, so that a misspelt option is not silently ignored. Replies may get
 new fields. Log ids are `{term, node_id, index}`, or null for "before the log". This module imports
-nothing of the engine, so it can be copied into a client.
+only a few plain data types from the engine, so it can be copied into a client together with those.
 Source: RFC 9457 for problems.
 """
 
@@ -300,9 +300,12 @@ class BarrierRequest(Mutation, frozen=True, kw_only=True):
 
 
 class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
-    """A request that tells a node its side in a rebuild, which begins with the next digest. The `source` will send
-    its state. It keeps the state that it reads for the digest for a minute, so that it need not check that state
-    again. The `target` will be rebuilt. It postpones its digest until the digest is requested, or for 30 s.
+    """A request that tells a node its side in a rebuild, which begins with the next digest.
+
+    The `source` will send its state. It keeps the state that it reads for the digest for a minute, so that it need
+    not check that state again.
+
+    The `target` will be rebuilt. It postpones its digest until the digest is requested, or for 30 s.
     """
 
     side: Literal["source", "target"]

@@ -41,7 +41,7 @@ class Counts(NamedTuple):
     log_bytes: int | None = None
 
 
-async def ask(store: KeyValueStore, read: Callable[[], T]) -> T:
+async def read_off_loop(store: KeyValueStore, read: Callable[[], T]) -> T:
     """Return the result of `read`, which lists or counts keys."""
     return await in_thread(read) if store.is_on_disk else read()
 
@@ -67,11 +67,11 @@ class CountsReader:
 
         async def refresh() -> None:
             free_bytes = await in_thread(self._free_bytes)
-            self.last = await ask(store, lambda: _count(store, cluster_id, free_bytes))
+            self.last = await read_off_loop(store, lambda: _count(store, cluster_id, free_bytes))
 
         if self._is_reading:
             await self._wait_until_due()
-        if not self._is_reading:
+        if not self._is_reading:  # an earlier read may have ended during the wait
             self._reading = loop.create_task(refresh())
             self._due = loop.time() + COUNTING_S
         await self._wait_until_due()
@@ -125,9 +125,9 @@ def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
     """Refuse a write that needs damaged data, on a damaged node that still serves.
 
     Once such an entry is in the log, the node could neither skip it nor apply it. In a file with page
-    checksums, every write needs the page of its key. In an older file, damage affects single rows, so an
-    unconditional write repairs its key, and only a condition needs the old row. A node that is out of
-    service needs no check, because its engine refuses every write.
+    checksums, every write needs the page of its key. In an older file without them, damage affects single
+    rows, so an unconditional write repairs its key, and only a condition needs the old row. A node that is
+    out of service needs no check, because its engine refuses every write.
 
     Raises:
         Damaged: Nothing was written.
@@ -138,13 +138,13 @@ def check_can_apply(raft: Raft, store: KeyValueStore, data: bytes) -> None:
     if not isinstance(command, Command):
         return
     for operation in command.operations:
-        if store.verifies_absence:
+        if store.verifies_absence:  # the file has page checksums
             store.get(operation.key)  # raises Damaged if the key's page is damaged
         elif operation.condition is not None and store.get(operation.key) is None:
             check_absence_is_proved(store)  # the key may be lost instead of absent
 
 
-async def fetch(store: KeyValueStore, key: bytes) -> None:
+async def prefetch(store: KeyValueStore, key: bytes) -> None:
     """Load an item into memory for the next `store.get`, if that call might otherwise wait for a disk."""
     if store.is_slow and not store.is_cached(key):
         with contextlib.suppress(Exception):  # the next read reports the error

@@ -5,7 +5,14 @@ a client. That member also puts its own time into the entry, so a client's clock
 the state.
 
 A call arrives in the exact or the plain form (codec.py). It is checked against the *program* of each
-member, which describes that member's version of the class (program.py).
+member, which describes that member's version of the class (program.py). A class that was given to `prepare_deploy`
+counts as one more member, with the id `EXPECTED`.
+
+The *version of the state* is another matter. It is the version of the recipes that all members know:
+
+- From 3 (`is_exact`), snapshots keep all types. Calls are still plain.
+- From 4 (`is_recorded`), the members' programs are recorded, and calls may be exact.
+- From 5 (`TRACKED`), a program also lists the attributes that a command changes through helper functions.
 """
 
 from __future__ import annotations
@@ -83,26 +90,43 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
         method = plain_method(codec, call, members, is_command=True)
         exact = _made_exact(codec, method, call, data, members) if state.is_recorded else None
         if exact is None:
-            # The entry stays plain. Its arguments keep their bytes, and only its time is replaced.
-            _check_versions(state, method, members)
-            _, _, encoded_arguments = _decode_raw(data)
-            return msgspec.msgpack.encode((call.name, now_ms, encoded_arguments))
+            return _plain_entry(state, method, call, data, members, now_ms)
         call = exact
     elif call.name in (EXPECTATION, RESET.name):
         return _built_in_entry(state, call, now_ms)
     elif not state.is_recorded:
         raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
     elif state.keeps_plain_calls:
-        has_plain_form = getattr(state.commands.get(call.name), "recipes_since", 1) <= PLAIN_VERSION
-        if has_plain_form:
-            raise PlainOnly(KEEPS_PLAIN)
-        # A plain result tells the client that the cluster keeps plain calls, which decides how its locks behave.
-        call = msgspec.structs.replace(call, wants_plain=True)
+        call = _with_plain_result(state, call)
 
     check_fit(codec, call, members, is_command=True)
     _check_versions(state, state.commands[call.name], members)
     set_aside = _attributes_to_set_aside(state, call.name, members)
     return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=set_aside).encoded()
+
+
+def _plain_entry(
+    state: State, method: Method[..., Any], call: Call, data: bytes, members: Collection[int], now_ms: int
+) -> bytes:
+    """Return the entry for a call that stays plain. Its arguments keep their bytes, and only its time is replaced."""
+    _check_versions(state, method, members)
+    _, _, encoded_arguments = _decode_raw(data)
+    return msgspec.msgpack.encode((call.name, now_ms, encoded_arguments))
+
+
+def _with_plain_result(state: State, call: ExactCall) -> ExactCall:
+    """Admit an exact call to a cluster that keeps plain calls, and mark it so that its result is plain.
+
+    A client learns from the form of a result whether the cluster keeps plain calls. It needs to know, because its
+    locks then behave as they did before 0.4.0.
+
+    Raises:
+        PlainOnly: The command has a plain form, or this member does not know the command.
+    """
+    command = state.commands.get(call.name)
+    if command is None or command.recipes_since <= PLAIN_VERSION:
+        raise PlainOnly(KEEPS_PLAIN)
+    return msgspec.structs.replace(call, wants_plain=True)
 
 
 def _built_in_entry(state: State, call: ExactCall, now_ms: int) -> bytes:
@@ -145,12 +169,13 @@ def _attributes_to_set_aside(state: State, command: str, members: Collection[int
 def _check_effect_is_kept(state: State, command: str, programs: dict[int, Program]) -> None:
     """Raise `NotYetSupported` if the effect of a command depends on an attribute that one of the programs lacks."""
     changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
-    # Before version 5 of the recipes, programs omit the changes made by helper functions, so the sets may be incomplete.
-    if state.version >= TRACKED:
+    are_changes_complete = state.version >= TRACKED  # earlier programs omit what helper functions change
+    if are_changes_complete:
+        # Suppose that one version of the class changes {total}, and another changes {total, audit}. Setting `audit`
+        # aside then leaves the whole effect of the first version.
         changed_by_all = set.intersection(*changes_per_program)
-        if changed_by_all in changes_per_program:
-            # One version of the class changes nothing else. The other versions only add to its effect, and their
-            # additions may be set aside.
+        one_changes_only_those = changed_by_all in changes_per_program
+        if one_changes_only_those:
             return
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
@@ -285,16 +310,20 @@ def _check_versions(state: State, method: Method[..., Any], members: Collection[
     with `recipes_since`, unless the state itself (`CLUSTER`) has already reached that version.
     """
     versions = state.versions
-    if method.since == 1 and method.recipes_since <= versions.get(CLUSTER, 1):
+    needs_no_reports = method.since == 1 and method.recipes_since <= versions.get(CLUSTER, 1)
+    if needs_no_reports:
         return
-    if state.is_exact:  # once the state is exact, a member without a report is still joining
+    if state.is_exact:  # from version 3 on, a member that has not reported its recipes is still joining
         members = [node for node in members if -node in versions]
+
     with_older_commands = sorted(node for node in members if versions.get(node, 1) < method.since)
     if with_older_commands:
         raise NotYetSupported(
             f"{method.name} needs version {method.since} on every member; not yet on {node_list(with_older_commands)}"
         )
-    if versions.get(CLUSTER, 0) >= method.recipes_since:
+
+    all_know_recipes = versions.get(CLUSTER, 0) >= method.recipes_since
+    if all_know_recipes:
         return
     with_older_recipes = sorted(node for node in members if versions.get(-node, 1) < method.recipes_since)
     if with_older_recipes:

@@ -1,8 +1,12 @@
 """The entries that a member writes by itself: its versions, its program, and the ages of leases.
 
+Unless it says otherwise, a *version* here is a version of this package's entries (`RECIPES_VERSION`),
+and not one of the application. `State.versions` records which version each member knows, and, under the
+key `CLUSTER`, which version the whole cluster uses.
+
 A member first reports the versions that it knows, in a form that all releases read. Once every
-member has reported version 4, each member announces its program. The first announcement begins
-version 4 of the state, by setting the version of the id 0 to 4.
+member has reported version 4 (`RECORDED`), each member announces its program. The first announcement
+moves the cluster to version 4.
 
 state.py explains the reports. The other entries are calls in the plain form (codec.py), with the
 following names and arguments:
@@ -33,7 +37,7 @@ from raft_engine.errors import RaftError, Rejected, WaitTimeout
 from raft_engine.recipes.calls import PLAIN_VERSION, encode_call
 from raft_engine.recipes.first_values import Announcement, Deployment, unsettled_values
 from raft_engine.recipes.leases import Lease
-from raft_engine.recipes.program import Program
+from raft_engine.recipes.program import Program, Programs
 from raft_engine.recipes.removing import check_removal
 from raft_engine.recipes.set_aside import set_aside
 from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
@@ -45,11 +49,14 @@ RECIPES_VERSION: Final = TRACKED
 """The version of this package's entries.
 
 - Version 1 has commands.
-- Version 2 adds sessions, and locks with a queue.
-- Version 3 adds exact snapshots, and claims.
-- Version 4 adds exact calls, programs, and the ages of leases.
-- Version 5 adds the hashes of the members' code, all attributes to programs, and `prepare_deploy`.
+- Version 2 (`SORTED`) adds sessions, and locks with a queue.
+- Version 3 (`EXACT`) adds exact snapshots, and claims.
+- Version 4 (`RECORDED`) adds exact calls, programs, and the ages of leases.
+- Version 5 (`TRACKED`) adds the hashes of the members' code, all attributes to programs, and `prepare_deploy`.
 """
+_PLAIN_CALLS: Final = PLAIN_VERSION
+_EXACT_CALLS: Final = RECORDED
+"""The two forms of calls. A report gives each as the number of a version that uses it."""
 REPORT: Final = ""
 ANNOUNCEMENT: Final = "-program"
 DEPLOYMENT: Final = "-deployment"
@@ -74,6 +81,9 @@ class Report(msgspec.Struct, frozen=True):
     """The arguments of a node's report of its version (see `Replicated.raft_versions`).
 
     Version 3 of the state begins with the first report after which all `members` know that version.
+
+    Attributes:
+        node: The key in `State.versions` that the report sets. Only one kind of key is a plain node id.
     """
 
     node: int
@@ -147,14 +157,17 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
         return []
     if not state.is_recorded:
         # An upgrade is under way. One member records that the cluster keeps plain calls.
-        return [] if CALLS in versions else [Report(CALLS, PLAIN_VERSION)]
+        return [] if CALLS in versions else [Report(CALLS, _PLAIN_CALLS)]
+
     # A member's *wish* is the form of calls that it asks for. It is stored under `CALLS` plus the member's id.
-    own_wish = RECORDED if state.asks_for_exact_calls else PLAIN_VERSION
-    wishes = {own_wish if member == node else versions.get(CALLS + member) for member in members}
-    if wishes == {RECORDED}:
-        return [Report(CALLS, RECORDED)]  # all members ask for exact calls, so the cluster switches to them
-    is_own_wish_reported = versions.get(CALLS + node, PLAIN_VERSION) == own_wish
-    return [] if is_own_wish_reported else [Report(CALLS + node, own_wish)]
+    own_wish = _EXACT_CALLS if state.asks_for_exact_calls else _PLAIN_CALLS
+    others_wish_exact = all(versions.get(CALLS + member) == _EXACT_CALLS for member in members if member != node)
+    if own_wish == _EXACT_CALLS and others_wish_exact:
+        return [Report(CALLS, _EXACT_CALLS)]  # this report switches the cluster to exact calls
+    own_wish_key = CALLS + node
+    if versions.get(own_wish_key, _PLAIN_CALLS) == own_wish:
+        return []
+    return [Report(own_wish_key, own_wish)]
 
 
 def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
@@ -203,7 +216,7 @@ class Announcer:
         """Whether a call has waited for the other members' reports since the engine started."""
         self._logged: SetAside | None = None
         """The set-aside attributes that the log was last told of, so that each change is logged once."""
-        self._ready_with: object = None
+        self._ready_with: tuple[Collection[int], Programs, dict[int, int]] | None = None
         """The members, programs and versions with which this node was last found to be ready."""
 
     def _is_due(self, raft: ServiceRaft) -> bool:
@@ -221,6 +234,7 @@ class Announcer:
         """Write each entry when it is due, until the engine stops."""
         self._has_waited = False
         has_reported = False
+        was_check_slow = False
         pause_s = PAUSE_S
         while not raft.is_closed:
             try:
@@ -228,20 +242,30 @@ class Announcer:
                     await self._report(raft)
                     has_reported = True
                 self._log_set_aside(raft)
-                spent_s = await self._do_periodic_work(raft, takes_long=pause_s > PAUSE_S)
-                pause_s = max(PAUSE_S, BUSY_PAUSE * spent_s)
-                if not self._state.is_recorded and not self._is_due(raft):
-                    # Pause as usual, but wake up as soon as the other members' reports make an entry due.
-                    await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
-                    continue
+                check_s = await self._do_periodic_work(raft, checks_in_thread=was_check_slow)
+                was_check_slow = BUSY_PAUSE * check_s > PAUSE_S
+                pause_s = max(PAUSE_S, BUSY_PAUSE * check_s)
+                await self._pause(raft, pause_s)
             except WaitTimeout:
-                continue  # the wait has taken the place of the pause
+                pass  # the pause is over
             except Rejected:
                 logger.exception(
                     "the leader rejected the description of the replicated class that node %s sent", raft.node_id
                 )
-            except RaftError:
-                pass  # the next round tries again, unless the engine has stopped
+                await asyncio.sleep(pause_s)
+            except RaftError:  # the next round tries again, unless the engine has stopped
+                await asyncio.sleep(pause_s)
+
+    async def _pause(self, raft: ServiceRaft, pause_s: float) -> None:
+        """Pause between two rounds. Before version 4, wake up as soon as the others' reports make an entry due.
+
+        Raises:
+            WaitTimeout: The pause waited for these reports, and has lasted its full time.
+        """
+        awaits_reports = not self._state.is_recorded and not self._is_due(raft)
+        if awaits_reports:
+            await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
+        else:
             await asyncio.sleep(pause_s)
 
     def _log_set_aside(self, raft: ServiceRaft) -> None:
@@ -267,14 +291,14 @@ class Announcer:
             if not entries or not self._is_due(raft):
                 return
 
-    async def _do_periodic_work(self, raft: ServiceRaft, *, takes_long: bool) -> float:
+    async def _do_periodic_work(self, raft: ServiceRaft, *, checks_in_thread: bool) -> float:
         """Do the periodic work, and return the CPU time that the check of the leases took.
 
         The work is to drop old results, to record the ages of the leases if this node leads, and to take
         a snapshot if the state wants one.
 
         Args:
-            takes_long: Whether the previous check was slow, so that this one should run in a thread.
+            checks_in_thread: Whether to keep the check off the event loop, because the previous one was slow.
         """
         state = self._state
 
@@ -284,7 +308,7 @@ class Announcer:
             due_note = state.leases.due_note(self._leases())
             return due_note, time.thread_time() - begun
 
-        note, spent_s = await raft.look(InThread(check) if takes_long else check)
+        note, spent_s = await raft.look(InThread(check) if checks_in_thread else check)
         if note is not None and state.is_recorded and raft.is_leader:
             await raft.client_write(entry_of(TIME_NOTE, note))
         if state.wants_snapshot:
@@ -320,10 +344,14 @@ class Announcer:
         # While the programs differ, each call first catches up with the log. Otherwise a node that lags
         # could miss the end of a deploy, and set aside attributes that all members have by now.
         is_mixed = _programs_differ(self._state, members_of(raft))
-        if self._has_waited and not self._is_due(raft) and not is_mixed:
+        must_wait = not self._has_waited or self._is_due(raft) or is_mixed
+        if must_wait:
+            await self._catch_up_and_await_announcement(raft, timeout_s)
+        else:
             self._ready_with = situation
-            return
 
+    async def _catch_up_and_await_announcement(self, raft: ServiceRaft, timeout_s: float) -> None:
+        """Catch up with the log, and wait until `run` has written the entries that are due. See `until_ready`."""
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         await raft.read(lambda _: None, timeout_s=timeout_s)  # catch up with the log
@@ -349,4 +377,4 @@ class Announcer:
         members = members_of(raft)
         if state.all_know(RECORDED, members):
             return all(node in state.programs.of_members for node in members)
-        return state.all_know(2, members)
+        return state.all_know(SORTED, members)

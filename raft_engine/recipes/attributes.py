@@ -21,6 +21,7 @@ RESERVED: Final = frozenset(
     | {"restore", "snapshot", "watch_failure"}
 )
 ENGINES_NUMBERS: Final = {"index": "the index of the current entry", "now_ms": "the time of the current command"}
+"""The attributes that the engine sets before each command, and what each holds."""
 LOCAL_HINT: Final = "if the attribute belongs to this process alone, name it in raft_local"
 
 
@@ -38,6 +39,7 @@ def check_definition(cls: type, base: type) -> None:
         warnings.warn(f"{cls.__name__}.index is set to {ENGINES_NUMBERS['index']} before each command", stacklevel=3)
     _check_recipes_names(cls, {*annotations, *vars(cls)})
     own_check = vars(cls).get("check")
+    # `__get__` binds the function, so that `takes_data` sees its parameters without `self`.
     if isinstance(own_check, FunctionType) and not takes_data(own_check.__get__(cls)):
         raise TypeError(f"{cls.__name__}.check: the engine calls this method with each write; choose another name")
 
@@ -121,6 +123,7 @@ def _may_be_kept(cls: Any) -> bool:
     is_general = cls in (object, type, UnionType) or cls.__module__ in ("typing", "numbers", "collections.abc")
     if is_general:
         return not issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable)
+    # Patterns and URLs have kinds for the sake of the fields of Pydantic models, and do not count here.
     has_kind = kind_of(cls) not in (None, PATTERN, URL)
     if has_kind or cls in SCALARS or is_typeddict(cls):
         return True

@@ -1,4 +1,9 @@
-"""The HTTP connections of an asyncio client. Only such a client imports this module, as aiohttp loads slowly."""
+"""The HTTP connections of an asyncio client. Only such a client imports this module, as aiohttp loads slowly.
+
+Connections must be closed before their event loop ends, and asyncio has no hook for that. But it closes every
+suspended async generator when the loop shuts down, or earlier if the generator is garbage-collected. So each
+loop's connector lives inside such a generator, and dropping the generator closes the connections.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYT
 
 CLOSE_AFTER_S: Final = 5.0
 """How long the connections of a client stay open after the client was garbage-collected."""
-_TAKEN: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
+_TRANSPORTS_OF_REQUEST: Final[ContextVar[list[asyncio.Transport]]] = ContextVar("taken")
 """The connections that were used for this task's request. `_Connector.connect` fills the list, and
 `AwaitedPool.request` ends by aborting those that are closing.
 """
@@ -61,11 +66,13 @@ class AwaitedPool:
         is_large = len(body) > SEND_BYTES
         data = io.BytesIO(body) if is_large else body
         total_s = 2 * reply_s if is_large else None
+        # aiohttp rounds a timeout above `ceil_threshold` up to a whole second.
         timeout = aiohttp.ClientTimeout(total=total_s, connect=connect_s, sock_read=reply_s, ceil_threshold=math.inf)
-        taken: list[asyncio.Transport] = []
-        _TAKEN.set(taken)
+        transports: list[asyncio.Transport] = []
+        _TRANSPORTS_OF_REQUEST.set(transports)
         try:
             async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
+                # `RAFT_HEADERS` has the order of the remaining fields of `Response`.
                 return Response(got.status, await got.read(), *map(got.headers.get, RAFT_HEADERS))
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL, UnicodeError) as error:
             raise NotSentError(str(error.__cause__ or error) or "timed out") from error
@@ -74,14 +81,15 @@ class AwaitedPool:
             raise NoResponseError(str(error) or "timed out") from error
         except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
             self.drop_idle()
+            # The `repr` of this error may show the token. So only its name is kept, and the error for the caller is
+            # raised below, outside this block, where it gets no `__context__`.
             error_name = type(error).__name__
         finally:
-            for transport in taken:
+            for transport in transports:
                 if transport.is_closing():  # an orderly close waits for the server, and could outlast the event loop
                     with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
                         transport.abort()
-        # Only the last `except` gets here. Raising outside it drops aiohttp's error, whose `repr` may show the token.
-        raise NoResponseError(error_name)
+        raise NoResponseError(error_name)  # only the last `except` gets here
 
     def drop_idle(self) -> None:
         """Make the next requests use new connections."""
@@ -116,12 +124,19 @@ def _close(sessions: _Sessions, pid: int) -> None:
     """Close the connections of a client that is no longer used, unless they belong to a parent process."""
     for loop, (session, generator) in sessions.copy().items():
         session.detach()  # otherwise aiohttp logs an error if the loop never runs again
-        # Close after a delay. A client is often dropped just before its loop stops, which would
-        # cancel the closing. In that case the loop's own shutdown closes the connections.
         if pid == os.getpid():
-            with contextlib.suppress(RuntimeError):
-                last_reference = [generator]  # clearing the list drops the generator, which closes the connections
-                loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, last_reference.clear)
+            _drop_later(loop, generator)
+
+
+def _drop_later(loop: asyncio.AbstractEventLoop, generator: object) -> None:
+    """Keep a generator for `CLOSE_AFTER_S`, and then drop it, which closes its connections.
+
+    A client is often dropped just before its loop stops, which would cancel a closing that began at once. With
+    the delay, the generator is still suspended at that point, and the loop's own shutdown closes it.
+    """
+    last_reference = [generator]
+    with contextlib.suppress(RuntimeError):  # the loop is closed
+        loop.call_soon_threadsafe(loop.call_later, CLOSE_AFTER_S, last_reference.clear)
 
 
 class _Resolver(AbstractResolver):
@@ -171,7 +186,7 @@ class _Connector(aiohttp.TCPConnector):
         while True:
             connection = await super().connect(*args, **kwargs)
             if (transport := connection.transport) is not None:
-                _TAKEN.get().append(transport)
+                _TRANSPORTS_OF_REQUEST.get().append(transport)
             generation = self._generation_of.get(connection.protocol)
             is_new = generation is None
             if is_new:

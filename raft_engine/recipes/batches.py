@@ -3,7 +3,7 @@
 An HTTP request costs the client and the member several times what the call inside it costs. Waiting
 for further calls would delay a lone caller, so a call is sent at once if no request is in progress.
 Calls that arrive during a request queue up. When the request ends, the first queued caller sends
-the whole queue as one batch and hands each caller its answer. No thread or task exists for this.
+the whole queue as one batch and hands each caller its answer. No thread or task serves the queue.
 
 A request counts as in progress until each of its callers has taken its answer. Otherwise the first
 of them would send its next call alone, and the others would have to wait for that request.
@@ -27,7 +27,7 @@ QUEUE_S: Final = 0.02
 """The longest time that batching adds to the duration of a call."""
 
 _REQUEST: Final = object()
-"""Stands for the request itself in `_Caller.unfinished`."""
+"""Stands for the request itself in `_Caller.open_parts`."""
 
 Call = TypeVar("Call")
 Answer = TypeVar("Answer")
@@ -44,10 +44,13 @@ class _Caller(Generic[Call, Answer]):
     def __init__(self, call: Call, style: Style) -> None:
         self.call = call
         self.signal = style.signal()
-        self.unfinished: set[object] | None = None
-        """The parts of this call's batch that have not ended, or None while the call is queued.
+        """Is set when the answer has arrived, or when it is this caller's turn to send the queue."""
+        self.open_parts: set[object] | None = None
+        """The parts of this call's batch that have not ended. The callers of a batch share the set.
 
-        The parts are `_REQUEST`, and each caller until it has taken its answer. The callers share the set.
+            None        The call is queued, and belongs to no batch yet.
+            not empty   The batch is in progress. Its parts are `_REQUEST`, and each caller until it has taken its answer.
+            empty       The batch is over, so the next one may be sent.
         """
         self.is_done = False
         self.error: Exception | None = None
@@ -90,7 +93,8 @@ class Batches(Generic[Call, Answer]):
         try:
             if is_busy:
                 await me.signal.wait(QUEUE_S)
-            if batch := self._take(queue, me):
+            # It is my turn, or `QUEUE_S` is over, or my answer has arrived. I send unless my call is already in a batch.
+            if batch := self._form_batch(queue, me):
                 sending = self._send(destination, queue, batch, send)
                 if len(batch) > 1 and self._style is AWAITED:  # cancelling this caller must not cancel the other calls
                     await asyncio.shield(AWAITED.start(sending, "raft-batch"))
@@ -104,19 +108,20 @@ class Batches(Generic[Call, Answer]):
             raise me.error
         return me.answer
 
-    def _take(self, queue: list[_Caller[Call, Answer]], me: _Caller[Call, Answer]) -> list[_Caller[Call, Answer]]:
+    def _form_batch(self, queue: list[_Caller[Call, Answer]], me: _Caller[Call, Answer]) -> list[_Caller[Call, Answer]]:
         """Return the batch that `me` sends. The batch is empty if another caller has taken the call
         of `me`.
         """
         with self._guard:
-            if me.unfinished is not None:
+            is_already_in_batch = me.open_parts is not None
+            if is_already_in_batch:
                 return []
             queue.remove(me)
             batch = [me, *queue[: BATCH_CALLS_MAX - 1]]
             del queue[: BATCH_CALLS_MAX - 1]
-            unfinished: set[object] = {_REQUEST, *batch}
+            open_parts: set[object] = {_REQUEST, *batch}
             for caller in batch:
-                caller.unfinished = unfinished
+                caller.open_parts = open_parts
             return batch
 
     async def _send(
@@ -140,7 +145,8 @@ class Batches(Generic[Call, Answer]):
                 caller.is_done = True
             for caller in batch[1:]:
                 caller.signal.set()
-            self._leave(destination, queue, batch[0], part=_REQUEST)
+            sender = batch[0]
+            self._leave(destination, queue, sender, part=_REQUEST)
 
     def _leave(
         self, destination: Hashable, queue: list[_Caller[Call, Answer]], caller: _Caller[Call, Answer], part: object
@@ -148,14 +154,19 @@ class Batches(Generic[Call, Answer]):
         """Record that a part of the batch of `caller` has ended, or that `caller` has given up in the queue.
 
         Unless another part of that batch is unfinished, wake the first queued caller, which then sends the queue.
+
+        Args:
+            part: `caller` itself, or `_REQUEST`. For the request, `caller` is its sender, and only identifies the batch.
         """
         with self._guard:
-            if caller.unfinished is None:
+            open_parts = caller.open_parts
+            if open_parts is None:  # the caller gives up while it is queued
                 queue.remove(caller)
             else:
-                caller.unfinished.discard(part)
-            if caller.unfinished:
-                return
+                open_parts.discard(part)
+                is_batch_over = not open_parts
+                if not is_batch_over:
+                    return
             if queue:
                 queue[0].signal.set()
             elif self._queues.get(destination) is queue:

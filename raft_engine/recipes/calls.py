@@ -180,7 +180,7 @@ class Method(Generic[P, R]):
         return types
 
     @property
-    def known_types(self) -> dict[str, Any]:
+    def types_or_empty(self) -> dict[str, Any]:
         """The same as `types`, or an empty dict if the annotations cannot be resolved. In that
         case, a call raises the error.
         """
@@ -224,12 +224,13 @@ class Method(Generic[P, R]):
         return self.method(machine, *args, **kwargs)
 
     def arguments(self, machine: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        """Return the arguments by name.
+        """Return the arguments by name. `self` is left out, and so is any other argument that is `machine` itself.
 
         Raises:
             TypeError: The arguments do not fit the method.
         """
-        if not kwargs and len(self.required) <= len(args) <= len(self._by_position):  # `bind` is slow
+        is_simple_positional_call = not kwargs and len(self.required) <= len(args) <= len(self._by_position)
+        if is_simple_positional_call:  # `bind` is slow
             return {name: value for name, value in zip(self._by_position, args, strict=False) if value is not machine}
         given = self.signature.bind(machine, *args, **kwargs).arguments
         return {name: value for name, value in given.items() if value is not machine}
@@ -242,19 +243,20 @@ class Method(Generic[P, R]):
             ValueError: An argument is nested too deeply.
             msgspec.ValidationError: An argument does not fit its annotation.
         """
-        if size > NESTING_MAX and is_too_deep(arguments):
+        may_be_too_deep = size > NESTING_MAX  # each level of nesting takes at least one byte
+        if may_be_too_deep and is_too_deep(arguments):
             raise ValueError(too_deep(self.name))
-        self.must_fit(arguments)
+        self.check_names(arguments)
         return self.typed(arguments)
 
-    def make_repeatable(self, typed: dict[str, Any]) -> None:
+    def make_repeatable(self, converted: dict[str, Any]) -> None:
         """Make sets iterate in sorted order, and give the call its own copy of mutable defaults."""
         for name, default in self.mutable_defaults.items():
-            if name not in typed:
-                typed[name] = copy.deepcopy(default)
-        for name, value in typed.items():
+            if name not in converted:
+                converted[name] = copy.deepcopy(default)
+        for name, value in converted.items():
             if type(value) is set:
-                typed[name] = SortedSet(value)
+                converted[name] = SortedSet(value)
 
     def typed(self, arguments: dict[str, Any]) -> dict[str, Any]:
         """Convert decoded arguments to their annotated types.
@@ -263,15 +265,15 @@ class Method(Generic[P, R]):
             msgspec.ValidationError: An argument does not fit its annotation.
         """
         types = self.types
-        typed = {}
+        converted = {}
         for name, value in arguments.items():
             try:
-                typed[name] = msgspec.convert(value, types.get(name, Any))
+                converted[name] = msgspec.convert(value, types.get(name, Any))
             except msgspec.ValidationError as error:
                 raise msgspec.ValidationError(f"{name} of {self.name}: {error}") from None
-        return typed
+        return converted
 
-    def must_fit(self, arguments: dict[str, Any]) -> None:
+    def check_names(self, arguments: dict[str, Any]) -> None:
         """Check the names of the arguments.
 
         Raises:
@@ -285,6 +287,7 @@ class Method(Generic[P, R]):
             raise UnknownCall(f"{self.name} requires {', '.join(missing)} here; {OTHER_VERSION}")
 
     def run(self, machine: object, typed: dict[str, Any]) -> Any:
+        """Run the method with `typed`, which has the arguments after their conversion."""
         if self.takes_names:
             return self.method(machine, **typed)
         bound = inspect.BoundArguments(self.signature, {next(iter(self.signature.parameters)): machine, **typed})
@@ -297,8 +300,12 @@ class Method(Generic[P, R]):
             return msgspec.msgpack.decode(data)
 
     def error_of(self, reply: Reply) -> Exception:
-        """Return an exception of the reply's type if this process has that type, else a
-        `RuntimeError`.
+        """Return the exception that a reply describes. The first of these that is possible is used:
+
+        1. An exception of the reply's type, with the reply's text (`_error_of`).
+        2. An exception of a new subclass of that type, if the type does not take the text as it is
+           (`_error_of_subclass`).
+        3. A `RuntimeError`, if this process lacks the type or cannot create either exception.
 
         No module is imported for this. If the type's module is not loaded, the type is looked up by
         name in the module of the method. If the reply names no module, the built-in exceptions and
@@ -308,12 +315,13 @@ class Method(Generic[P, R]):
         text = reply.text
         module, _, path = reply.origin.partition(":")
         loaded_type = _loaded_object(module, path)
-        if loaded_type is OutcomeUnknown or (name == OutcomeUnknown.__name__ and not module):
+        is_outcome_unknown_by_name = not module and name == OutcomeUnknown.__name__
+        if loaded_type is OutcomeUnknown or is_outcome_unknown_by_name:
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))
-        kind = self._exception_class(name, loaded_type, has_module=bool(module))
-        if kind is not None:
+        cls = self._exception_class(name, loaded_type, has_module=bool(module))
+        if cls is not None:
             with contextlib.suppress(Exception):  # some classes need more than a text, such as `ExceptionGroup`
-                return _error_of(kind, text)
+                return _error_of(cls, text)
         return RuntimeError(text if name in text else f"{name}: {text}")
 
     def _exception_class(self, name: str, loaded_type: object, *, has_module: bool) -> type[Exception] | None:
@@ -322,9 +330,9 @@ class Method(Generic[P, R]):
         if not has_module:
             namespaces += [vars(builtins), vars(errors), globals()]
         candidates = [loaded_type] + [namespace.get(name) for namespace in namespaces]
-        for kind in candidates:
-            if isinstance(kind, type) and issubclass(kind, Exception):
-                return kind
+        for cls in candidates:
+            if isinstance(cls, type) and issubclass(cls, Exception):
+                return cls
         return None
 
 
@@ -347,45 +355,46 @@ def too_deep(name: str) -> str:
     return f"an argument of {name} is nested more than {NESTING_MAX} levels deep"
 
 
-def _error_of(kind: type[Exception], text: str) -> Exception:
-    """Return an exception with this text that `except kind` catches.
+def _error_of(cls: type[Exception], text: str) -> Exception:
+    """Return an exception with this text that `except cls` catches.
 
     Some classes take other arguments, or build their own text from the arguments. For such a class,
     the exception belongs to a subclass with the same name that takes the text as it is.
     """
-    if issubclass(kind, RaftError):  # the client reads the attributes of the engine's errors
-        return kind(text)
+    if issubclass(cls, RaftError):  # the client reads the attributes of the engine's errors
+        return cls(text)
     with contextlib.suppress(Exception):
-        error = kind(text)
+        error = cls(text)
         expected_text = repr(text) if isinstance(error, KeyError) else text  # `str` of a `KeyError` adds quotes
         if str(error) == expected_text:
             return error
-    return _error_of_subclass(kind, text)
+    return _error_of_subclass(cls, text)
 
 
-def _error_of_subclass(kind: type[Exception], text: str) -> Exception:
-    """Return an exception with this text, whose class is a new subclass of `kind` with the same name and module.
+def _error_of_subclass(cls: type[Exception], text: str) -> Exception:
+    """Return an exception with this text, whose class is a new subclass of `cls` with the same name and module.
 
     Pickle cannot find that subclass by its name, so the exception is pickled as a call of `_error_of`.
+    So pickles hold the name of that function.
     """
-    identity = {"__module__": kind.__module__, "__reduce__": lambda _self: (_error_of, (kind, text))}
-    if kind.__module__.startswith("pydantic_core") and hasattr(kind, "from_exception_data"):
-        return _pydantic_error(kind, text, identity)
+    pickling_attributes = {"__module__": cls.__module__, "__reduce__": lambda _self: (_error_of, (cls, text))}
+    if cls.__module__.startswith("pydantic_core") and hasattr(cls, "from_exception_data"):
+        return _pydantic_error(cls, text, pickling_attributes)
     base_methods = {name: getattr(BaseException, name) for name in ("__init__", "__str__", "__repr__")}
-    subclass: type[Exception] = type(kind.__name__, (kind,), base_methods | identity)
+    subclass: type[Exception] = type(cls.__name__, (cls,), base_methods | pickling_attributes)
     return subclass(text)
 
 
-def _pydantic_error(kind: type[Exception], text: str, identity: dict[str, Any]) -> Exception:
-    """Return an exception of a new subclass of pydantic's `kind`, which has a factory instead of a constructor.
+def _pydantic_error(cls: type[Exception], text: str, pickling_attributes: dict[str, Any]) -> Exception:
+    """Return an exception of a new subclass of pydantic's `cls`, which has a factory instead of a constructor.
 
     The subclass also derives from `RuntimeError`, because programs of 0.4.0 catch these errors as that.
 
     Args:
-        identity: The subclass's `__module__` and `__reduce__`.
+        pickling_attributes: The subclass's `__module__` and `__reduce__`.
     """
-    attributes = identity | {"__str__": lambda _self: text}
-    subclass: Any = type(kind.__name__, (kind, RuntimeError), attributes)
+    attributes = pickling_attributes | {"__str__": lambda _self: text}
+    subclass: Any = type(cls.__name__, (cls, RuntimeError), attributes)
     error: Exception = subclass.from_exception_data(text, [{"type": "value_error", "ctx": {"error": text}}])
     return error
 

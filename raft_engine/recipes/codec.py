@@ -1,9 +1,9 @@
 """Encodes and decodes calls and results.
 
-From version 4 on, arguments and results use the exact encoding of snapshots. The plain form of
-earlier versions is still read, and is written for members and clients that know only that form.
-Callers also send it to a cluster that keeps plain calls (see state.py), and for arguments that only
-the plain form can hold.
+From version 4 of the recipes (state.py) on, arguments and results use the exact encoding of snapshots.
+The plain form of earlier versions is still read, and is written for members and clients that know only
+that form. Callers also send it to a cluster that keeps plain calls (see state.py), and for arguments
+that only the plain form can hold.
 
 **The plain form**
 
@@ -119,7 +119,7 @@ def decode_any_call(data: bytes) -> Call | ExactCall:
     return _decode_exact(data[len(EXACT_MARK) :]) if data.startswith(EXACT_MARK) else decode_call(data)
 
 
-class _Listed:
+class _FixedCatalog:
     """A catalog of the built-in types and the given classes. It names no functions."""
 
     def __init__(self, classes: dict[str, Any]) -> None:
@@ -136,9 +136,9 @@ class _Listed:
         return self._by_name.get(name)
 
 
-_NEUTRAL: Final = _Listed({})
+_BUILT_IN_ONLY: Final = _FixedCatalog({})
 """A reader with this catalog builds the built-in types, and leaves the application's objects as `Foreign`."""
-_NO_CLASSES: Final = _Listed(dict.fromkeys(BUILT_IN))
+_NO_CLASSES: Final = _FixedCatalog(dict.fromkeys(BUILT_IN))  # None in place of a class makes its name unknown
 """A reader with this catalog leaves every object as a `Foreign`, even one of a built-in type."""
 
 
@@ -157,7 +157,7 @@ class Neutral:
         try:
             values = scalars_in(call.values)
             if values is None:
-                reader = Reader(_NEUTRAL, depth_max=NESTING_MAX)
+                reader = Reader(_BUILT_IN_ONLY, depth_max=NESTING_MAX)
                 values = [*reader.read([call.values])]
                 self.objects = [foreign for foreign, _ in reader.foreign]
             self.arguments = dict(zip(call.parameters, values, strict=True))
@@ -198,11 +198,13 @@ class Codec:
         return self._got_exact
 
     @functools.cached_property
-    def _named(self) -> _Listed:
+    def _call_catalog(self) -> _FixedCatalog:
         """The catalog of the classes that a call may contain, which are those that annotations lead to."""
         # A class with several names is written under the last one, which must not be an alias. So aliases come first.
-        names = sorted(self.state.program.named_classes(), key=lambda name: name not in self.state.names.aliases)
-        return _Listed({name: self.state.names.find(name) for name in names})
+        names = [*self.state.program.reachable_classes()]
+        aliases = [name for name in names if name in self.state.names.aliases]
+        own_names = [name for name in names if name not in self.state.names.aliases]
+        return _FixedCatalog({name: self.state.names.find(name) for name in (*aliases, *own_names)})
 
     def has_plain_name(self, method: Method[..., Any]) -> bool:
         """Return whether the name in a plain call stands for this method alone."""
@@ -210,12 +212,12 @@ class Codec:
         return all(other.method is method.method for other in others if other.plain_name == method.plain_name)
 
     def call(
-        self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False, form: str = ""
+        self, method: Method[..., Any], arguments: dict[str, Any], *, is_typed: bool = False, query_option: str = ""
     ) -> ExactCall:
         """Convert arguments to their annotations, unless `is_typed` says that this is done, and encode them.
 
         Args:
-            form: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
+            query_option: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
 
         Raises:
             Rejected: An argument does not fit its annotation.
@@ -224,8 +226,8 @@ class Codec:
         types = method.types
         # The fast path: every argument is a scalar that needs no conversion.
         if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
-            return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=form)
-        writer = Writer(self._named, Purpose.CALL)
+            return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=query_option)
+        writer = Writer(self._call_catalog, Purpose.CALL)
         kept_alive = []  # the writer knows objects by their addresses, so they must live until `finish`
         for name, value in arguments.items():
             try:
@@ -239,7 +241,7 @@ class Codec:
             except (TypeError, OverflowError) as error:
                 kind = TypeError if isinstance(error, TypeError) else OverflowError
                 raise kind(f"the argument {name} of {method.name} cannot be sent: {error}") from None
-        return ExactCall(method.name, [*arguments], b"".join(writer.finish()), program=form)
+        return ExactCall(method.name, [*arguments], b"".join(writer.finish()), program=query_option)
 
     def arguments(self, call: ExactCall) -> dict[str, Any]:
         """Decode arguments that fit this program.
@@ -270,7 +272,7 @@ class Codec:
         return _written(Writer(self.state.names, Purpose.CALL), result)
 
     def decode_result(self, method: Method[..., Any], data: bytes, *, is_own: bool = False) -> Any:
-        """Decode a result in either form.
+        """Decode a result in either form. The form of a command's result is also noted, for `has_exact_calls`.
 
         Args:
             is_own: Whether this process computed the result. If so, the result of a command is not
@@ -282,12 +284,15 @@ class Codec:
         if not is_exact:
             return method.decode_plain_result(data)
         frames = data[len(EXACT_MARK) :]
-        (result,) = scalars_in(frames) or self._read_result(method, frames)
+        values = scalars_in(frames)
+        if not values:
+            values = self._read_result(method, frames)
+        (result,) = values
         if isinstance(method, Command):
-            needs_conversion = not is_own
+            is_used_as_it_is = is_own
         else:
-            needs_conversion = not (method.is_built_in and _is_flat(result))
-        if needs_conversion:
+            is_used_as_it_is = method.is_built_in and _is_flat(result)
+        if not is_used_as_it_is:
             with suppress(RecursionError):
                 return conformed(result, method.types.get("return", Any), Role.RESULT)
         return result
@@ -296,7 +301,10 @@ class Codec:
         """Decode a result that another version of the class may have written. Return a list with that one value."""
 
         def renamed(shape: Shape) -> Any:
-            """Return the class of this program that succeeds a class of the other version."""
+            """Return the class of this program that succeeds a class of the other version.
+
+            `reader`, which is created below, calls this while it reads.
+            """
             names_so_far = [earlier.name or "" for earlier in reader.shapes]
             successor = self.state.program.successor_of_shape(shape, result_place(method), names_so_far)
             return self.state.names.find(successor or "")
@@ -306,10 +314,11 @@ class Codec:
         if not reader.has_columns:
             return values
         is_known = [self.state.names.find(shape.name) is not None for shape in reader.shapes if shape.name]
-        if all(is_known) or not any(is_known):
+        knows_only_some_classes = any(is_known) and not all(is_known)
+        if not knows_only_some_classes:
             return values
-        # This process has only some of the classes. `renamed` depends on the order in which the
-        # classes appear, and columns change that order. So encode the result by rows, and read that.
+        # `renamed` looks at the names that were read before, so it depends on the order in which the classes
+        # appear. Columns change that order. So encode the result by rows, and read that.
         (without_classes,) = ColumnReader(_NO_CLASSES).read([data])
         by_rows = self.encode_result(without_classes)[len(EXACT_MARK) :]
         return self._read_result(method, by_rows)
@@ -335,11 +344,11 @@ class Request:
         then: A function that converts the result before the caller gets it.
     """
 
-    def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any], form: str = "") -> None:
+    def __init__(self, codec: Codec, method: Method[..., Any], arguments: dict[str, Any], query_option: str = "") -> None:
         """Encode the call.
 
         Args:
-            form: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
+            query_option: The word that a query has in place of a program id: `WANTS_COLUMNS`, `WATCHED` or "".
                 A watch never asks for columns. It compares the bytes of results from different
                 members, and members before 0.5.0 cannot write columns.
 
@@ -353,39 +362,44 @@ class Request:
         self._arguments = arguments
         self._plain = b""
         try:
-            self.data = codec.call(method, arguments, form=form).encoded()
+            self.data = codec.call(method, arguments, query_option=query_option).encoded()
         except Exception as error:
-            if not self._may_be_plain(error):
+            fallback = self._plain_fallback(error)
+            if fallback is None:
                 raise
-            self.data = self.plain()
-        may_need_plain = not codec.has_exact_calls
+            self.data = fallback
+        may_need_plain = codec.has_exact_calls is not True  # the cluster keeps plain calls, or that is unknown
         if may_need_plain and not SCALARS.issuperset(map(type, arguments.values())):
             # The caller may change a mutable argument before it awaits the call, so let `plain`
             # cache the plain form now.
             with suppress(Exception):
                 self.plain()
 
-    def _may_be_plain(self, error: Exception) -> bool:
-        """Return whether to send the plain form, after the exact form has failed with `error`.
+    def _plain_fallback(self, error: Exception) -> bytes | None:
+        """Return the plain form to send after the exact form has failed with `error`, or None to give up.
 
-        That is right if the cluster has only plain calls. It is also right, with a warning, if the exact
+        The plain form is sent if the cluster has only plain calls. It is also sent, with a warning, if the exact
         form cannot hold an argument whose plain form fits the annotation.
         """
-        with suppress(Exception):
+        try:
             data = self.plain()
-            if self._codec.has_exact_calls is False:
-                return True
-            if isinstance(error, TypeError):
-                self.method.checked(decode_call(data).arguments, len(data))  # raises if the arguments do not fit
-                warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
-                return True
-        return False
+            is_known_to_keep_plain_calls = self._codec.has_exact_calls is False
+            if is_known_to_keep_plain_calls:
+                return data
+            if not isinstance(error, TypeError):
+                return None
+            self.method.checked(decode_call(data).arguments, len(data))
+            warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
+        except Exception:  # noqa: BLE001 (the plain form cannot hold the call either, or does not fit the annotations)
+            return None
+        return data
 
     def plain(self) -> bytes:
-        """Return the call in the plain form.
+        """Return the call in the plain form, which is encoded only once.
 
         Raises:
             NotYetSupported: The plain form cannot hold the call.
+            UnicodeError: A string cannot be encoded, and the cluster is not known to have exact calls.
         """
         method = self.method
         problem = f"{method.name.lstrip('_')} needs a later raft_engine on every member"

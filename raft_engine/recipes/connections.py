@@ -1,4 +1,4 @@
-"""The HTTP connections of a blocking client, and the results of a request in either style.
+"""The HTTP connections of a blocking client, and the results of a request of a blocking or asyncio client.
 
 A pool sends each request once, to the given URL. It uses no proxy, redirect, cookie or `.netrc`.
 
@@ -76,6 +76,8 @@ class BlockingPool:
     ) -> Response:
         """Send a POST, or a GET if `body` is empty. The coroutine blocks, and never suspends.
 
+        It is a coroutine so that the same calling code can use this pool and that of an asyncio client.
+
         Args:
             target: The path and query that follow `url`.
             reply_s: How long the server may be silent.
@@ -83,7 +85,7 @@ class BlockingPool:
         Raises:
             NoResponseError: The request has failed.
         """
-        connection = self._kept(url) or _Connection(url, self._tls, connect_s)
+        connection = self._take_idle(url) or _Connection(url, self._tls, connect_s)
         is_connected = False
         try:
             if connection.sock is None:
@@ -113,7 +115,7 @@ class BlockingPool:
                 while True:
                     connections.pop().close()
 
-    def _kept(self, url: str) -> _Connection | None:
+    def _take_idle(self, url: str) -> _Connection | None:
         """Take an idle connection that is still usable out of the pool, or return None. Unusable ones are closed."""
         while True:
             try:
@@ -164,7 +166,7 @@ class _Connection(http.client.HTTPConnection):
             self.sock = self._tls.wrap_socket(self.sock, server_hostname=self.host)
 
     def send(self, data: Any) -> None:
-        """Hold back the head, which `endheaders` passes to this method."""
+        """Hold back the head, which `endheaders` passes to this method. `exchange` sends it with the body."""
         self._head = data
 
     def exchange(self, target: str, headers: Mapping[str, str], body: bytes, reply_s: float) -> Response:

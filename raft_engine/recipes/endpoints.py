@@ -5,6 +5,10 @@ into exceptions.
 
 A call has two encodings. The *exact* form (`values/exact.py`) is tried first. The *plain* form
 (`values/plain.py`) is for older members, which refuse the exact form as malformed.
+
+A request goes either to the leader or to the *current URL*. That is one of the client's URLs, and the next one
+takes its place when it fails. A *long poll* is a query that waits for a change. `unless` in its body stands for
+the result that the client already has, and the member holds back its reply while the result stays the same.
 """
 
 from __future__ import annotations
@@ -53,9 +57,10 @@ CONNECT_S: Final = 2.0
 REPLY_S: Final = 0.5
 """How long to wait for a member's reply after the member's own time limit has passed."""
 LEADER_WATCH_S: Final = 0.5
-"""The longest time that a long poll waits at the leader. If nothing has changed by then, the next polls
-go to the current URL in the client's list. A follower ends a poll as soon as a frozen leader is replaced,
-which that leader could not do. It also keeps idle waiters spread over the members.
+"""The longest time that a long poll waits at the leader. If nothing changes, the next polls go to the current URL.
+
+A frozen leader would hold a poll until its timeout, whereas a follower ends the poll as soon as that leader is
+replaced. Leaving the leader also spreads idle clients over the members.
 """
 PLAIN_S: Final = 1.0
 """After a member has refused the exact form of a call, that member gets only the plain form for
@@ -67,6 +72,8 @@ ALONE_S: Final = 10.0
 """After a member or its proxy has refused a batch, calls to that member are not batched for this long."""
 BALANCED_REQUESTS: Final = 12
 """A single URL may be a load balancer. This many requests are likely to reach every member behind it."""
+_EXACT_CALL_VERSION: Final = PLAIN_VERSION + 1
+"""The `version` in the body of a call in the exact form."""
 _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "rejected": Rejected,
     "too_large": Rejected,
@@ -75,9 +82,9 @@ _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
     "session_expired": SessionExpired,
 }
 """The refusals that every member would give, so that trying another member is pointless."""
-_FINAL_ERRORS: Final = tuple(_FINAL_ANSWERS.values())
-_LASTING: Final = (AccessDenied, ConfigError, TransportError)
-"""The errors that a retry at the same URL cannot cure."""
+_REFUSED_BY_EVERY_MEMBER: Final = tuple(_FINAL_ANSWERS.values())
+_REFUSED_AT_THIS_URL: Final = (AccessDenied, ConfigError, TransportError)
+"""The errors that a retry at the same URL cannot cure, although another member may accept the client."""
 _CA_HINT: Final = "ca_file must name the cluster's CA"
 _CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
@@ -243,9 +250,11 @@ class Endpoints:
         self._cluster = ""
         """The id of the cluster that answered first. A session is valid only in that cluster."""
         self._link: _Link | None = None
-        self._failed: dict[str, RaftError | None] = {}
-        """The URLs that have failed since the last answer. The value is an error that a retry
-        cannot cure, or None if the URL was unreachable.
+        self._turned_away: dict[str, RaftError | None] = {}
+        """The URLs that have turned this client away since the last answer, for `_raise_if_most_refuse`.
+
+        The value is the error if a URL has refused the client, and None if a request could not be sent to it.
+        Other failures, such as a reply that is overdue, are not recorded.
         """
         self._plain_until: dict[tuple[str, str], float] = {}
         """Until when a URL and path get calls only in the plain form."""
@@ -254,7 +263,7 @@ class Endpoints:
         self._batches: Batches[Mapping[str, Any], Response | None] = Batches(style, (NoResponseError,))
 
     def __len__(self) -> int:
-        """Return how many requests reach every member, with `move_on` between them."""
+        """Return how many requests reach every member, with `move_on` between them. This may exceed the number of URLs."""
         if len(self._urls) == 1:
             return BALANCED_REQUESTS
         if self._leader.url is not None:
@@ -287,7 +296,7 @@ class Endpoints:
 
         Args:
             limit_s: How long the member may wait for a quorum.
-            watch_s: How much longer the member may hold back its reply.
+            watch_s: How much longer the member may hold back its reply to a long poll. It is 0 for other requests.
             plain: Returns the `data` of the body in the plain form, for a cluster that needs that
                 form.
             stay_until: Until this moment on `time.monotonic`, the same member is asked again while
@@ -302,24 +311,26 @@ class Endpoints:
             RaftError: Any other error is final.
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
+        is_poll = watch_s != 0
         start_position = self._at
         current_url = self._urls[start_position]
-        is_idle_poll = watch_s and self._is_idle
+        is_idle_poll = is_poll and self._is_idle
         leader_url = self._leader.url if to_leader and not is_idle_poll else None
         url = leader_url or current_url
         is_detour_to_leader = url != current_url
         if is_detour_to_leader and watch_s > LEADER_WATCH_S:
             watch_s = LEADER_WATCH_S
             body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
-        self._failed.pop(url, None)
+
+        self._turned_away.pop(url, None)
         limit_s = max(limit_s, 0.05)
         try:
             if plain is None:  # the body has only one form
                 response = await self._send(link, url, path, body, limit_s, watch_s)
-            elif time.monotonic() < self._plain_until.get((url, path), 0):
+            elif time.monotonic() < self._plain_until.get((url, path), 0):  # the exact form was just refused
                 response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
             else:
-                exact_body = body | {"version": PLAIN_VERSION + 1}
+                exact_body = body | {"version": _EXACT_CALL_VERSION}
                 response = await self._send(link, url, path, exact_body, limit_s, watch_s)
                 while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
                     response = await self._send(link, url, path, exact_body, min(limit_s, left_s), watch_s)
@@ -328,18 +339,19 @@ class Endpoints:
                     self._plain_until[url, path] = time.monotonic() + PLAIN_S
                     response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
             reply = self._reply(url, response)
-        except _FINAL_ERRORS:
-            self._failed = {}
+        except _REFUSED_BY_EVERY_MEMBER:
+            self._turned_away = {}
             raise
         except RaftError as error:
             self._avoid(link, url, start_position, error)
-            self._raise_if_refused()
-            if isinstance(error, _LASTING):  # another member may accept this client, so let the caller retry
+            self._raise_if_most_refuse()
+            if isinstance(error, _REFUSED_AT_THIS_URL):  # another member may accept this client, so let the caller retry
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
-        self._failed = {}
+
+        self._turned_away = {}
         self.last_failure = ""
-        if watch_s:
+        if is_poll:
             self._is_idle = reply.value == body["unless"]
         self._leader.notice(url, response, lambda other: self._status(link, other))
         return reply
@@ -358,9 +370,9 @@ class Endpoints:
             self._at = (start_position + 1) % len(self._urls)
         if link.stamps != self._access.stamps():  # a token or certificate was renewed
             self._link = None
-            self._failed = {}
-        elif isinstance(error, _LASTING):
-            self._failed[url] = error
+            self._turned_away = {}
+        elif isinstance(error, _REFUSED_AT_THIS_URL):
+            self._turned_away[url] = error
 
     def _status(self, link: _Link, url: str) -> Response:
         return BLOCKING.run(
@@ -370,14 +382,14 @@ class Endpoints:
     def _headers(self, link: _Link) -> Mapping[str, str]:
         return link.headers | {"x-raft-cluster": self._cluster} if self._cluster else link.headers
 
-    def _raise_if_refused(self) -> None:
+    def _raise_if_most_refuse(self) -> None:
         """Raise the members' error if most members refuse this client and the others are unreachable."""
-        failed = self._failed.copy()
-        refusals = [error for error in failed.values() if error is not None]
-        have_all_failed = len(failed) == len(self._urls)
-        do_most_refuse = 2 * len(refusals) > len(failed)
+        turned_away = self._turned_away.copy()
+        refusals = [error for error in turned_away.values() if error is not None]
+        have_all_failed = len(turned_away) == len(self._urls)
+        do_most_refuse = 2 * len(refusals) > len(turned_away)
         if have_all_failed and do_most_refuse:
-            self._failed = {}
+            self._turned_away = {}
             raise refusals[0] from None
 
     async def _send(
@@ -387,13 +399,13 @@ class Endpoints:
         loop = None if self._style is BLOCKING else asyncio.get_running_loop()
 
         async def request(target: str, content: object) -> Response:
-            margin_s = REPLY_S if self.last_failure else REPLY_S * self._scale
-            patience_s = limit_s + margin_s
-            reply_s = patience_s + watch_s
-            connect_s = min(patience_s, CONNECT_S)
+            has_just_failed = self.last_failure != ""
+            margin_s = REPLY_S if has_just_failed else REPLY_S * self._scale
+            connect_timeout_s = min(limit_s + margin_s, CONNECT_S)
+            reply_timeout_s = limit_s + margin_s + watch_s
             target += f"?wait={int(limit_s * 1000)}ms"
             return await link.pool.request(
-                url, target, self._headers(link), msgspec.json.encode(content), connect_s, reply_s
+                url, target, self._headers(link), msgspec.json.encode(content), connect_timeout_s, reply_timeout_s
             )
 
         async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[Response | None]:
@@ -424,7 +436,7 @@ class Endpoints:
             return _tls_error(refusal, url, link.credentials)
         self.last_failure = f"{url} did not reply: {error}"
         if isinstance(error, NotSentError):
-            self._failed[url] = None
+            self._turned_away[url] = None  # unreachable
             detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"
             return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))

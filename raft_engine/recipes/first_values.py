@@ -1,5 +1,7 @@
 """Records a member's program, and settles the first values of its attributes.
 
+A *program* describes a member's version of the class, and each member announces its program in a log entry.
+
 The *first value* of an attribute is its value in a new object. Two versions of a class may disagree on
 it. So the announcement of a program carries the first values, and all nodes adopt those of the first
 announcement that names an attribute. The attribute is then *settled*.
@@ -41,7 +43,7 @@ class Announcement(msgspec.Struct, frozen=True):
 
 
 class Deployment(Announcement, frozen=True):
-    """The announcement of version 5.
+    """An announcement for version 5 of the state (`TRACKED`), which adds the hash of the code.
 
     Attributes:
         code: The hash of the member's source text.
@@ -55,12 +57,8 @@ def unsettled_values(state: State) -> bytes:
 
     For an attribute that has already changed, only the name is included.
     """
-    assigned = used_by_commands(state.machine.__class__).own & state.tracker.first.keys()
-    unsettled = sorted({*state.types, *assigned} - {*state.programs.attributes})
-    writer = Writer(state.names, Purpose.SNAPSHOT)
-    untouched = [*filter(state.tracker.is_untouched, unsettled)]
-    write_values(state, writer, {name: getattr(state.machine, name) for name in untouched}, with_types=True)
-    data = b"".join(writer.finish())
+    unsettled = _unsettled_attributes(state)
+    data = _encoded_first_values(state, unsettled)
     if len(data) > FIRST_VALUES_BYTES_MAX:
         logger.warning(
             "the initial attribute values of %s are too large to be recorded, so no later version may change them",
@@ -70,21 +68,45 @@ def unsettled_values(state: State) -> bytes:
     return msgspec.msgpack.encode((unsettled, data))
 
 
+def _unsettled_attributes(state: State) -> list[str]:
+    assigned_by_commands = used_by_commands(state.machine.__class__).assigned
+    in_new_object = state.tracker.first.keys()
+    annotated = set(state.types)
+    settled = set(state.programs.attributes)
+    return sorted((annotated | (assigned_by_commands & in_new_object)) - settled)
+
+
+def _encoded_first_values(state: State, names: list[str]) -> bytes:
+    """Return the values of those of the named attributes that have not changed yet, encoded as in a snapshot."""
+    writer = Writer(state.names, Purpose.SNAPSHOT)
+    untouched = [*filter(state.tracker.is_untouched, names)]
+    write_values(state, writer, {name: getattr(state.machine, name) for name in untouched}, with_types=True)
+    return b"".join(writer.finish())
+
+
 def record(state: State, announcement: Announcement) -> None:
     """Apply an announcement.
 
     The first announcement that names an attribute settles the attribute's first value. So a
     later version with another first value does not change what earlier entries did.
     """
-    if state.version == RECORDED and isinstance(announcement, Deployment):
-        # This announcement moves the cluster from version 4 to 5. Version 4 has only exact calls, so an upgraded
-        # member's report that the cluster keeps plain calls does not apply ("Plain calls" in state.py).
-        state.versions.pop(CALLS, None)
+    moves_from_version_4_to_5 = state.version == RECORDED and isinstance(announcement, Deployment)
+    if moves_from_version_4_to_5:
+        _forget_choice_of_plain_calls(state)
     unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
     settled_before = {*state.programs.attributes}
     _record_program(state, announcement, unsettled)
     _adopt_first_values(state, data, settled_before)
     state.after_command()
+
+
+def _forget_choice_of_plain_calls(state: State) -> None:
+    """Drop an upgraded member's request that the cluster keep the plain encoding of calls from before 0.4.0.
+
+    That request takes effect at version 5. But a cluster at version 4 already uses the exact encoding, and going
+    back would change results. See "Plain calls" in state.py.
+    """
+    state.versions.pop(CALLS, None)
 
 
 def _record_program(state: State, announcement: Announcement, unsettled: list[str]) -> None:
@@ -105,7 +127,7 @@ def _adopt_first_values(state: State, data: bytes, settled: set[str]) -> None:
     """Adopt the announced first values, except for attributes that were settled or changed before."""
     announced, foreign = read_values(state, [data], state.programs, renames=None)
 
-    # Foreign attributes are those that this node's class lacks. A value that is kept for one already stays.
+    # Foreign attributes are those that this node's class lacks. If the node already stores a value for one, it keeps it.
     new_foreign = {name: kept for name, kept in foreign.items() if name not in settled}
     state.foreign = new_foreign | state.foreign
 

@@ -22,6 +22,8 @@ CONFIRMATIONS: Final = 3
 PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 120.0
 """The pause between two searches for the same leader doubles up to this limit."""
+_NO_LEADER: Final = frozenset({"0", None})
+"""The values of `Response.leader` in a reply that names no leader."""
 
 
 class LeaderSearch:
@@ -50,7 +52,7 @@ class LeaderSearch:
         Args:
             ask: Requests a URL's status on a new connection, with the credentials of the calls.
         """
-        if response.leader in {"0", None}:  # the member knows no leader
+        if response.leader in _NO_LEADER:
             return
         if response.leader != self._leader:
             self._leader = response.leader
@@ -61,7 +63,10 @@ class LeaderSearch:
                 self.url = None
         if response.leader == response.node:
             return
-        if self.url not in {url, None}:  # the leader's URL is known, and this call has avoided it on purpose
+        # Some calls go to a follower by choice, such as queries and long waits. They are no reason for a search.
+        leader_url = self.url
+        has_avoided_leader = leader_url is not None and leader_url != url
+        if has_avoided_leader:
             return
         self._excluded.add(url)
         self._detours += 1
@@ -88,13 +93,17 @@ class LeaderSearch:
         """Make a URL the leader's if it answers as the leader `CONFIRMATIONS` times in a row."""
         with contextlib.suppress(NoResponseError):
             for _ in range(CONFIRMATIONS):
-                # The leader may change during the request, and `notice` then replaces `_excluded`. The URL is
-                # excluded only in the set of the leader from before the request, but must be the current leader's.
-                leader_before = self._leader
-                excluded_before = self._excluded
+                # If the leader changes during the request, `notice` starts a new `_excluded`. An answer under the
+                # old leader must not get into the new set, so the leader and its set are read before the request.
+                leader_at_start = self._leader
+                excluded_under_that_leader = self._excluded
                 response = ask(url)
-                if response.node not in {leader_before, None}:
-                    excluded_before.add(url)
-                if response.status != 200 or response.node != self._leader or url in excluded_before:
+
+                is_other_node = response.node is not None and response.node != leader_at_start
+                if is_other_node:
+                    excluded_under_that_leader.add(url)
+                    return
+                is_leader_now = response.status == 200 and response.node == self._leader
+                if not is_leader_now or url in excluded_under_that_leader:
                     return
             self.url = url

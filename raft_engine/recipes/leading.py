@@ -68,7 +68,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     terms: SimpleQueue[int | None] = SimpleQueue()
     """The terms in which this node leads. None means that the engine has stopped."""
 
-    # These three coroutines run in the engine's thread.
+    # The three coroutines of this function run in the engine's thread.
     async def report_engine_end(engine: ServiceRaft) -> None:
         try:
             await _wait_for_end(engine)
@@ -76,14 +76,15 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
             terms.put(None)
 
     async def subscribe(engine: ServiceRaft) -> tuple[Any, asyncio.Task[None]]:
-        leadership = engine.on_leader_change(lambda term: terms.put(int(term)), _nothing)
-        return leadership, asyncio.create_task(report_engine_end(engine))
+        watch = engine.on_leader_change(lambda term: terms.put(int(term)), _nothing)
+        return watch, asyncio.create_task(report_engine_end(engine))
+
+    watch, engine_end = raft.run(subscribe)
 
     async def unsubscribe(_engine: ServiceRaft) -> None:
         engine_end.cancel()
         await watch.close()
 
-    watch, engine_end = raft.run(subscribe)
     try:
         while (term := terms.get()) is not None:
             if raft.leads(term):
@@ -123,11 +124,12 @@ async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -
 
 async def _wait_for_end(raft: Raft) -> None:
     """Wait like `wait_closed`, but keep waiting after a failure from which the node recovers, because it may lead again."""
-    await raft.wait_over()
+    await raft.wait_over()  # returns after a shutdown, and after any failure of the engine
     while isinstance(raft, ServiceRaft) and not raft.is_closed:
-        await raft.wait_change(raft.version, 1)
+        # The engine has failed, but the node may start another one.
+        await raft.wait_change(raft.version, timeout_s=1)
         await raft.wait_over()
-    await raft.wait_closed()
+    await raft.wait_closed()  # raises if the end was a failure
 
 
 def _nothing(_term: Term) -> None:

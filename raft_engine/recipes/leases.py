@@ -7,7 +7,7 @@ restart.
 **Why the simple answers fail.** A deadline on the wall clock needs clocks that agree. A timer in
 memory starts again at each restart.
 
-**Design.** A lease is identified by `changed`, the index of the entry that created or renewed it.
+**Design.** The id of a lease is the index of the entry that created or last renewed it.
 Each node counts on its monotonic clock from the moment it applied that entry. From time to time the
 leader also writes a note with the ages into the log. Both figures are lower bounds, whatever the
 clocks show, and a node uses the higher one. A restart loses only the time since the last note.
@@ -32,9 +32,7 @@ AGES_MAX: Final = 1000
 """The most leases that one note names."""
 
 Lease = tuple[int, int]
-"""A lease: `changed`, the index of the entry that created or renewed the lease, and the time to
-live in milliseconds.
-"""
+"""The id of a lease, which locks and claims store as `changed`, and its time to live in milliseconds."""
 
 
 class TimeNote(msgspec.Struct, frozen=True):
@@ -43,7 +41,7 @@ class TimeNote(msgspec.Struct, frozen=True):
     Attributes:
         since: The index of the previous note.
         passed_ms: The time since the writer applied that note. It is added to all recorded ages.
-        ages: The ages of some leases in milliseconds, by `changed`.
+        ages: The ages of some leases in milliseconds, by id.
     """
 
     since: int
@@ -56,9 +54,9 @@ class Recorded(msgspec.Struct):
 
     Attributes:
         noted: The index of the latest note.
-        ages: The age of each lease in milliseconds, by `changed`.
+        ages: The age of each lease in milliseconds, by id.
         waiters: The leases on the places in each lock's queue. The outer key is the name of the lock,
-            the inner key is `process/ttl_ms`, and the value is `changed`.
+            the inner key is `process/ttl_ms`, and the value is the lease's id.
     """
 
     noted: int = 0
@@ -77,7 +75,7 @@ class Leases:
         self.ignores_clock = False
         """Whether `is_over` uses only the recorded ages, on which all nodes agree. True while a watched query runs."""
         self._born: dict[int, float] = {}
-        """For each `changed`, the latest moment at which the lease can have begun."""
+        """For each lease, by id, the latest moment at which it can have begun."""
         self._noted_at = 0.0
 
     def replace(self, recorded: Recorded) -> None:
@@ -86,51 +84,64 @@ class Leases:
         self._born = {}
         self._count_from_now()
 
-    def start(self, changed: int) -> None:
+    def start(self, lease_id: int) -> None:
         """Start to count the age of a lease, unless the count is already running."""
-        self._born.setdefault(changed, self.now())
+        self._born.setdefault(lease_id, self.now())
 
-    def age_ms(self, changed: int) -> int:
+    def age_ms(self, lease_id: int) -> int:
         """Return a lower bound of a lease's age. An unknown lease, such as one from a snapshot, starts now."""
         now = self.now()
-        return int((now - self._born.setdefault(changed, now)) * 1000)
+        return int((now - self._born.setdefault(lease_id, now)) * 1000)
 
-    def is_over(self, changed: int, ttl_ms: int) -> bool:
-        return (self.recorded.ages.get(changed, 0) if self.ignores_clock else self.age_ms(changed)) >= ttl_ms
+    def is_over(self, lease_id: int, ttl_ms: int) -> bool:
+        age_ms = self.recorded.ages.get(lease_id, 0) if self.ignores_clock else self.age_ms(lease_id)
+        return age_ms >= ttl_ms
 
     def due_note(self, leases: Iterable[Lease]) -> TimeNote | None:
         """Return the note that should be written now, if any. Leases that are not in `leases` are
         forgotten.
         """
-        due = {}
-        born = {}
-        for changed, ttl_ms in leases:
-            age_ms = self.age_ms(changed)
-            recorded_ms = self.recorded.ages.get(changed, 0)
-            born[changed] = self._born[changed]
+        due_ages = {}
+        live_ids = []
+        for lease_id, ttl_ms in leases:
+            live_ids.append(lease_id)
+            age_ms = self.age_ms(lease_id)
+            recorded_ms = self.recorded.ages.get(lease_id, 0)
+            if recorded_ms >= ttl_ms:  # the log already shows the expiry
+                continue
             interval_ms = min(max(ttl_ms // NOTES_PER_TTL, NOTE_MS_MIN), NOTE_MS_MAX)
-            if recorded_ms < ttl_ms and age_ms >= min(ttl_ms, recorded_ms + interval_ms):
-                due[changed] = age_ms
-        self._born = born
-        if not due:
+            has_expired = age_ms >= ttl_ms
+            is_record_stale = age_ms - recorded_ms >= interval_ms
+            if has_expired or is_record_stale:
+                due_ages[lease_id] = age_ms
+        self._forget_all_but(live_ids)
+
+        if not due_ages:
             return None
         passed_ms = int((self.now() - self._noted_at) * 1000) if self.recorded.ages else 0
-        return TimeNote(self.recorded.noted, passed_ms, dict(islice(due.items(), AGES_MAX)))
+        return TimeNote(since=self.recorded.noted, passed_ms=passed_ms, ages=dict(islice(due_ages.items(), AGES_MAX)))
+
+    def _forget_all_but(self, lease_ids: Iterable[int]) -> None:
+        """Stop counting all other leases. The count of each of these leases must be running."""
+        self._born = {lease_id: self._born[lease_id] for lease_id in lease_ids}
 
     def apply(self, note: TimeNote, index: int, leases: Iterable[Lease]) -> None:
         """Record the ages of `leases` after the note at `index`."""
-        old = self.recorded.ages
+        old_ages = self.recorded.ages
         # `passed_ms` counts from the note `since`. If another note came in between, it would count time twice.
-        passed_ms = note.passed_ms if note.since == self.recorded.noted else 0
-        with_age = sorted({changed for changed, _ in leases if changed in old or changed in note.ages})
+        follows_latest_note = note.since == self.recorded.noted
+        passed_ms = note.passed_ms if follows_latest_note else 0
+        ids_with_age = sorted({lease_id for lease_id, _ in leases if lease_id in old_ages or lease_id in note.ages})
         self.recorded.noted = index
-        self.recorded.ages = {
-            changed: max(old[changed] + passed_ms if changed in old else 0, note.ages.get(changed, 0))
-            for changed in with_age
-        }
+        new_ages = {}
+        for lease_id in ids_with_age:
+            carried_ms = old_ages[lease_id] + passed_ms if lease_id in old_ages else 0
+            new_ages[lease_id] = max(carried_ms, note.ages.get(lease_id, 0))  # both are lower bounds
+        self.recorded.ages = new_ages
         self._count_from_now()
 
     def _count_from_now(self) -> None:
+        """Count on from the recorded ages, except where this node's own count is higher."""
         now = self._noted_at = self.now()
-        for changed, age_ms in self.recorded.ages.items():
-            self._born[changed] = min(self._born.get(changed, now), now - age_ms / 1000)
+        for lease_id, age_ms in self.recorded.ages.items():
+            self._born[lease_id] = min(self._born.get(lease_id, now), now - age_ms / 1000)

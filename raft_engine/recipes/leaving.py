@@ -30,24 +30,27 @@ class Use(Protocol):
     client: Watcher
     thread: threading.Thread
     is_over: bool
+    """Whether the lock was refused, released or found to be lost."""
 
     @property
-    def is_inherited(self) -> bool: ...
+    def is_inherited(self) -> bool:
+        """Whether this is a copy in a forked child, which has no claim to the lock."""
 
-    def dismiss(self) -> bool: ...
+    def dismiss(self) -> bool:
+        """Keep the caller from getting the lock. Return False if it is too late."""
 
     async def leave(self) -> bool: ...
 
 
 UNRELEASED: Final[set[Use]] = set()
-"""The uses that may have a lock or a place in the cluster."""
+"""The uses that may hold a lock, or a place in a lock's queue."""
 
 
 async def withdraw(use: Use) -> None:
     """Release a lock or a place. Wait at most `GRACE_S`, after which the release goes on in the background."""
     if use.client.style is BLOCKING:
         with contextlib.suppress(OverdueError):
-            await soon_after(time.monotonic(), BLOCKING, use.leave())
+            await soon_after(time.monotonic(), BLOCKING, use.leave())  # gives up `GRACE_S` from now
     else:
         await _withdraw_despite_cancellation(use)
 
@@ -93,7 +96,12 @@ def _at_exit() -> None:
     """
     other_threads = {*threading.enumerate()} - {threading.current_thread()}
     process_uses = [use for use in UNRELEASED.copy() if not use.is_inherited]
-    ended = [use for use in process_uses if _end_unless_holding(use) or use.thread not in other_threads]
+    ended: list[Use] = []
+    for use in process_uses:
+        has_ended = _end_unless_holding(use)
+        may_still_work = not has_ended and use.thread in other_threads
+        if not may_still_work:
+            ended.append(use)
     _release(ended)
 
 

@@ -12,8 +12,11 @@ disappear after one `ttl_s`, not one after the other.
 
 **Hand-over.** A release makes the next waiter the holder, and the lease on its place becomes the lease
 on the lock. The waiter learns of this *grant* from its watch, and writes nothing. The lock must again
-expire for the holder first. So the waiter counts the lease from a moment at which no node can have
-applied the lease's entry yet. It knows two such moments, and uses the later one:
+expire for the holder first.
+
+A lease begins when a node applies the log entry that creates or renews it, and is identified by the
+index of that entry. The waiter does not know when that happened, so it counts the lease from a moment
+that is certainly earlier. It knows two such moments, and uses the later one:
 
 1. The moment at which it first sent the request that put it into the queue. That request renewed the
    lease, so the granted lease is no older. This also holds if the request was retried.
@@ -42,6 +45,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import logging
 import math
 import os
@@ -76,8 +80,6 @@ _ABANDONED: Final[deque[str]] = deque(maxlen=4096)
 the other waiters of its process renew the shared lease. When the lock is passed to it, the first waiter
 in the line finds it here, and repeats the release.
 """
-_ASK_AGAIN: Final = Turn(must_ask=True)
-"""The turn of a waiter that knows of no expired lease."""
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
 
@@ -92,6 +94,16 @@ class LockBusy(RaftError):
     """The lock did not become free within `wait_s`."""
 
 
+class _WaitEnd(enum.Enum):
+    """Why a wait in the queue has ended, if the cluster has not told the waiter to ask again."""
+
+    GRANT = enum.auto()
+    """The waiter has read its grant. It holds the lock if the lease was fresh, and must otherwise ask again."""
+    WOKEN_WITHOUT_GRANT = enum.auto()
+    """The waiter was woken, but found no grant. It must ask again, because only the first in the line watches."""
+    DEADLINE = enum.auto()
+
+
 class Holder:
     """One use of a lock, from the first request to the release, with or without asyncio."""
 
@@ -100,8 +112,11 @@ class Holder:
         self.token = 0
         self.held_until = 0.0
         self.is_over = False
-        """Whether the lock was refused, released or found to be lost."""
+        """Whether this use has ended. That is so once it begins to leave, after a release or a loss. It is
+        also so if the first request has certainly failed, and there is then nothing to leave.
+        """
         self.was_replaced = False
+        """Whether a renewal has found that the lock has another owner or another token."""
         self.client: Watcher = shared.raft_client
         self.thread = threading.current_thread()
         self._decision = threading.Lock()
@@ -200,12 +215,12 @@ class Holder:
                     raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
             else:
                 place.renewed_at = asked_at
-                turn = await self._until_turn(place, deadline, lease_from)
-                if self.is_held:
+                wait_end = await self._until_turn(place, deadline, queued_at=lease_from)
+                if self.is_held:  # the wait has ended with a fresh grant
                     return True
-                if turn is None:  # the deadline has passed
+                if wait_end is _WaitEnd.DEADLINE:
                     return False
-                expired_lease = turn.expired
+                expired_lease = wait_end.expired if isinstance(wait_end, Turn) else 0
         return False
 
     def _hold(self, token: int, lease_from: float) -> None:
@@ -238,21 +253,21 @@ class Holder:
         state: LockState = await self._style.result(command(*arguments))
         return state.token if state.owner == self.owner else 0
 
-    async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> Turn | None:
+    async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> Turn | _WaitEnd:
         """Wait in the queue until the lock is granted, or until there is a reason to ask again.
 
         The first waiter in the line watches the lock and renews the places. Any other waiter sleeps
-        until it is woken, and then reads the lock once. After a usable grant, `is_held` is true.
+        until it is woken, and then reads the lock once.
 
         Args:
             queued_at: When the request that joined the queue was sent, on the clock of `now`.
 
         Returns:
-            None if the deadline has passed. Otherwise the turn to ask again, unless the lock is held.
+            The cluster's `Turn` if that tells the waiter to ask again, or else the reason why the wait has ended.
         """
         is_awake = place.is_first or await place.signal.wait(deadline - time.monotonic())
         if not (is_awake or place.is_first):  # it may have become the first just at the deadline
-            return None
+            return _WaitEnd.DEADLINE
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
             renews_places = self._places_have_leases and place.is_first
@@ -262,18 +277,20 @@ class Holder:
                 place.renewed_at = time.monotonic()
                 await soon_after(deadline, self._style, self._renew_places(self.owner))
             read_at = self.now()
-            turn = await self._read_turn(watch, place, period_s, deadline)
-            if isinstance(turn, tuple):  # a `Grant`
-                await self._accept(turn, place, queued_at, read_at)
-                return _ASK_AGAIN
-            if isinstance(turn, Turn) and turn.must_ask:
-                return turn
+            reply = await self._read_turn(watch, place, period_s, deadline)
+            if isinstance(reply, tuple):  # a `Grant`
+                await self._hold_if_fresh(reply, place, queued_at, read_at)
+                return _WaitEnd.GRANT
+            if isinstance(reply, Turn) and reply.must_ask:
+                return reply
+
+            # Any other reply tells the waiter to go on waiting, and names the holder if that is in this process.
             if not place.is_first:
-                return _ASK_AGAIN
-            holder = turn.holder if isinstance(turn, Turn) else turn
-            await self._notify(place, holder)
+                return _WaitEnd.WOKEN_WITHOUT_GRANT
+            local_holder = reply.holder if isinstance(reply, Turn) else reply
+            await self._notify(place, local_holder)
             if time.monotonic() >= deadline:
-                return None
+                return _WaitEnd.DEADLINE
 
     async def _read_turn(self, watch: Watch, place: Place, period_s: float, deadline: float) -> Grant | Turn | str:
         """Read the lock. The first waiter in the line waits for a change, until the deadline or its next renewal.
@@ -305,32 +322,40 @@ class Holder:
             with contextlib.suppress(Refused):
                 await self._style.result(self._shared.lock_release(self.name, holder))
 
-    async def _accept(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
-        """Hold the granted lock if its lease is fresh.
-
-        If the lease is too old, the caller asks for the lock again. The other waiters in the line share
-        that lease, so their grants would be too old as well. If this grant came quickly, theirs probably
-        will too, and so the lease is renewed for them.
+    async def _hold_if_fresh(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
+        """Hold the granted lock if its lease is fresh. Otherwise the caller has to ask for the lock again.
 
         Args:
             queued_at: When the request that joined the queue was sent.
             read_at: When the read that returned the grant was sent.
         """
+        if not self._places_have_leases:  # with such members, a grant is never used
+            return
         token, lease_index, newest_index = grant
         marked_index, marked_at = place.line.mark
         began_after_mark = lease_index > marked_index
         lease_from = max(queued_at, marked_at) if began_after_mark else queued_at
-        fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S) if self._places_have_leases else 0
-        if self.now() - lease_from < fresh_s:
+
+        fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S)
+        is_fresh = self.now() - lease_from < fresh_s
+        if is_fresh:
             self._hold(token, lease_from)
             return
-        came_quickly = self.now() - read_at < fresh_s / 2
-        if not came_quickly:
-            return
+
+        # The other waiters in the line share this lease, so their grants would be too old as well. They would count
+        # a renewed lease from `read_at`. So it is renewed only if more than half of its fresh time would be left.
+        is_worth_renewing = self.now() - read_at < fresh_s / 2
+        if is_worth_renewing:
+            await self._renew_for_line(place, newest_index, read_at)
+
+    async def _renew_for_line(self, place: Place, newest_index: int, read_at: float) -> None:
+        """Renew the lease of the other waiters in the line, after a read that saw no lease beyond `newest_index`."""
         last_waiter = place.last_name()
-        if last_waiter != self.owner:
-            place.line.mark = newest_index, read_at
-            await self._renew_places(str(last_waiter))
+        if last_waiter == self.owner:  # nobody waits behind this caller
+            return
+        # The renewal gets a higher index than that read saw, so the next waiter may count from `read_at`.
+        place.line.mark = newest_index, read_at
+        await self._renew_places(str(last_waiter))
 
     async def _renew_places(self, waiter: str) -> None:
         """Renew the places of this process, if `waiter` still has one."""
@@ -342,7 +367,8 @@ class Holder:
         was_released = await self._renew_until(released)
         if was_released:
             return
-        if self.is_over and not self.was_replaced:  # the caller is already releasing the lock
+        is_already_leaving = self.is_over
+        if is_already_leaving and not self.was_replaced:
             return
         self.leave_later()  # the last renewal may have taken the lock again, if it was free
 
@@ -388,12 +414,14 @@ class Holder:
         """
         self.is_over = True
         try:
-            was_held = await self._style.result(self._shared.lock_release(self.name, self.owner))
+            was_holder = await self._style.result(self._shared.lock_release(self.name, self.owner))
         except RaftError:  # the lock or the place in the queue expires by itself
             _ABANDONED.append(self.owner)
-            was_held = True
+            UNRELEASED.discard(self)
+            return True
         UNRELEASED.discard(self)
-        return was_held or self.now() >= self.held_until
+        was_taken_away = not was_holder and self.now() < self.held_until
+        return not was_taken_away
 
 
 class _Interruption:
@@ -572,7 +600,8 @@ class SharedLock(Recipe[Owner_co]):
         if holder.is_inherited or (holder.is_over and sys.is_finalizing()):
             return
         with self._use:
-            was_held = was_held_to_the_end = holder.is_held
+            was_held = holder.is_held
+            was_taken_away = False
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
@@ -581,12 +610,12 @@ class SharedLock(Recipe[Owner_co]):
             elif leaving_with in _INTERRUPTS:
                 await withdraw(holder)
             else:
-                was_held_to_the_end = await holder.release()
-        if was_held_to_the_end:
+                was_taken_away = not await holder.release()
+        if was_held and not was_taken_away:
             return
         if not _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
             return
-        if was_held or holder.was_replaced:
+        if was_taken_away or holder.was_replaced:
             raise LockLost(f"the lock {self.name!r} was taken away")
         raise LockLost(f"the lock {self.name!r} was not renewed within {self._ttl_ms / 1000:g} s")
 

@@ -1,4 +1,12 @@
-"""Carries out calls on a member, both from its own process and from clients of `connect`."""
+"""Carries out calls on a member, both from its own process and from clients of `connect`.
+
+A call has two encodings (codec.py). The *exact* form keeps the types of the arguments. The *plain* form is the
+msgpack of 0.3.0, which may change them. A call is first tried in the exact form, and `PlainOnly` means that it must
+be sent again in the plain form. That happens if a member is too old for exact calls, or if the cluster *keeps plain
+calls*, that is, behaves as 0.3.0 did until all members pass `exact_calls=True`.
+
+The members *know sessions* once each of them has reported version 2 of the recipes or a later one.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +73,7 @@ async def _admitted(machine: Machine, raft: ServiceRaft, data: bytes, timeout_s:
     await machine.raft_announcer.until_ready(raft, timeout_s)
     try:
         return await decoding(data, entry)
-    except PlainOnly:
+    except PlainOnly:  # a kind of `NotYetSupported` that the caller answers with the plain form
         raise
     except NotYetSupported:  # this node may not have applied the latest announcements
         await raft.read(lambda _: None, timeout_s=timeout_s)
@@ -89,8 +97,8 @@ class _Query:
 
     Attributes:
         is_timed: Whether the result can change without an entry, because a lease expires.
-        has_ticket: Whether the query carries a random ticket, with which the client's next attempt can wait for
-            the same slow run (slow_queries.py).
+        has_ticket: Whether the query carries a random number, its ticket, with which the client's next attempt can
+            wait for the same slow run (slow_queries.py).
         may_take_long: Whether the query runs the application's code, or is large.
 
     Raises:
@@ -129,22 +137,22 @@ async def _outcome(machine: Machine, raft: ServiceRaft, query: _Query, timeout_s
 
 
 async def _watch(
-    machine: Machine, raft: ServiceRaft, query: _Query, unless: bytes | None, wait_s: float, timeout_s: float = 10
+    machine: Machine, raft: ServiceRaft, query: _Query, known_result: bytes | None, wait_s: float, timeout_s: float = 10
 ) -> Reply:
-    """Run a query. While its result is `unless`, hold the reply back for up to `wait_s`."""
-    if unless is None or wait_s <= 0:
+    """Run a query. While its result equals the caller's `known_result`, hold the reply back for up to `wait_s`."""
+    if known_result is None or wait_s <= 0:
         return as_reply(await _outcome(machine, raft, query, timeout_s))
     if query.is_timed:
         reply = as_reply(await _outcome(machine, raft, query, timeout_s))
-        if reply.value != unless:
+        if reply.value != known_result:
             return reply
-        queries = raft.queries
+        watcher = raft.queries  # for results that also change with time
     else:
-        # Leave even the first run to `queries.changed`, which may know the result already, and limits the load.
+        # Leave even the first run to the watcher, which may know the result already, and limits the load.
         await raft.forwarder.until_readable(timeout_s)
-        queries = raft.value_queries
-    may_take_long = query.may_take_long and not machine.raft_codec.state.keeps_plain_calls
-    reply = await queries.changed(query.data, unless, min(wait_s, WATCH_MAX_S), may_take_long)
+        watcher = raft.value_queries  # for results that only an entry can change
+    runs_in_thread = query.may_take_long and not machine.raft_codec.state.keeps_plain_calls  # as in `_off_the_loop`
+    reply = await watcher.changed(query.data, known_result, min(wait_s, WATCH_MAX_S), runs_in_thread)
     check_in_service(outline_of(raft))
     return reply
 
@@ -155,6 +163,14 @@ async def _any_form(machine: Machine, request: Request, ask: Callable[[_Query], 
         return await ask(_Query(machine, request.data))
     except PlainOnly:
         return await ask(_Query(machine, request.plain()))
+
+
+def _survives_plain_form(codec: Codec, request: Request, plain_data: bytes) -> bool:
+    """Return whether the arguments of a request are unchanged when they are read back from its plain form."""
+    with contextlib.suppress(Exception):
+        after_round_trip = request.method.typed(decode_call(plain_data).arguments)
+        return codec.call(request.method, after_round_trip).encoded() == request.data
+    return False
 
 
 class MemberClient:
@@ -176,49 +192,52 @@ class MemberClient:
         return self._machine.raft_codec.state.all_know_sessions(self.handle.metrics().membership.membership.nodes)
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
-        def watch(raft: ServiceRaft) -> Coroutine[Any, Any, Reply]:
+        def watch_on_loop(raft: ServiceRaft) -> Coroutine[Any, Any, Reply]:
             return _any_form(self._machine, request, lambda query: _watch(self._machine, raft, query, unless, wait_s))
 
-        return self.handle.run(watch)
+        return self.handle.run(watch_on_loop)
 
     def call(self, request: Request) -> Any:
-        async def call(raft: ServiceRaft) -> Any:
+        async def call_on_loop(raft: ServiceRaft) -> Any:
             result = await self._write(raft, request)
             return await _finished(request, result) if isinstance(result, Reply | Failure) else result
 
-        return self.handle.run(call)
+        return self.handle.run(call_on_loop)
 
     async def _write(self, raft: ServiceRaft, request: Request) -> object:
-        """Write a command to the log, and return its result.
-
-        The command is written in the exact form, or in the plain form if the cluster needs that. If every member
-        knows sessions, it is written in a session, so that a retry is applied only once. The renewal of a lease
-        is exempt from the limit on the commands in progress.
-        """
+        """Write a command to the log, and return its result."""
+        machine = self._machine
         deadline = AWAITED.now() + once.WITHIN_S
-        async with contextlib.nullcontext() if request.method.is_renewal else self._in_progress:
+        # The renewal of a lease is exempt from the limit on the commands in progress.
+        limit = contextlib.nullcontext() if request.method.is_renewal else self._in_progress
+        async with limit:
             try:
-                data = await _admitted(self._machine, raft, request.data, max(0.0, deadline - AWAITED.now()))
+                entry = await _admitted(machine, raft, request.data, max(0.0, deadline - AWAITED.now()))
             except PlainOnly:
-                data = await _admitted(self._machine, raft, self._plain(request), max(0.0, deadline - AWAITED.now()))
-            if not self._machine.raft_codec.state.all_know_sessions(members_of(raft)):
-                return (await raft.client_write(data, forward=True, timeout_s=deadline - AWAITED.now())).result
-            return await self._writer.write(lambda left_s: raft.session(timeout_s=left_s), data, deadline, once.WITHIN_S)
+                plain_call = self._plain(request)
+                entry = await _admitted(machine, raft, plain_call, max(0.0, deadline - AWAITED.now()))
+
+            can_use_session = machine.raft_codec.state.all_know_sessions(members_of(raft))
+            if can_use_session:  # in a session, a retry is applied only once
+                return await self._writer.write(
+                    lambda left_s: raft.session(timeout_s=left_s), entry, deadline, once.WITHIN_S
+                )
+            outcome = await raft.client_write(entry, forward=True, timeout_s=deadline - AWAITED.now())
+            return outcome.result
 
     def _plain(self, request: Request) -> bytes:
         """Return the call in the plain form, which may change the types of the arguments.
 
-        That is accepted if an older member is known to need the plain form. Until every member has
-        reported its version, it is accepted only for arguments that come through unchanged.
+        Raises:
+            NotYetSupported: The arguments would change, and it is not yet known that the cluster needs the plain form.
         """
         data = request.plain()
-        machine = self._machine
-        if self.all_know_sessions or machine.raft_codec.state.keeps_plain_calls:
+        codec = self._machine.raft_codec
+        # Until every member has reported its version, `PlainOnly` may only mean that a report is missing.
+        all_have_reported = self.all_know_sessions
+        is_known_to_need_plain = all_have_reported or codec.state.keeps_plain_calls
+        if is_known_to_need_plain or _survives_plain_form(codec, request, data):
             return data
-        with contextlib.suppress(Exception):
-            after_round_trip = request.method.typed(decode_call(data).arguments)
-            if machine.raft_codec.call(request.method, after_round_trip).encoded() == request.data:
-                return data
         raise NotYetSupported(
             f"the arguments of {request.method.name} cannot be stored exactly until every member has started at least once"
         )
@@ -249,7 +268,7 @@ class RemoteCalls:
         deadline = AWAITED.now() + timeout_s
         with _as_problems():
             entry = await _admitted(self._machine, self._raft, data, timeout_s)
-        left_s = max(deadline - AWAITED.now(), timeout_s / 2)
+        left_s = max(deadline - AWAITED.now(), timeout_s / 2)  # a slow admission leaves the write half the timeout
         result = (await self._raft.client_write(entry, timeout_s=left_s, forward=True)).result
         if isinstance(result, Expired):
             raise SessionExpired(f"session {result.session}, or this write of the session, is no longer known")

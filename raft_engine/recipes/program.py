@@ -50,8 +50,10 @@ _LITERAL = "="
 """A `Literal`. The arguments are `ascii` of its values."""
 _COLLECTION = "*"
 """An abstract collection, such as `Sequence`. The arguments are those of the annotation."""
-_UNNAMED: Final = ""
-"""The place of a class that no annotation leads to. A snapshot may hold such a class, but a call may not."""
+_NO_PLACE: Final = ""
+"""The only item in `Record.places` of an *unreachable* class, which is one that no annotation leads to. A snapshot may
+hold such a class, but a call may not.
+"""
 EXPECTED: Final = 0
 """The key of `Programs.expected`, the program given to `prepare_deploy`, in the result of `Programs.in_force`.
 The other keys are node ids, which are positive.
@@ -92,6 +94,13 @@ class Record(msgspec.Struct, frozen=True):
 class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     """Everything that decides whether a version of a class can apply a call or hold a state.
 
+    A program has three ids, which are hashes of ever smaller parts of it:
+
+    - `id` covers all fields. `Programs` refers to a program by it.
+    - `interface_id` leaves out `held`, `unstorable` and `indirect`. It tells whether two members run the same
+      class, and so whether their states can be compared (see `Programs.shared_id`).
+    - `declarations_id` also leaves out `changes`. It recognises a class under another version of Python.
+
     Attributes:
         attributes: The annotated attributes, and any others that commands use.
         changes: For each command of the application, the attributes that it may change.
@@ -100,7 +109,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
             between the processes of one version.
         indirect: Pairs of a command and an attribute that it changes only in a helper function, to
-            which it passes `self`. 0.4.0 does not find these, and `changes` must be equal in all releases.
+            which it passes `self`. They cannot go into `changes`. That field is part of `interface_id`, so it
+            must list exactly what 0.4.0 finds, and 0.4.0 does not search helper functions.
     """
 
     commands: dict[str, Signature]
@@ -119,7 +129,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     @functools.cached_property
     def declarations_id(self) -> str:
-        """Like `interface_id`, but without `changes`, which 0.4.0 and 0.5.0 let depend on the version of Python."""
+        """The id without `changes`. In 0.4.0 and 0.5.0, two versions of Python may find different `changes` in one class."""
         return msgspec.structs.replace(self, changes={}).interface_id
 
     @functools.cached_property
@@ -150,9 +160,9 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     def id(self) -> str:
         return _id_of(self.encoded)
 
-    def named_classes(self) -> list[str]:
+    def reachable_classes(self) -> list[str]:
         """Return the classes that annotations lead to. Only these can be part of a call."""
-        return [name for name, record in self.classes.items() if record.places != [_UNNAMED]]
+        return [name for name, record in self.classes.items() if record.places != [_NO_PLACE]]
 
     def successor(self, old: Record, old_names: Collection[str]) -> str | None:
         """Return the one class of this program that takes the place of `old`, or None.
@@ -233,11 +243,14 @@ def describe(
     places = _places_of(classes.values(), annotations, names.modules)
 
     uses = used_by_commands(owner)
-    undeclared = {name for name in uses.own | uses.own_read if may_be_state(owner, name)}
+    assigned_or_read = uses.assigned | uses.loaded
+    undeclared = {name for name in assigned_or_read if may_be_state(owner, name)}
 
     def changes(method: Method[..., Any]) -> list[str]:
         method_uses = used_by_commands(owner, method.name)
-        return sorted(method_uses.changed(attributes) | (method_uses.own & undeclared))
+        changed_declared = method_uses.changed(attributes)
+        assigned_undeclared = method_uses.assigned & undeclared
+        return sorted(changed_declared | assigned_undeclared)
 
     command_signatures = {method.name: _signature_of(method, names) for method in commands}
     query_signatures = {method.name: _signature_of(method, names) for method in queries}
@@ -256,13 +269,13 @@ def _annotations_by_place(attributes: Mapping[str, Any], methods: Iterable[Metho
     """Return the annotations of the attributes, and of the methods' parameters and results."""
     annotations = {**attributes}
     for method in methods:
-        for name, annotation in method.known_types.items():
+        for name, annotation in method.types_or_empty.items():
             annotations[f"{method.name}.{name}"] = annotation
     return annotations
 
 
 def _signature_of(method: Method[..., Any], names: Names) -> Signature:
-    types = {name: _type_of(method.known_types.get(name, Any), names) for name in method.parameters}
+    types = {name: _type_of(method.types_or_empty.get(name, Any), names) for name in method.parameters}
     return Signature(types, sorted(method.required))
 
 
@@ -271,7 +284,7 @@ def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules:
 
     Args:
         annotations: The annotation of each place.
-        modules: The modules of the application. Their classes without a place get `_UNNAMED`.
+        modules: The modules of the application. Their classes without a place get `_NO_PLACE`.
     """
     places: dict[type, list[str]] = {cls: [] for cls in classes}
     mentioned = functools.cache(mentioned_by)
@@ -284,13 +297,14 @@ def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules:
                 todo += mentioned(cls)
     for cls, own_places in places.items():
         if not own_places and is_record(cls) and cls.__module__ in modules:
-            own_places.append(_UNNAMED)
+            own_places.append(_NO_PLACE)
     return places
 
 
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
     """Return the description of one class. The fields of a class that no annotation leads to get no types."""
-    fields = {} if places == [_UNNAMED] else declared_fields(cls)
+    is_reachable = places != [_NO_PLACE]
+    fields = declared_fields(cls) if is_reachable else {}
     kind = kind_of(cls)
     assert kind is not None, "only such classes have names"
     types: dict[str, Type] = dict.fromkeys(field_names(cls))
@@ -380,7 +394,8 @@ class Check:
             return None
         name = self._name_in_program(foreign.shape.name)
         record = self._program.classes[name] if name else None
-        return None if record is None or record.places == [_UNNAMED] else record
+        is_reachable = record is not None and record.places != [_NO_PLACE]
+        return record if is_reachable else None
 
     def _problem_of_object(self, foreign: Foreign) -> str:
         """Return why the program cannot build this object, or an empty string.
@@ -391,7 +406,7 @@ class Check:
         """
         shape = foreign.shape
         record = self._record(foreign)
-        if isinstance(shape, str):
+        if isinstance(shape, str):  # the value is a function or a class, which has only a name
             return f"no annotation names {shape}"
         if record is None or record.kind != _kind_name(shape.kind):
             return f"no annotation names {shape.name or shape.kind.name}"
@@ -399,14 +414,16 @@ class Check:
         contents = foreign.parts[field_count:]  # the values of the fields come first
 
         if shape.kind is ENUM:
-            member = contents[-1]
-            has_only_known_bits = record.flags and type(member) is int and not member & ~int(record.flags, 16)
-            if has_only_known_bits or ascii(member) in record.members:
+            enum_value = contents[-1]
+            is_value_of_flag = bool(record.flags) and type(enum_value) is int
+            has_only_known_bits = is_value_of_flag and (enum_value & ~int(record.flags, 16)) == 0
+            if has_only_known_bits or ascii(enum_value) in record.members:
                 return ""
-            return f"{shape.name} has no member {member!r:.100}"
+            return f"{shape.name} has no member {enum_value!r:.100}"
 
-        if record.members:  # apart from an enum, only a named tuple has members
-            if len(record.fields.required) <= len(contents) <= len(record.members):
+        tuple_fields = record.members  # apart from an enum, only a named tuple has any
+        if tuple_fields:
+            if len(record.fields.required) <= len(contents) <= len(tuple_fields):
                 return ""
             return f"{shape.name} does not take {len(contents)} fields"
 
@@ -430,24 +447,27 @@ class Check:
             return any(self._fits(value, option) for option in wanted[1:])
         if head == _LITERAL:
             return cls in SCALARS and ascii(value) in wanted[1:]
+        is_abstract = head == _COLLECTION
         if cls is Foreign:
             record = self._record(value)
-            return record is not None and (head in record.bases or head == _COLLECTION)
-        if head not in (cls.__name__, _COLLECTION):
+            return record is not None and (head in record.bases or is_abstract)
+        if head != cls.__name__ and not is_abstract:
             return False
-        if cls in MAPPINGS:
-            # The annotation's arguments, if it has any, are the type of the keys and the type of the values.
-            keys_and_values = (value, value.values())
-            return all(map(self._all_fit, keys_and_values, wanted[1:]))
+
+        # The value has the wanted class, or an abstract collection is wanted. It remains to check the items.
         argument_count = len(wanted) - 1
-        wants_tuple = cls is tuple and head != _COLLECTION
-        if wants_tuple and argument_count > 0 and wanted[-1] != "...":  # one type for each item, as in `tuple[int, str]`
+        if cls in MAPPINGS:
+            key_type = wanted[1] if argument_count >= 1 else None
+            value_type = wanted[2] if argument_count >= 2 else None
+            return self._all_fit(value, key_type) and self._all_fit(value.values(), value_type)
+        has_type_for_each_item = cls is tuple and not is_abstract and argument_count > 0 and wanted[-1] != "..."
+        if has_type_for_each_item:  # as in `tuple[int, str]`
             return len(value) == argument_count and all(map(self._fits, value, wanted[1:]))
         if cls in SEQUENCES:
             return argument_count == 0 or self._all_fit(value, wanted[1])
-        if head == _COLLECTION:
+        if is_abstract:  # these are the only other collections, and their items are not checked
             return cls in (str, bytes, bytearray, range)
-        return True  # the value has exactly the wanted class
+        return True
 
     def _all_fit(self, items: Collection[Any], wanted: Type) -> bool:
         if wanted is None:
@@ -509,13 +529,17 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     def shared_id(self, own: Program, code: str) -> str:
         """Return the id under which a node compares its state with the others.
 
-        A member of 0.5.0 may have computed another id from the same source. While there is such a
-        member, the others use its id.
+        That is normally the `interface_id` of its `own` program. But a member of 0.5.0 may have computed
+        another `interface_id` from the same source. While there is such a member, the others use its id.
+        If there are several such ids, the smallest is taken, so that the choice does not depend on their order.
         """
-        same_source = [self.by_id[program_id] for node, program_id in self.of_members.items() if self.code.get(node) == code]
-        ids = {program.interface_id for program in same_source if program.declarations_id == own.declarations_id}
-        other_ids = ids - {own.interface_id}
+        other_ids = self._interface_ids_of_same_class(own, code) - {own.interface_id}
         return min(other_ids, default=own.interface_id)
+
+    def _interface_ids_of_same_class(self, own: Program, code: str) -> set[str]:
+        """Return the `interface_id` of each member that has this hash of its source, and the declarations of `own`."""
+        same_source = [self.by_id[program_id] for node, program_id in self.of_members.items() if self.code.get(node) == code]
+        return {program.interface_id for program in same_source if program.declarations_id == own.declarations_id}
 
     def knows(self, name: str) -> bool:
         """Return whether some recorded program has a class of this name."""

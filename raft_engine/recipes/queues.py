@@ -1,8 +1,8 @@
 """A queue that all processes of a cluster share, with waiting and acknowledgement.
 
 A claimed item stays in the state until it is acknowledged. Like a lock, a claim is a lease
-(recipes/leases.py). The entry that takes over a claim names the renewal that has expired, so it
-cannot take a claim that was renewed meanwhile.
+(recipes/leases.py). An entry that takes over an expired claim names the index of the claim's last
+change. If the claim was renewed meanwhile, that index differs, and the claim stays with its holder.
 """
 
 from __future__ import annotations
@@ -87,10 +87,10 @@ class SharedQueue(Recipe[Owner_co]):
             return self._shared.queue_take(self.name)
         style = self._waiting_style("take with wait_s")
 
-        def take(_token: int, _expired: int) -> Awaitable[Any]:
+        def take_oldest(_expired_token: int, _last_change: int) -> Awaitable[Any]:
             return style.result(self._shared.queue_take(self.name))
 
-        return style.run(self._next(take, deadline_after(wait_s), with_claims=False))
+        return style.run(self._next(take_oldest, deadline_after(wait_s), with_claims=False))
 
     @_styled_claim
     def claim(self, *, ttl_s: float = 30, wait_s: float | None = 0) -> Claim | None:
@@ -109,11 +109,11 @@ class SharedQueue(Recipe[Owner_co]):
         ttl_ms = ttl_in_ms(ttl_s)
         style = self._waiting_style("claim")
 
-        async def claim(token: int, expired: int) -> Any:
+        async def claim(expired_token: int, last_change: int) -> Any:
             until = time.monotonic() + REPORTS_S
             while True:
                 try:
-                    return await style.result(self._shared._queue_claim(self.name, ttl_ms, token, expired))
+                    return await style.result(self._shared._queue_claim(self.name, ttl_ms, expired_token, last_change))
                 except NotYetSupported:
                     if time.monotonic() >= until:
                         raise
@@ -130,21 +130,29 @@ class SharedQueue(Recipe[Owner_co]):
         """Return the first result of `get` that is not None, or None at the deadline.
 
         `get` writes an entry, so it is called only after the query `_queue_next` has found something
-        to get. The result of that query is the arguments for `get`.
+        to get. That *offer* is two numbers, which become the arguments of `get`: the token of an expired claim and
+        the index of its last change, or (0, 0) for the oldest item. `get` returns None if another caller was faster.
         """
         watch = self._shared.raft_watch_queue(self.name, with_claims=with_claims)
-        # Try without waiting. `get` returns None if another caller was faster.
-        while (arguments := await watch.now()) is not None:
-            if (item := await get(*arguments)) is not None:
+        # First try without waiting.
+        while (offer := await watch.now()) is not None:
+            item = await get(*offer)
+            if item is not None:
                 return item
-        # Wait in this process's line, in which only the first caller watches the queue.
+
+        # The callers of this process wait in a line, in which only the first one watches the queue.
         style = self._shared.raft_client.style
-        with Place((id(self._shared), "queue", self.name, with_claims), style) as place, contextlib.suppress(OverdueError):
+        line = (id(self._shared), "queue", self.name, with_claims)
+        # `soon_after` raises `OverdueError` if the cluster has not answered shortly after the deadline.
+        with Place(line, style) as place, contextlib.suppress(OverdueError):
             while time.monotonic() < deadline and await place.until_first(deadline):
-                if (arguments := await soon_after(deadline, style, watch.next(deadline))) is not None:
-                    if (item := await get(*arguments)) is not None:
-                        return item
-                    watch.forget()
+                offer = await soon_after(deadline, style, watch.next(deadline))
+                if offer is None:  # nothing has arrived yet
+                    continue
+                item = await get(*offer)
+                if item is not None:
+                    return item
+                watch.forget()  # the watch reports only changes, and the next offer may look the same as this one
         return None
 
     @styled

@@ -3,6 +3,8 @@
 The client has no directory, no copy of the state and no vote. It opens a session, and sends the
 same numbered write to one member after the other until a member answers. So any member may die at
 any moment.
+
+`endpoints.py` chooses the member. It also explains long polls, and the *exact* and *plain* forms of a call.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ REPEAT_S: Final = 1.0
 hash. Such a member does not recognise the hash, and so answers at once with the unchanged result.
 """
 PATIENCE: Final = 0.9
-"""The part of its time limit for which a query stays with the member that runs it. Another member
+"""The fraction of its time limit for which a query stays with the member that runs it. Another member
 gets the rest, because the query may be stuck on one member only.
 """
 SHORT_TIMEOUT_S: Final = 3.0
@@ -57,6 +59,8 @@ SHORT_TIMEOUT_S: Final = 3.0
 silent member uses up at most half of the time. The attempts of a command are not shortened, because each
 of them has to wait for the disks again.
 """
+_UNREPORTED_SESSION: Final = 0
+"""The placeholder for the session's id in an `Expired` that this client builds from a member's refusal."""
 _SENDING: Final[ContextVar[Request]] = ContextVar("sending")
 """The command that the session is sending for this task or thread. An attempt may need the
 command's plain form.
@@ -79,6 +83,7 @@ class RemoteClient:
         self.style = style
         self._timeout_s = timeout_s
         self._scale = scale = min(1.0, timeout_s / SHORT_TIMEOUT_S)
+        """The factor by which the time limit of each attempt is shortened (see `SHORT_TIMEOUT_S`)."""
         self._process = PerProcess(lambda: _Process(urls, access, style, scale))
 
     def call(self, request: Request) -> Any:
@@ -92,8 +97,9 @@ class RemoteClient:
         if unless is not None:
             return self.style.run(self._ask(request, self._timeout_s, unless, watch_s=min(wait_s, WATCH_S)))
         # There is no result to compare with, so the member answers at once.
-        if wait_s <= 0:  # the caller does not wait, so this is an ordinary query, which passes `_gate`
+        if wait_s <= 0:  # the caller does not wait, so this is an ordinary query
             return self.style.run(self._query(request, finish=lambda reply: reply))
+        # This is the first query of a long wait. Like the long polls that follow, it does not count against `CALLS_MAX`.
         return self.style.run(self._ask(request, self._timeout_s, unless=None, watch_s=0))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
@@ -119,7 +125,7 @@ class RemoteClient:
             left_s = deadline - self.style.now()
             if left_s <= 0:
                 raise Overloaded(not_taken(self._timeout_s))
-            return finish(await self._ask(request, left_s, None, 0))
+            return finish(await self._ask(request, left_s, unless=None, watch_s=0))
 
     def _gate(self) -> AbstractAsyncContextManager[object]:
         """Return the semaphore that limits the calls in progress. Threads need none, as each makes
@@ -137,7 +143,7 @@ class RemoteClient:
         return gates[loop]
 
     async def _open_session(self, timeout_s: float) -> Session:
-        return await Session.open_within(self._send, timeout_s, lambda: "", self.style, self._scale)
+        return await Session.open_within(self._send, timeout_s, cause=lambda: "", style=self.style, scale=self._scale)
 
     async def _send(self, data: bytes, limit_s: float) -> WriteOutcome:
         """Make one attempt to send a write, which either opens the session or is one of its numbered commands.
@@ -145,30 +151,33 @@ class RemoteClient:
         Members do not report the log id of a write, so every outcome has `BEFORE_LOG` in its place.
         """
         numbered = split_data(data)
+        if numbered is None:
+            return await self._send_open(limit_s)
         endpoints = self._process.get().endpoints
-        if numbered is None:  # the write that opens the session
-            to_leader = True
-            plain = None
-        else:
-            request = _SENDING.get()
-            has_plain_form = request.method.recipes_since <= PLAIN_VERSION
-            if not has_plain_form:
-                endpoints.try_exact()
-            to_leader = not request.method.is_renewal
-            plain = functools.partial(_plain_write, numbered, request)
+        request = _SENDING.get()  # the session passes only bytes, so `_call` provides the request here
+        is_newer_than_plain_form = request.method.recipes_since > PLAIN_VERSION
+        if is_newer_than_plain_form:
+            endpoints.try_exact()  # even at a member that has just refused the exact form
+        to_leader = not request.method.is_renewal
+        plain = functools.partial(_plain_write, numbered, request)
         try:
             reply = await endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain, to_leader=to_leader)
         except SessionExpired:
-            return WriteOutcome(BEFORE_LOG, Expired(0))
+            return WriteOutcome(BEFORE_LOG, Expired(_UNREPORTED_SESSION))
+        return WriteOutcome(BEFORE_LOG, reply)
+
+    async def _send_open(self, limit_s: float) -> WriteOutcome:
+        """Make one attempt to open a session. The result in the outcome is the session's id."""
+        endpoints = self._process.get().endpoints
+        try:
+            reply = await endpoints.post("/v1/commands", {"data": OPEN}, limit_s, plain=None, to_leader=True)
+        except SessionExpired:
+            return WriteOutcome(BEFORE_LOG, Expired(_UNREPORTED_SESSION))
         except NotYetSupported as error:
-            if data != OPEN:
-                raise
             detail = f"{error}; clients can write after every initial member has started at least once"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        if data == OPEN:
-            session_id = msgspec.msgpack.decode(reply.value)
-            return WriteOutcome(BEFORE_LOG, session_id)
-        return WriteOutcome(BEFORE_LOG, reply)
+        session_id = msgspec.msgpack.decode(reply.value)
+        return WriteOutcome(BEFORE_LOG, session_id)
 
     async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
         """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`.
@@ -176,20 +185,25 @@ class RemoteClient:
         A query of the application carries a random *ticket* in its field `now_ms`. By that ticket, a member
         recognises a further attempt of a query that it is still running (`slow_queries.py`). A member answers
         a query with a ticket without waiting for a change, so a long poll is sent without the ticket.
+
+        Args:
+            timeout_s: The time limit of all attempts together, to which `watch_s` is added.
+            unless: The result that the caller already has, or the hash of that result if it is large.
         """
-        watch_until = time.monotonic() + watch_s
-        stay_until = time.monotonic() + PATIENCE * timeout_s
-        with_ticket = request.data
+        watch_until = time.monotonic() + watch_s  # an attempt before this time is a long poll
+        stay_until = time.monotonic() + PATIENCE * timeout_s  # until then, stay with a member that runs the query
+        query_data = request.data
         if not request.method.is_built_in:
             call = decode_any_call(request.data)
             if isinstance(call, ExactCall):
                 ticket = secrets.randbits(63)
-                with_ticket = msgspec.structs.replace(call, now_ms=ticket).encoded()
+                query_data = msgspec.structs.replace(call, now_ms=ticket).encoded()
 
-        async def attempt(query: bytes, limit_s: float) -> Reply:
+        async def attempt(query_data: bytes, limit_s: float) -> Reply:
+            """Send the query once. `until_answered` passes the same `query_data` to each attempt."""
             watch_left_s = max(0.0, watch_until - time.monotonic())
             is_long_poll = watch_left_s > 0
-            data = request.data if is_long_poll else query
+            data = request.data if is_long_poll else query_data  # `request.data` has no ticket
             watch_ms = int(watch_left_s * 1000 + 0.999)  # rounded up
             body: dict[str, object] = {"data": data, "unless": unless, "watch_ms": watch_ms}
             endpoints = self._process.get().endpoints
@@ -210,8 +224,11 @@ class RemoteClient:
                 endpoints.move_on()
             return await post()
 
+        total_s = timeout_s + watch_s
         try:
-            reply, _ = await until_answered(attempt, with_ticket, timeout_s + watch_s, lambda: "", self.style, self._scale)
+            reply, _ = await until_answered(
+                attempt, query_data, total_s, cause=lambda: "", style=self.style, scale=self._scale
+            )
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error

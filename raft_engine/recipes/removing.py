@@ -1,24 +1,27 @@
 """Refuses a version of a class that lacks an attribute which the other members' commands still read.
 
-**Problem.** Once a member lacks an attribute, commands on the other members see its initial value.
-Take a feature flag that was switched on. If the member runs a version from before the feature, all
-nodes then agree that the feature is off. But if its version has dropped the flag and kept the feature,
-the feature is on there and off on the others, and the nodes store different data.
+**Problem.** While any member's class lacks an attribute, the other members *set it aside*: their commands
+see its initial value. Suppose that `use_new_prices` began as False and has been set to True, and that node 3
+restarts without this attribute. Nodes 1 and 2 then use the old prices.
 
-**Why the log cannot decide.** The log records only the `Program` of each version. The version from before
-the feature and the version that dropped the flag may have the same program, so the log cannot tell them
-apart. Nor can the rule for applying entries change, because members of 0.5.0 follow it.
+- If node 3 was rolled back to code that has only the old prices, all nodes agree.
+- If node 3 runs newer code that always uses the new prices, the nodes store different data.
+
+**Why the log cannot decide.** The log records only the `Program` of each version. Those two versions of node 3
+may have the same program, so the log cannot tell them apart. Nor can the members stop setting attributes
+aside, because members of 0.5.0 would go on doing so.
 
 **Design.** Before a node serves or announces such a version, it asks the other members what they need.
 Only a member that still runs with the attribute can object. So a single node, or a cluster that is
-restarted as a whole, is never refused. With `prepare_deploy`, the application declares a rollback.
+restarted as a whole, is never refused. To allow a rollback, the application announces the earlier version
+with `prepare_deploy` first.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -37,65 +40,88 @@ _RETIRE: Final = "to remove the attribute, first deploy a version that does not 
 _ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first (docs/classes.md#roll-back)"
 
 
+class _Conflict(NamedTuple):
+    """An attribute that a version lacks, although commands need it. `reader` is such a command, if one is known."""
+
+    attribute: str
+    reader: str | None
+
+    @property
+    def use(self) -> str:
+        """The words that follow "the attribute X, which" in a message."""
+        return "commands still use" if self.reader is None else f"the command {self.reader} still reads"
+
+
 def readers(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
     """Return the commands that read each attribute (`Needs.readers`), for all attributes or those `among` some names.
 
     An attribute that still has its first value is left out, because setting it aside changes nothing.
     """
+    all_commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
     by_attribute: dict[str, list[str]] = {}
-    for command in sorted(state.interface.changes):
-        for name in used_by_commands(state.machine.__class__, command, deep=True).consulted:
+    for command in all_commands:
+        attributes_read = used_by_commands(state.machine.__class__, command, deep=True).influential
+        for name in attributes_read:
             if among is None or name in among:
                 by_attribute.setdefault(name, []).append(command)
-    return {name: commands for name, commands in by_attribute.items() if state.tracker.is_hidden_by_setting_aside(name)}
+    differs_from_first_value = state.tracker.is_hidden_by_setting_aside
+    return {name: commands for name, commands in by_attribute.items() if differs_from_first_value(name)}
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:
-    """Return the attributes that every recorded program has and this node's class lacks."""
-    programs = state.programs.in_force(members).values()
-    missing = [program.missing_in(state.program) for program in programs]
-    return set.intersection(*missing).difference(state.machine.raft_local) if missing else set()
+    """Return the attributes that every recorded program has and this node's class lacks.
+
+    An attribute that this node's class lists in `raft_local` does not count as removed.
+    """
+    recorded_programs = state.programs.in_force(members).values()
+    if not recorded_programs:
+        return set()
+    own_program = state.program
+    lacking_here = [recorded.missing_in(own_program) for recorded in recorded_programs]
+    return set.intersection(*lacking_here).difference(state.machine.raft_local)
 
 
 def objection(state: State, removed: Collection[str], node: int, needs: Needs) -> str:
     """Return why this node cannot run beside the member `node`, or an empty string."""
-    if needs.readers is not None:
-        use = _first_read(needs.readers, removed, state.program)
+    if needs.readers is None:  # the member runs a release before 0.6.0
+        conflict = _first_changed(state, removed, node, needs)
     else:
-        use = _first_changed(state, removed, node, needs)
-    if not use:
+        conflict = _first_read(needs.readers, removed, state.program)
+    if conflict is None:
         return ""
     return (
-        f"this version of {state.owner} lacks the attribute {use} on node {node}, so the nodes could store different data; "
+        f"this version of {state.owner} lacks the attribute {conflict.attribute}, which {conflict.use} on node {node}, "
+        "so the nodes could store different data; "
         f"start this node with the version that node {node} runs; {_RETIRE}; {_ROLL_BACK}"
     )
 
 
-def _first_read(by_attribute: dict[str, list[str]], removed: Collection[str], version: Program) -> str:
-    """Return a phrase that names a removed attribute and a command that reads it, or "" if there is none.
+def _first_read(by_attribute: dict[str, list[str]], removed: Collection[str], program: Program) -> _Conflict | None:
+    """Return the first removed attribute that a command reads, or None if there is none.
 
-    Only the commands of `version` count, because a command that it lacks cannot be called anyway.
+    Only the commands of `program` count, because a command that it lacks cannot be called anyway.
     """
     for name in sorted(removed):
         for command in by_attribute.get(name, ()):
-            if command in version.commands:
-                return f"{name}, which the command {command} still reads"
-    return ""
+            if command in program.commands:
+                return _Conflict(name, reader=command)
+    return None
 
 
-def _first_changed(state: State, removed: Collection[str], node: int, needs: Needs) -> str:
-    """Return a phrase that names a removed attribute which the commands of `node` change, or "" if there is none.
+def _first_changed(state: State, removed: Collection[str], node: int, needs: Needs) -> _Conflict | None:
+    """Return the first removed attribute that the commands of `node` change, or None if there is none.
 
     A member before 0.6.0 does not say what its commands read, so its program in the log is used instead.
     That program counts only if it describes the class that the member runs. An attribute counts only if
     this node holds a value for it (`State.foreign`).
     """
     program = state.programs.in_force([node]).get(node)
-    running_interface_id = needs.program.partition("/")[0]
+    state_machine_name = needs.program  # a text that begins with the id of the interface
+    running_interface_id = state_machine_name.partition("/")[0]
     if program is None or program.interface_id != running_interface_id:
-        return ""
+        return None
     changed = sorted(program.changed_attributes.intersection(removed, state.foreign))
-    return f"{changed[0]}, which commands still use" if changed else ""
+    return _Conflict(changed[0], reader=None) if changed else None
 
 
 def check_prepared(state: State, version: Program) -> None:
@@ -108,9 +134,11 @@ def check_prepared(state: State, version: Program) -> None:
     if is_rollback:
         return
     removed = state.program.missing_in(version)
-    if use := _first_read(readers(state, removed), removed, version):
+    conflict = _first_read(readers(state, removed), removed, version)
+    if conflict is not None:
         raise Rejected(
-            f"the version given to prepare_deploy has never run in this cluster, and lacks the attribute {use}; "
+            "the version given to prepare_deploy has never run in this cluster, "
+            f"and lacks the attribute {conflict.attribute}, which {conflict.use}; "
             f"{_RETIRE}; to drop the feature too, first set the attribute back to its initial value"
         )
 

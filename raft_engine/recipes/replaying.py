@@ -1,8 +1,12 @@
 """Decides how a node applies an entry that a member with another version of the class has written.
 
 The node stops only if the recorded programs prove that it would lose an effect of the entry. Other
-differences cause only a warning. After a deploy all nodes have the changed code, so a stricter rule
-would stop them all.
+differences cause only a warning. After a deploy, all nodes replay old entries with the changed code, so
+a stricter rule would stop them all.
+
+A version of the class has two identities. Its *program* describes its commands, queries and attributes
+(program.py). Its *code* is a hash of its source text, which even a comment changes. An attribute that some
+member lacks is *set aside*: a command sees its first value, and cannot change it.
 """
 
 from __future__ import annotations
@@ -32,34 +36,39 @@ class Replay:
         self._local = local
         self._warned: set[str] = set()
 
-    def set_aside_for(self, call: ExactCall, index: int) -> Collection[str]:
+    def check_entry(self, call: ExactCall, index: int) -> Collection[str]:
         """Check that this node can apply an entry, and warn if its result may differ from the writer's.
 
         Returns:
-            The attributes that some member lacked when the entry was written. The command must see
-            their first values, and must not change them.
+            The attributes to set aside, because some member lacked them when the entry was written.
 
         Raises:
             UnknownCall: This version of the class cannot apply the whole entry.
         """
         state = self._state
-        own = self._state.program
-        if call.name in own.changes and state.code:
+        own_program = state.program
+        is_applications_command = call.name in own_program.changes
+        if is_applications_command and state.code:
             other_codes = {*state.programs.code.values()} - {state.code}
             if other_codes:
                 self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(other_codes)}")
-        if call.program == own.id:
+        if call.program == own_program.id:
             return call.without
-        if problem := Neutral(call, state).problem(own, is_command=True):
+
+        if problem := Neutral(call, state).problem(own_program, is_command=True):
             raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
-        writer = state.programs.by_id.get(call.program, own)  # the program of the member that wrote the entry
+        # The writer is the program of the member that wrote the entry. If it is not recorded, no difference is known.
+        writer = state.programs.by_id.get(call.program, own_program)
         self._check_local(call, writer)
-        # These are the writer's attributes that this version lacks, unless they are set aside anyway or are local here.
-        lacking = writer.missing_in(own).difference(call.without, self._local)
-        if lacking and call.name in writer.changes:
-            self._check_lacking(call, index, writer, lacking)
-        # Set aside the attributes that the writer lacked, and those that the entry names as lacking on another member.
-        return own.missing_in(writer).union(own.all_attributes.intersection(call.without))
+
+        only_writer_has = writer.missing_in(own_program)
+        lacking_here = only_writer_has.difference(call.without, self._local)  # unless set aside anyway, or local here
+        if lacking_here and call.name in writer.changes:
+            self._check_lacking(call, index, writer, lacking_here)
+
+        writer_lacks = own_program.missing_in(writer)
+        other_members_lack = own_program.all_attributes.intersection(call.without)
+        return writer_lacks.union(other_members_lack)
 
     def _check_lacking(self, call: ExactCall, index: int, writer: Program, lacking: AbstractSet[str]) -> None:
         """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
@@ -69,8 +78,9 @@ class Replay:
         state = self._state
         changed_directly = writer.changes[call.name]
         changed_in_helpers = [name for command, name in writer.indirect if command == call.name]
-        # `held` lists attributes that no command is known to use. If one of them has come here in a snapshot,
-        # some command does use it, and that may be this one.
+        # `state.foreign` has the attributes that came in a snapshot, and that this class lacks. `writer.held` lists
+        # attributes that no command is known to use. If a snapshot has one of them, some command does use it, and
+        # that may be this one.
         possibly_changed = state.foreign.keys() & (writer.held or ())
         lost = lacking & {*changed_directly, *changed_in_helpers, *possibly_changed}
         if lost and state.version >= TRACKED:
@@ -93,14 +103,15 @@ class Replay:
             was_annotated = writer.attributes.get(name) is not None
             if was_annotated and not hasattr(machine, name):
                 uses = used_by_commands(machine.__class__, call.name, deep=True)
-                if name in uses.own_read - uses.own:
+                read_but_never_assigned = uses.loaded - uses.assigned
+                if name in read_but_never_assigned:
                     raise UnknownCall(
                         f"{call.name} uses the attribute {name}, which has no value here: an annotation gives none "
                         f"to an attribute in raft_local, so assign it in __init__; {OTHER_VERSION}"
                     )
 
     def note_failure(self, command: str, index: int, error: BaseException) -> None:
-        """Log that a command of other code has failed here. No caller gets this error."""
+        """Log that a command has failed here, whose entry was written by other code. No caller gets this error."""
         if (kind := f"{command}/{type(error).__name__}") not in self._warned:
             self._warned.add(kind)
             logger.warning(

@@ -22,6 +22,13 @@ the call, and the sessions in the replicated state hold the results of earlier a
 A call has one of two encodings (codec.py). The *exact* form keeps the types of its values. The *plain*
 form is the ordinary msgpack of 0.3.0 and earlier, which a cluster from that time keeps using until its
 members ask for exact calls (state.py). A *program* describes one version of the class (program.py).
+
+The *state* has a version of its own, which does not depend on the form of a call. state.py explains these:
+
+- 2, `SORTED`: snapshots sort dicts and sets, so their order may differ between members.
+- 3, `EXACT` (`is_exact`): snapshots keep all types and the order of dicts.
+- 4, `RECORDED` (`is_recorded`): the members' programs are recorded, and entries have the exact form.
+- 5, `TRACKED`: the members track which attributes the commands use.
 """
 
 from __future__ import annotations
@@ -164,10 +171,10 @@ class Replicated(ServedMachine):
     """The attributes that are annotated as sets."""
     _raft_tracker: Tracker | None = None
     _raft_has_run_plain = False
-    """Whether this node has applied a command from before version 4 of the state."""
+    """Whether this node has applied a command while the state had a version below 4, whatever the form of the call."""
     _raft_has_recomputed = False
-    """Whether the latest command of the application was written while no member ran this node's source
-    code. If so, this node may have computed another result than the one that the caller got.
+    """Whether this node has applied the application's latest command with source code that no member ran at that
+    point of the log. If so, this node may have computed another result than the one that the caller got.
     """
 
     def __init_subclass__(cls, **options: Any) -> None:
@@ -260,7 +267,7 @@ class Replicated(ServedMachine):
         """Send a command or query. Return its result, or raise its error."""
         return self._raft_send(what, what.arguments(self, args, kwargs), None)
 
-    call = raft_send
+    call = raft_send  # so `self.call(method, …)` sends a command or query too
 
     def raft_ask(self, what: Query[..., Any], args: tuple[Any, ...], then: Callable[[Any], Any]) -> Any:
         """Run a query, and return `then(result)`. With asyncio, the return value must be awaited."""
@@ -309,6 +316,7 @@ class Replicated(ServedMachine):
         return self.raft_client.read(function)
 
     # -- the engine's side -------------------------------------------------------------------------
+    # The hooks without a docstring are described in `ServedMachine` and its base class.
 
     async def announce(self, raft: Any) -> None:
         """Write this node's versions and program to the log. This runs on the engine's loop."""
@@ -362,33 +370,35 @@ class Replicated(ServedMachine):
             PlainOnly: The caller must send the plain form.
         """
         call = decoded(data)
-        keeps_plain = self.raft_state.keeps_plain_calls
+        keeps_plain_calls = self.raft_state.keeps_plain_calls
+        method: Method[..., Any]
         if isinstance(call, ExactCall):
-            if keeps_plain:  # such a cluster accepts the exact form only for built-in queries
+            if keeps_plain_calls:  # such a cluster accepts the exact form only for built-in queries
                 named_query = self._raft_queries.get(call.name)
                 if named_query is None or not named_query.is_built_in:
                     raise PlainOnly(KEEPS_PLAIN)
             check_fit(self.raft_codec, call, members, is_command=False)
-            what: Method[..., Any] = self._raft_queries[call.name]
+            method = self._raft_queries[call.name]
+            query_option = call.program  # only a command has a program id in this field
         else:
-            what = plain_method(self.raft_codec, call, members, is_command=False)
+            method = plain_method(self.raft_codec, call, members, is_command=False)
+            query_option = ""
 
         try:
             if isinstance(call, ExactCall):
                 typed = self.raft_codec.arguments(call)
             else:
-                typed = what.checked(call.arguments, len(data))
+                typed = method.checked(call.arguments, len(data))
         except Exception as error:
             raise Rejected(f"the state machine refuses the query: {error}") from error
 
         leases = self.raft_state.leases
         try:
-            # Only a command names a program. In a query, the field `program` holds an option such as `WATCHED`.
-            is_watched = isinstance(call, ExactCall) and call.program == WATCHED
             # A watched query judges leases only by their recorded ages, on which all nodes agree.
-            leases.ignores_clock = is_watched and self.raft_state.is_recorded
-            run = functools.partial(what.run, typed=typed)
-            result = self.raft_reading(run) if keeps_plain else self._raft_in_context(self.raft_reading, run)
+            leases.ignores_clock = query_option == WATCHED and self.raft_state.is_recorded
+            run = functools.partial(method.run, typed=typed)
+            # With plain calls, a query runs in the context variables of its caller, and otherwise in those of the class.
+            result = self.raft_reading(run) if keeps_plain_calls else self._raft_in_context(self.raft_reading, run)
             return Reply(self._raft_encoded(result, call))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             # A query changes nothing, so even a fault of this node goes to the caller instead of stopping the node.
@@ -399,8 +409,9 @@ class Replicated(ServedMachine):
     def _raft_encoded(self, result: object, call: Call | ExactCall) -> bytes:
         """Encode a query's result. If the exact form cannot hold the result, try the plain form."""
         if isinstance(call, ExactCall):
+            query_option = call.program
             with contextlib.suppress(TypeError):
-                return self.raft_codec.encode_result(result, by_columns=call.program == WANTS_COLUMNS)
+                return self.raft_codec.encode_result(result, by_columns=query_option == WANTS_COLUMNS)
         return encode_in_order(result)
 
     def raft_prepare(self) -> None:
@@ -420,6 +431,7 @@ class Replicated(ServedMachine):
         return f"{self.raft_program()}-{self.raft_state.code}".rstrip("-")
 
     def _raft_why_log_is_safer(self) -> str:
+        """Return why a snapshot of this node may lack effects that a replay of the log would restore, or an empty string."""
         if self._raft_has_recomputed:
             return "other code wrote the latest commands that it has applied"
         return self.raft_state.tracker.doubt()
@@ -434,7 +446,8 @@ class Replicated(ServedMachine):
         await check_removal(self.raft_state, raft)
 
     def raft_is_upgrading(self) -> bool:
-        return self.raft_versions.get(CLUSTER) == SORTED
+        state_version = self.raft_versions.get(CLUSTER)
+        return state_version == SORTED  # the state has this version only until it switches to `EXACT`
 
     def raft_query(self, data: bytes, members: Collection[int] = ()) -> Reply:
         return as_reply(self.raft_outcome(data, members))
@@ -486,26 +499,26 @@ class Replicated(ServedMachine):
 
         session, serial, floor, data = numbered
         call = decode_any_call(data)
-        is_answered, stored_result = sessions.find(session, serial, floor)
-        if not is_answered:
+        is_retry_or_expired, stored_result = sessions.find(session, serial, floor)
+        if not is_retry_or_expired:
             result = self._raft_run(call, entry.index)
-            sessions.keep(session, serial, _kept(result, is_exact=isinstance(call, ExactCall)))
+            sessions.keep(session, serial, _stored_form(result, is_exact_call=isinstance(call, ExactCall)))
             if isinstance(result, Failure):
                 _remember_failure(self._raft_failures, session, serial, result)
             return result
 
-        # The write is a retry, or its session has expired. It is not applied.
+        # From here on, the write is not applied.
         if isinstance(stored_result, Expired):
             return stored_result
         is_plain = isinstance(call, Call)
         if is_plain and call.name in _INTERNAL_ENTRIES:
             return None
-        what = self._raft_command(call)
+        method = self._raft_command(call)
         # The session table has only the type of an exception, so the original failure is preferred.
         original_failure = self._raft_failures.get((session, serial))
-        outcome = original_failure or what.result_again(stored_result)
+        outcome = original_failure or method.result_again(stored_result)
         if is_plain and isinstance(outcome, Reply):  # a plain entry returns the result itself, as in `_raft_run`
-            return self.raft_codec.decode_result(what, outcome.value)
+            return self.raft_codec.decode_result(method, outcome.value)
         return outcome
 
     def _raft_run(self, call: Call | ExactCall, index: int) -> object:
@@ -520,12 +533,12 @@ class Replicated(ServedMachine):
             self._raft_note(msgspec.convert(call.arguments, _INTERNAL_ENTRIES[call.name]), index)
             return None
 
-        # An error in this step is not caught. A member that cannot carry out the call must stop, or its
-        # state would differ from that of the others.
-        what = self._raft_command(call)
+        # Decode the call. An error in this step is not caught. A member that cannot carry out the call must stop,
+        # or its state would differ from that of the others.
+        method = self._raft_command(call)
         # The tracker hides from the command the values of the attributes that some member lacks.
-        hidden_attributes = self._raft_replay.set_aside_for(call, index) if isinstance(call, ExactCall) else ()
-        typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(what, call)
+        hidden_attributes = self._raft_replay.check_entry(call, index) if isinstance(call, ExactCall) else ()
+        typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(method, call)
 
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
@@ -535,28 +548,29 @@ class Replicated(ServedMachine):
             self._raft_has_run_plain = True
         code_of_members = state.programs.code
         can_compare_code = state.code and code_of_members
-        if can_compare_code and not what.is_built_in:
+        if can_compare_code and not method.is_built_in:
             self._raft_has_recomputed = state.code not in code_of_members.values()
 
-        is_state_exact = state.is_exact  # this depends on the version of the state, not on the form of the call
-        if is_state_exact:
-            what.make_repeatable(typed)
+        # Run the command.
+        has_lossless_snapshots = state.is_exact
+        if has_lossless_snapshots:
+            method.make_repeatable(typed)
 
-        is_tracked = bool(hidden_attributes) or not what.is_built_in
+        is_tracked = bool(hidden_attributes) or not method.is_built_in
         self.applying_thread = get_ident()
         try:
             with state.tracker.command(hidden_attributes) if is_tracked else contextlib.nullcontext():
-                result = self._raft_in_context(what.run, self, typed)
+                result = self._raft_in_context(method.run, self, typed)
         except BaseException as error:
             failure = self._raft_failure(error)
             if failure is None:  # a fault of this node, which the other nodes do not have
                 raise
-            if self._raft_has_recomputed and not what.is_built_in:
+            if self._raft_has_recomputed and not method.is_built_in:
                 self._raft_replay.note_failure(call.name, index, error)
             return failure
         finally:
             self.applying_thread = None
-            if is_state_exact:
+            if has_lossless_snapshots:
                 state.after_command()
 
         # Encode or copy the result now, before the next command can change the objects in it.
@@ -595,9 +609,11 @@ class Replicated(ServedMachine):
     def _raft_apply_report(self, report: Report) -> None:
         """Record a reported version, and begin version 3 of the state once all members know it."""
         state = self.raft_state
-        if report == Report(CALLS, PLAIN_VERSION) and state.version >= TRACKED:
+        asks_for_plain_calls = report == Report(CALLS, PLAIN_VERSION)
+        if asks_for_plain_calls and state.version >= TRACKED:
             return  # a late report must not switch the cluster back to plain calls
-        if report.node == CLUSTER and state.is_exact:
+        is_about_state = report.node == CLUSTER
+        if is_about_state and state.is_exact:
             return  # a late report must not lower the version of the state
         self.raft_versions[report.node] = report.version
         if not state.is_exact and self.raft_all_know(EXACT, report.members):
@@ -636,7 +652,7 @@ def _remember_failure(failures: dict[tuple[int, int], Failure], session: int, se
         del failures[oldest]
 
 
-def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
+def _plain_arguments(method: Command[..., Any], call: Call) -> dict[str, Any]:
     """Convert the arguments of a plain entry, as the release that wrote the entry did.
 
     A validator may refuse a value that it accepted when the entry was written. So if the usual
@@ -645,24 +661,24 @@ def _plain_arguments(what: Command[..., Any], call: Call) -> dict[str, Any]:
     Raises:
         UnknownCall: The arguments do not fit the command.
     """
-    what.must_fit(call.arguments)
+    method.check_names(call.arguments)
     try:
-        return what.typed(call.arguments)
+        return method.typed(call.arguments)
     except Exception as error:
         with contextlib.suppress(Exception):
-            types = {name: what.types.get(name, Any) for name in call.arguments}
+            types = {name: method.types.get(name, Any) for name in call.arguments}
             typed = {name: convert(value, types[name]) for name, value in call.arguments.items()}
             return {name: conformed(value, types[name], Role.ARGUMENT) for name, value in typed.items()}
         raise UnknownCall(f"{error}; {OTHER_VERSION}") from error
 
 
-def _kept(result: object, *, is_exact: bool) -> bytes | str | None:
+def _stored_form(result: object, *, is_exact_call: bool) -> bytes | str | None:
     """Return the form in which the session table stores a result. That form is the result's
     encoding, the type of an error, or None if the result cannot be encoded.
     """
     if isinstance(result, Failure):
-        return origin_of(result.error) if is_exact else type(result.error).__name__
-    if is_exact and isinstance(result, Reply):
+        return origin_of(result.error) if is_exact_call else type(result.error).__name__
+    if is_exact_call and isinstance(result, Reply):
         return result.value
     try:
         return encode(result)

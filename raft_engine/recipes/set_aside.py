@@ -3,8 +3,8 @@
 An attribute is *set aside* while some member's version of the class lacks it. Commands then see its
 initial value, and their changes to it are discarded.
 
-The report follows the programs in the log, so it includes members that are down. It is not an alarm.
-A released raftctl fails `health` for any alarm that it does not know, and rolling deploys wait for `health`.
+The report follows the programs in the log, so it includes members that are down. It is not an alarm,
+because a released raftctl fails `health` for any alarm that it does not know, which would stall rolling deploys.
 """
 
 from __future__ import annotations
@@ -20,12 +20,17 @@ from raft_engine.types.deploys import SetAside
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:
     """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
     programs = state.programs.in_force(members)
+    # `EXPECTED` is not a node id. It is the key of the version that was given to `prepare_deploy`, if any.
     program_by_node = {node: program for node, program in programs.items() if node != EXPECTED}
-    prepared_program = programs.get(EXPECTED)  # the version that was given to `prepare_deploy`, if any
+    prepared_program = programs.get(EXPECTED)
 
     member_programs = [*program_by_node.values()]
-    missing_by_node = {node: _missing_in(state, program, member_programs) for node, program in program_by_node.items()}
-    missing_in_prepared = set[str]() if prepared_program is None else _missing_in(state, prepared_program, member_programs)
+    missing_by_node = {
+        node: _used_attributes_lacked_by(state, program, member_programs) for node, program in program_by_node.items()
+    }
+    missing_in_prepared: set[str] = set()
+    if prepared_program is not None:
+        missing_in_prepared = _used_attributes_lacked_by(state, prepared_program, member_programs)
     attributes = sorted(missing_in_prepared.union(*missing_by_node.values()))
     if not attributes:
         return None
@@ -40,20 +45,20 @@ def _described(attributes: list[str], lacking: list[int], *, is_prepared: bool) 
     versions = []
     remedies = []
     if lacking:
-        versions.append(f"on {node_list(lacking)}")
+        versions.append(f"the class on {node_list(lacking)}")
         remedies.append("deploy one version on all members, and remove a member that is gone")
     if is_prepared:
-        versions.append("given to prepare_deploy")
+        versions.append("the class given to prepare_deploy")
         remedies.append("call prepare_deploy(app, None) to cancel the rollback, or take snapshots and roll back")
     subject = f"the attribute {attributes[0]} is" if len(attributes) == 1 else f"the attributes {', '.join(attributes)} are"
     detail = (
-        f"{subject} missing from the class {' and the class '.join(versions)}, "
+        f"{subject} missing from {' and '.join(versions)}, "
         "so commands see the initial value and their changes to it are discarded"
     )
     return detail, "; ".join(remedies)
 
 
-def _missing_in(state: State, program: Program, member_programs: list[Program]) -> set[str]:
+def _used_attributes_lacked_by(state: State, program: Program, member_programs: list[Program]) -> set[str]:
     """Return the attributes that the members' commands use, and that `program` lacks."""
     missing: set[str] = set()
     for owner in member_programs:

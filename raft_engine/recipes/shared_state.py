@@ -12,6 +12,8 @@ stored and sent, so they cannot be renamed:
 
 The waiters for one lock that have the same process and `ttl_ms` share one lease on their places.
 `places` is the dict of those leases for one lock. It maps the key of each lease (`_key_of`) to its `changed`.
+Despite its name, `leases.recorded.waiters` holds no waiters, but the `places` of each lock. The waiters
+are in `LockState.waiting`.
 """
 
 from __future__ import annotations
@@ -38,6 +40,8 @@ READS_GRANTS: Final = "g"
 a hexadecimal digit, and earlier members ignore the letter. A new query, parameter or field would
 change the program of every subclass, and members with different programs refuse some calls.
 """
+_OLDEST_ITEM: Final = (0, 0)
+"""The `token` and `expired` that name no claim, so that `_queue_claim` claims the oldest item."""
 Grant = tuple[int, int, int]
 """Tells a waiter that the lock was passed to it. It is sent as a tuple of:
 
@@ -177,20 +181,26 @@ class SharedState(Replicated):
         yield from _leases_of_claims(self.dicts)
 
     def raft_time_noted(self) -> None:
-        """Remove the waiters whose leases have expired by the recorded ages. Also free an expired lock that has no waiters."""
+        """Remove the waiters whose leases have expired, and free each expired lock that has no waiters.
+
+        This is called when a `-time` entry (announcing.py) has recorded the ages of the leases. Only those ages
+        are used, because all nodes agree on them.
+        """
         recorded = self.raft_state.leases.recorded
+        places_by_lock = recorded.waiters
 
         def has_expired(changed: int, ttl_ms: int) -> bool:
             return recorded.ages.get(changed, 0) >= ttl_ms
 
-        for name, places in [*recorded.waiters.items()]:
+        for name, places in [*places_by_lock.items()]:
             expired_keys = {key for key, changed in places.items() if has_expired(changed, _ttl_of(key))}
             if name not in self.locks:
-                del recorded.waiters[name]
+                del places_by_lock[name]
             elif expired_keys:
                 live_waiters = [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in expired_keys]
                 self._raft_keep_waiters(name, live_waiters)
 
+        # Members before version 5 do not free such a lock, and all members must apply the entry alike.
         if self.raft_state.version < TRACKED:
             return
         for name, held in [*_lock_states(self.locks)]:  # a copy, because the loop removes locks
@@ -233,13 +243,13 @@ class SharedState(Replicated):
     def _queue_next(self, name: str, with_claims: bool) -> tuple[int, int] | None:
         """Return the arguments `token` and `expired` for `_queue_claim`, or None if there is nothing to get.
 
-        They name an expired claim if there is one. (0, 0) names no claim, and so asks for the oldest item.
+        They name an expired claim if there is one, and are otherwise `_OLDEST_ITEM`.
         """
         if with_claims:
             for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items():
                 if self.raft_state.leases.is_over(changed, ttl_ms):
                     return int(token), changed
-        return (0, 0) if self.queues.get(name) else None
+        return _OLDEST_ITEM if self.queues.get(name) else None
 
     @query
     def _lock_turn(self, name: str, owner: str) -> Turn | Grant | str:
@@ -251,22 +261,27 @@ class SharedState(Replicated):
             A waiter without `READS_GRANTS` gets a `Turn` in all three cases.
         """
         held = self.locks.get(name)
-        reads_grants = owner.endswith(READS_GRANTS)
         if held is None:
             return Turn(must_ask=True)
-        if held.owner == owner:  # the lock was passed to the waiter
-            if not reads_grants:
-                return Turn(must_ask=True)
-            places = self.raft_state.leases.recorded.waiters.get(name, {})
-            newest_index = max(held.token, held.changed, *places.values())
-            return held.token, held.changed, newest_index
-        if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
-            return Turn(must_ask=True, expired=held.changed)
-        has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
-        local_holder = held.owner if process_of(held.owner) == process_of(owner) else ""
-        if has_lost_place:
-            return Turn(must_ask=True, holder=local_holder)
-        return local_holder if reads_grants else Turn(must_ask=False, holder=local_holder)
+        is_granted = held.owner == owner
+        local_holder = ""
+        if not is_granted:
+            if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
+                return Turn(must_ask=True, expired=held.changed)
+            if process_of(held.owner) == process_of(owner):
+                local_holder = held.owner
+            has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
+            if has_lost_place:
+                return Turn(must_ask=True, holder=local_holder)
+
+        # The waiter either has the lock, or goes on waiting. The form of that answer depends on its client.
+        if not owner.endswith(READS_GRANTS):
+            return Turn(must_ask=is_granted, holder=local_holder)
+        if not is_granted:
+            return local_holder
+        places = self.raft_state.leases.recorded.waiters.get(name, {})
+        newest_index = max(held.token, held.changed, *places.values())
+        return held.token, held.changed, newest_index
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
@@ -356,8 +371,9 @@ class SharedState(Replicated):
 
     @recipe_command(since=3)
     def _queue_claim(self, name: str, ttl_ms: int, token: int, expired: int) -> Claim | None:
-        """Take over the claim `token` if it has not changed since `expired`, else claim the oldest
-        item.
+        """Take over the claim `token` if its lease is still the one that the caller saw expire.
+
+        Otherwise claim the oldest item. `expired` is the index of that lease.
         """
         claimed = self._raft_claim(name, token)
         if claimed is not None and claimed.changed == expired:
@@ -414,20 +430,20 @@ class SharedState(Replicated):
 
     @recipe_command(is_renewal=True)
     def lock_take(self, name: str, owner: str, ttl_ms: int, expired: int) -> LockState:
-        """Take a lock that is free or has not changed since `expired`, and return the lock's state.
+        """Take a lock that is free, or whose lease is still the one that the caller saw expire.
 
-        This command also renews a lock. It is used to take a lock only while some member lacks
-        `lock_queue`.
+        `expired` is the index of that lease. Return the lock's state. This command also renews a lock.
+        It is used to take a lock only while some member lacks `lock_queue`.
         """
         held = self.locks.get(name)
-        if held is not None and held.changed != expired and held.owner != owner:
-            return held  # another caller keeps the lock
         if held is None:
             self.locks[name] = LockState(owner, self.index, self.index, ttl_ms)
         elif held.owner == owner:  # a renewal keeps the token
             self.locks[name] = LockState(owner, held.token, self.index, ttl_ms, held.waiting)
-        else:  # the holder's lease has expired
+        elif held.changed == expired:  # the holder still has the lease that has expired
             self.locks[name] = LockState(owner, self.index, self.index, ttl_ms, held.waiting)
+        else:  # another caller keeps the lock
+            return held
         self.raft_state.leases.start(self.index)
         return self.locks[name]
 
@@ -513,13 +529,14 @@ class SharedState(Replicated):
         """Replace the queue of a lock, and drop the leases that no waiter has any longer."""
         self.locks[name] = msgspec.structs.replace(self.locks[name], waiting=tuple(waiting))
         places_by_lock = self.raft_state.leases.recorded.waiters
-        unused_keys = {*places_by_lock.get(name, ())}
-        for waiter in waiting:
-            if not unused_keys:  # the queue may be long, and its waiters share a few leases
-                break
-            unused_keys.discard(_key_of(waiter))
         old_places = places_by_lock.pop(name, {})
-        places = {key: changed for key, changed in old_places.items() if key not in unused_keys}
+        used_keys: set[str] = set()
+        for waiter in waiting:
+            if len(used_keys) == len(old_places):  # the queue may be long, and its waiters share a few leases
+                break
+            if (waiter_key := _key_of(waiter)) in old_places:
+                used_keys.add(waiter_key)
+        places = {key: changed for key, changed in old_places.items() if key in used_keys}
         if places:
             places_by_lock[name] = places
 

@@ -3,19 +3,36 @@ and the ages of leases.
 
 state_writing.py specifies how the state is encoded, and state_reading.py restores it.
 
-The versions here are those of this package's entries and snapshots (`announcing.RECIPES_VERSION`). A
-*report* is an entry that sets one key of `State.versions`. Each node reports the version that it knows,
-and the state moves to a version once all members know it.
+**Versions**
+
+Unless it says otherwise, a version here is one of this package's entries and snapshots
+(`announcing.RECIPES_VERSION`):
+
+version  constant  what it adds
+1                  commands
+2        SORTED    sessions; its snapshots sort dicts and sets
+3        EXACT     exact states: snapshots keep all types and the order of dicts
+4        RECORDED  the members' programs, and exact calls
+5        TRACKED   the attributes that commands use, and the members' code
+
+A *report* is an entry that sets one key of `State.versions`. Each node reports the version that it knows,
+and the state moves to a version once all members know it. The snapshots of earlier releases fix the keys:
+
+key                value
+a node's id        the latest version of the application's commands that the node knows
+the negated id     the version of this package that the node knows
+CLUSTER (0)        the version of the state itself
+CALLS              3 if the cluster keeps plain calls, 4 once it has moved to exact calls
+CALLS plus an id   4 while that node asks for exact calls
 
 **The switch to version 3**
 
 A report of version 3 also lists the `members`. The cluster switches to version 3 as soon as all the
-members in such a report have reported version 3. In `versions`, the id 0 stands for the state itself
-instead of a node, and the switch sets its version to 3.
+members in such a report have reported version 3. The switch sets `CLUSTER` to 3.
 
 A snapshot of version 2 stores dicts and sets sorted, so a node that has restored one may hold their
 items in a different order than other nodes. Therefore, a node that already has a snapshot reports
-version 2 for the id 0 before it first reports version 3. After such a report, every node re-encodes its
+version 2 for `CLUSTER` before it first reports version 3. After such a report, every node re-encodes its
 attributes in version 2 and decodes them again at the switch to version 3. All nodes then have the same
 order.
 
@@ -26,7 +43,7 @@ upgrade must not change results. So in a cluster that has run 0.2.0 or 0.3.0, ca
 calls. The exception is a cluster that 0.4.0 has already moved to version 4. The log entries are exact in
 either case, because the receiving member converts each plain call.
 
-The choice is stored in `versions`, which the snapshots of every release hold, under the id `CALLS`:
+The choice is stored in `versions`, because the snapshots of every release hold that table:
 
 1. An upgraded member finds a report of a version below 4. Before it reports its own new version, it
    reports version 3 for `CALLS`. The cluster now keeps plain calls.
@@ -63,9 +80,9 @@ CLUSTER: Final = 0
 SORTED: Final = 2
 """Some member has a snapshot of version 2, so the order of dicts may differ between the members."""
 EXACT: Final = 3
-"""All members know version 3, and their states are exactly the same."""
+"""All members know version 3, and their states are exactly the same. Their calls are still plain."""
 RECORDED: Final = 4
-"""All members know version 4: they announce their programs, and calls are exact."""
+"""All members know version 4: they announce their programs, and calls are exact while the state has this version."""
 TRACKED: Final = 5
 """All members know version 5: they track the attributes that commands use, and announce their code."""
 CALLS: Final = 2**63
@@ -88,13 +105,7 @@ class State:
             TypeError: An attribute cannot be kept.
         """
         self.versions: dict[int, int] = {}
-        """The reported versions. A node without a report has version 1. The keys are:
-
-        - A node's id: the latest version of the application's commands that the node knows.
-        - A node's negated id: the node's `RECIPES_VERSION`.
-        - `CLUSTER`: the version of the state.
-        - `CALLS`, and `CALLS` plus a node's id: the choice between plain and exact calls.
-        """
+        """The reported versions, under the keys that the module describes. A node without a report has version 1."""
         self.sessions = SessionTable(SESSIONS_MAX)
         self.programs = Programs()
         self.leases = Leases()
@@ -111,7 +122,7 @@ class State:
         self.machine = machine
         self.types = attributes.declared(type(machine))
         # `machine.versions` shows the reports, unless the class declares that name with another type.
-        if self.types.get("versions", dict[int, int]) == dict[int, int]:
+        if "versions" not in self.types or self.types["versions"] == dict[int, int]:
             self.types.pop("versions", None)
             machine.versions = self.versions
         for name, annotation in self.types.items():
@@ -139,10 +150,11 @@ class State:
     def keeps_plain_calls(self) -> bool:
         """Whether calls, queries and locks behave as they did before 0.4.0."""
         if self.is_recorded:
-            # A state that is still at version 4 has exact calls, whatever was reported for `CALLS`.
-            return self.versions.get(CALLS) == PLAIN_VERSION and self.version >= TRACKED
+            has_chosen_plain_calls = self.versions.get(CALLS) == PLAIN_VERSION
+            # The choice counts from version 5 on. A state at version 4 has exact calls, whatever was chosen.
+            return has_chosen_plain_calls and self.version >= TRACKED
         if CALLS in self.versions:
-            return True
+            return True  # before version 4, the only possible choice is plain calls
         # No choice is stored yet, so calls stay plain if a node has reported a version below 4.
         # The negative keys hold the versions of the nodes.
         reports = self.versions.copy()  # another thread may apply a report meanwhile
@@ -177,19 +189,26 @@ class State:
 
     @functools.cached_property
     def full_program(self) -> Program:
-        """The program of version 5: `interface` with three more fields, which `Program` explains.
+        """The program of version 5, which is `interface` with three more fields.
 
-        `held` and `unstorable` come from the attributes of a new object. `indirect` comes from following each
-        command into its helper functions.
+        - `held`: the attributes that a new object has besides those of `interface`.
+        - `unstorable`: the attributes of a new object that cannot be stored.
+        - `indirect`: each command with each attribute that it changes only in a helper function.
         """
-        held = sorted(self.tracker.first.keys() - self.interface.attributes)
+        attributes_of_new_object = self.tracker.first.keys()
+        held = sorted(attributes_of_new_object - self.interface.attributes)
         unstorable = sorted(self.tracker.unstorable)
         indirect = []
         for command, changed_directly in self.interface.changes.items():
-            uses = used_by_commands(self.machine.__class__, command, deep=True)
-            changed = uses.changed(self.types) | uses.own.intersection(held)
+            changed = self._changed_with_helpers(command, held)
             indirect += [(command, name) for name in changed.difference(changed_directly)]
         return msgspec.structs.replace(self.interface, held=held, unstorable=unstorable, indirect=sorted(indirect))
+
+    def _changed_with_helpers(self, command: str, held: Collection[str]) -> set[str]:
+        """Return the attributes that a command changes, itself or in the functions to which it passes `self`."""
+        uses = used_by_commands(self.machine.__class__, command, deep=True)
+        assigned = uses.assigned
+        return uses.changed(self.types) | assigned.intersection(held)
 
     @property
     def program(self) -> Program:
@@ -206,7 +225,7 @@ class State:
         """The first values and the uses of the attributes. Read this only after `__init__` has run.
 
         Raises:
-            TypeError: A first value cannot be kept.
+            TypeError: A first value cannot be kept, or the class uses a name that `Replicated` sets itself.
         """
         for name, meaning in attributes.ENGINES_NUMBERS.items():
             if not isinstance(getattr(self.machine, name), int):

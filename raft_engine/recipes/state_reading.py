@@ -2,7 +2,11 @@
 
 Another version of the class may have written the snapshot. An attribute that this version lacks is
 *foreign*: it is kept unchanged, and written to later snapshots again. If any other data would be lost,
-the restore fails. The exception is a snapshot that 0.3.0 restored with that loss, which causes a warning.
+the restore fails. One loss causes only a warning, because 0.3.0 allows it: in a snapshot of version 3, the
+objects of a removed class are read as plain data.
+
+An object or function is *unbuilt* if this version has no code for it, or if its class cannot hold its data. The
+`Reader` puts a `Foreign` in its place, and lists it in `Reader.foreign`. Any attribute may hold such objects.
 
 In this file, `described` is the annotation of an attribute as text, as the snapshot has it. It is empty
 for an attribute without an annotation. Names that begin with "-" are parts of the state that are no
@@ -10,7 +14,7 @@ attributes, such as the sessions.
 
 A numbered version is a version of the snapshot's format, not of the class. Version 2 is plain msgpack.
 Version 3 (`EXACT`) encodes objects with their classes, and from version 4 (`RECORDED`) on, a snapshot also
-records the members' programs.
+records the members' programs. Version 5 (`TRACKED`) adds the attributes that only helper functions assign.
 """
 
 from __future__ import annotations
@@ -46,6 +50,8 @@ _PLAIN: Final = "?"
 """A marker that is used in place of an annotation. It means that the value is plain data from a
 state of version 2.
 """
+_CONVERSION_ERRORS: Final = NOT_VERSION_2
+"""A conversion to an annotation fails with the same errors as an encoding in version 2."""
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
 _LEFT_OUT_HINT: Final = "snapshots before 0.5.0 left it out; if it had changed, stop the clients and see the upgrade notes"
 _LOST_HINT: Final = "start this node with a version of the class that has this attribute"
@@ -63,6 +69,14 @@ class _Decoded(NamedTuple):
 
     values: dict[str, Any]
     foreign: dict[str, tuple[str, Any]]
+
+
+class _Attribute(NamedTuple):
+    """An attribute as the snapshot has it."""
+
+    name: str
+    described: str
+    value: Any
 
 
 def restore(state: State, chunks: Iterable[bytes]) -> None:
@@ -92,7 +106,7 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
 
 def _warn_of_left_out_attributes(state: State) -> None:
     """Warn of each undeclared attribute that only a helper function assigns. The snapshots of 0.3.0 and 0.4.0 lack those."""
-    assigned = used_by_commands(state.machine.__class__, deep=True).own
+    assigned = used_by_commands(state.machine.__class__, deep=True).assigned
     for name in sorted(filter(state.tracker.may_be_state, assigned - state.tracker.used)):
         logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
 
@@ -130,54 +144,91 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renam
         programs: The programs that may have written the data, unless the data records them
             itself.
         renames: For data of version 3, the new class for each old name that is known so far. None
-            for data of any later version. Version 3 records no program, so a renamed class is
-            recognised only in an attribute whose annotation leads to it. Whenever that happens, the
-            data is read again from the start, because earlier attributes may hold that class too.
+            for data of any later version.
     """
-    is_version_3 = renames is not None
-    name = ""
-    described = ""
+    if renames is None:
+        return _read_version_4_or_later(state, chunks, programs)
+    return _read_version_3(state, chunks, programs, renames)
 
-    def successor_of(shape: Shape) -> Any:
-        """Return the class that replaces the class of `shape`, if there is one.
 
-        The reader calls this in the middle of the loop below, so `name` and `described` belong to the
-        attribute that is being read, and `programs` is the latest record.
+def _read_version_4_or_later(state: State, chunks: Iterable[bytes], programs: Programs) -> _Decoded:
+    source = _AttributeReader(state, chunks, programs, renames={}, is_version_3=False)
+    while (attribute := source.next_own_attribute()) is not None:
+        name, described, value = attribute
+        source.decoded.values[name] = _adapted(state, name, described, value, source.reader.foreign)
+    return source.decoded
+
+
+def _read_version_3(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any]) -> _Decoded:
+    """Decode data of version 3, which records no program.
+
+    A renamed class is therefore recognised only in an attribute whose annotation leads to it. Whenever that
+    happens, the data is read again from the start, because earlier attributes may hold that class too.
+    """
+    source = _AttributeReader(state, chunks, programs, renames, is_version_3=True)
+    while (attribute := source.next_own_attribute()) is not None:
+        new_renames = _new_renames(source.reader, renames, source.successor_of)
+        if new_renames:
+            return _read_version_3(state, chunks, source.programs, renames | new_renames)
+        name, described, value = attribute
+        value = _without_lost_classes(state, name, value, source.reader)
+        source.decoded.values[name] = _adapted(state, name, described, value, source.reader.foreign)
+    return source.decoded
+
+
+class _AttributeReader:
+    """One pass over the attributes in data of version 3 or later."""
+
+    def __init__(
+        self, state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any], *, is_version_3: bool
+    ) -> None:
+        self._state = state
+        self._renames = renames
+        self._name = ""
+        """The name of the attribute that is being read. `_described` is its annotation."""
+        self._described = ""
+        self.programs = programs
+        """The programs that may have written the data. A record in the data replaces them."""
+        self.decoded = _Decoded(values={}, foreign={})
+        names = state.names_of_version_3 if is_version_3 else state.tracker.names
+        self.reader: Reader = Reader(names, renamed=self.successor_of, is_old=is_version_3)
+        self._items = self.reader.read(chunks)
+
+    def next_own_attribute(self) -> _Attribute | None:
+        """Return the next attribute that belongs to this version of the class, or None at the end of the data.
+
+        The programs and the foreign attributes that come before it are put into `decoded`. Afterwards,
+        `reader.foreign` lists only the unbuilt objects of the returned attribute.
         """
-        if renames and shape.name in renames:
-            return renames[shape.name]
+        self.reader.foreign.clear()
+        for name in self._items:  # each attribute has three items: name, annotation and value
+            self._name = name
+            self._described = described = next(self._items)
+            value = next(self._items)
+            if name == PROGRAMS:
+                self.programs = msgspec.msgpack.decode(value, type=Programs)
+                self.decoded.values[name] = self.programs
+            elif _belongs_to_class(self._state, name, described, self.programs, self.reader):
+                return _Attribute(name, described, value)
+            elif name not in self._state.machine.raft_local:
+                self.decoded.foreign[name] = described, value
+            self.reader.foreign.clear()
+        return None
+
+    def successor_of(self, shape: Shape) -> Any:
+        """Return the class that replaces the class of `shape` in the attribute that is being read, if there is one."""
+        if self._renames and shape.name in self._renames:
+            return self._renames[shape.name]
+        state = self._state
         old_name = shape.name or ""
-        if programs.knows(old_name):
-            new_name = programs.name_in(state.program, old_name)
+        if self.programs.knows(old_name):
+            new_name = self.programs.name_in(state.program, old_name)
         else:
             # No recorded program has the class, so only the data tells which classes its writer had.
-            names_in_annotation = re.findall(r"\w+", described)
-            names_read = [shape_read.name or "" for shape_read in reader.shapes]
-            new_name = state.program.successor_of_shape(shape, name, {*names_in_annotation, *names_read})
+            names_in_annotation = re.findall(r"\w+", self._described)
+            names_read = [shape_read.name or "" for shape_read in self.reader.shapes]
+            new_name = state.program.successor_of_shape(shape, self._name, {*names_in_annotation, *names_read})
         return state.names.find(new_name or "")
-
-    names = state.names_of_version_3 if is_version_3 else state.tracker.names
-    reader = Reader(names, renamed=successor_of, is_old=is_version_3)
-    items = reader.read(chunks)
-    values = {}
-    foreign = {}
-    for name in items:  # each attribute has three items: name, annotation and value
-        described = next(items)
-        value = next(items)
-        if name == PROGRAMS:
-            values[name] = programs = msgspec.msgpack.decode(value, type=Programs)
-        elif not _belongs_to_class(state, name, described, programs, reader):
-            if name not in state.machine.raft_local:
-                foreign[name] = described, value
-        elif renames is None:  # version 4 or later
-            values[name] = _adapted(state, name, described, value, reader.foreign)
-        elif new_renames := _new_renames(reader, renames, successor_of):  # version 3 must be read again
-            return read_values(state, chunks, programs, renames | new_renames)
-        else:  # version 3
-            value = _without_lost_classes(state, name, value, reader)
-            values[name] = _adapted(state, name, described, value, reader.foreign)
-        reader.foreign.clear()  # so that it lists only the unbuilt objects of the next attribute
-    return _Decoded(values, foreign)
 
 
 def _new_renames(reader: Reader, renames: dict[str, Any], successor_of: Callable[[Shape], Any]) -> dict[str, Any]:
@@ -195,12 +246,17 @@ def _belongs_to_class(state: State, name: str, described: str, programs: Program
     if name.startswith("-"):
         return True  # every version has the parts of the state that are no attributes
     tracker = state.tracker
-    if name in tracker.first:
-        return name in tracker.used or not described
+    new_object_has_it = name in tracker.first
+    if new_object_has_it:
+        # If only the writer declares the attribute, and no command here uses it, it is the state of another version.
+        is_state_here = name in tracker.used
+        writer_declared_it = bool(described)
+        return is_state_here or not writer_declared_it
     # A new object lacks this attribute, but a helper function of a command may have created it. In
     # that case it has no annotation, no program names it, and this version knows all its classes.
     is_in_a_program = any(name in program.all_attributes for program in programs.by_id.values())
-    if described or is_in_a_program or reader.foreign:
+    has_unbuilt_objects = bool(reader.foreign)
+    if described or is_in_a_program or has_unbuilt_objects:
         return False
     return tracker.may_be_state(name)
 
@@ -222,7 +278,7 @@ def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -
     reader.foreign.clear()
     names = state.names_of_version_3
     value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
-    return _adapted(state, name, _PLAIN, value, [])
+    return _converted_through_plain_data(state, name, value) if name in state.types else value
 
 
 def _has_class_to_convert_to(state: State, name: str) -> bool:
@@ -241,23 +297,32 @@ def _adapted(state: State, name: str, described: str, value: Any, missing: list[
     Raises:
         ValueError: An object is missing. A missing function alone is no error.
     """
+    _refuse_missing_objects(name, missing)
+    if _lacks_only_its_factory(value, missing):
+        value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
+    elif missing and name in state.types:  # only functions are missing
+        return _converted_through_plain_data(state, name, value)
+    return _fitted_to_annotation(state, name, described, value)
+
+
+def _refuse_missing_objects(name: str, missing: list[tuple[Foreign, str]]) -> None:
     for unbuilt, problem in missing:
         if not _is_function(unbuilt):
             raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
-    lacks_functions = bool(missing)
-    if _lacks_only_its_factory(value, missing):
-        value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
-        lacks_functions = False
 
+
+def _fitted_to_annotation(state: State, name: str, described: str, value: Any) -> Any:
+    """Return the value of an attribute, converted if the writer's annotation differs from that of this version."""
     if name not in state.types:
         return value
-    if lacks_functions:
-        return _converted_through_plain_data(state, name, value)
-    if described in ("", attributes.describe(state.types[name])):  # the annotation is unchanged
+    annotation = state.types[name]
+    counts_as_unchanged = described in ("", attributes.describe(annotation))
+    if counts_as_unchanged:
         return value
-    if described != _PLAIN:
-        with contextlib.suppress(*NOT_VERSION_2):
-            return conformed(value, state.types[name], Role.STORED)
+    is_plain_data = described == _PLAIN
+    if not is_plain_data:
+        with contextlib.suppress(*_CONVERSION_ERRORS):
+            return conformed(value, annotation, Role.STORED)
     return _converted_through_plain_data(state, name, value)
 
 

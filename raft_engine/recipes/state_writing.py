@@ -6,8 +6,9 @@ forms, and digests are computed from the form of version 2. `State.is_exact` say
 reached version 3, and `State.is_recorded` says that it has reached version 4.
 
 The sessions are the msgpack `[[session, floor, {number: result}], …]`, with the least recently used
-session first. A stored result is the encoded return value, the name of the exception that was raised,
-or nil. For an exact call, the exception's name has the form `module:name`.
+session first. A client numbers its commands, and has received every result below its `floor`. A stored
+result is the encoded return value, the name of the exception that was raised, or nil. If the call was
+encoded by values/exact.py, the exception's name has the form `module:name`.
 
 **The state, versions 1 and 2**
 
@@ -24,19 +25,25 @@ array of tokens. For `-versions`, `-sessions` and each attribute, the tokens giv
 name, the annotation as text, and the value. A digest covers the same frames, but with empty annotations
 and without the unannotated attributes.
 
-The claims of a queue are in `Shared.dicts`, under a NUL character, `claims/` and the queue's name. Each
-claim is stored as `token: [item, attempt, index of its last change, ttl_ms]`. A released claim is
-stored under the negated token.
+The claims of a queue have no value of their own. They are in `Shared.dicts`, under a NUL character,
+`claims/` and the queue's name. Each claim is stored as `token: [item, attempt, index of its last change,
+ttl_ms]`. A released claim is stored under the negated token.
 
 **The state, version 4**
 
 A snapshot begins with `c1 04`, and has two further values, each as msgpack. Classes of the engine have
 names that begin with `raft.`.
 
-- `-programs`: `encoded`: every program that was announced, by id; `of_members`: the id of each member's
-  program; `attributes`: the attributes whose initial value is settled.
-- `-leases`: `noted`: the index of the latest `-time`; `ages`; `waiters`: for each lock,
-  `process/ttl_ms` and the index of that lease's last change.
+A *program* describes one version of the class. A lease is identified by the index of the entry that
+created or renewed it.
+
+    value      field       content
+    -programs  encoded     Every program that was announced, by id
+               of_members  The id of each member's program
+               attributes  The attributes whose initial value is settled
+    -leases    noted       The index of the latest entry `-time`, which records the ages of the leases
+               ages        The age of each lease in milliseconds
+               waiters     For each lock, the lease of each waiter, by `process/ttl_ms`
 
 From this version on, a digest covers one line for each value, with its name and the hash that
 values/digest.py defines. A digest leaves out the results in the sessions, and the attributes that the node's class
@@ -44,8 +51,14 @@ lacks.
 
 **The state, version 5**
 
-A snapshot begins with `c1 05`. `-programs` also has `code`, the hash of each member's source text, and
-`expected`, the program of `prepare_deploy`. A program also has `held`, `unstorable` and `indirect`.
+A snapshot begins with `c1 05`, and has these further fields.
+
+    value      field       content
+    -programs  code        The hash of each member's source text
+               expected    The program that was given to `prepare_deploy`
+    a program  held        The attributes of a new object that the program does not otherwise list
+               unstorable  The attributes of a new object that cannot be stored
+               indirect    Pairs of a command and an attribute that it changes only in a helper function
 """
 
 from __future__ import annotations
@@ -95,10 +108,10 @@ def snapshot(state: State) -> Iterator[bytes]:
     that fails.
     """
     writer = _writer(state)
-    values = {**_own(state, state.sessions.to_bytes()), **state.values()}
+    values = {**_engine_values(state, state.sessions.to_bytes()), **state.values()}
     # The attributes that only other versions of the class have are passed on unchanged.
-    foreign = {name: value for name, (_, value) in state.foreign.items() if name not in values}
-    write_values(state, writer, values | foreign, with_types=True)
+    of_other_versions = {name: value for name, (_, value) in state.foreign.items() if name not in values}
+    write_values(state, writer, values | of_other_versions, with_types=True)
     chunks = [MARK + bytes([max(state.version, EXACT)]), *writer.finish()]
     if not state.is_exact:
         with contextlib.suppress(*NOT_VERSION_2):  # if this fails, no member of version 2 can run with this state
@@ -109,7 +122,8 @@ def snapshot(state: State) -> Iterator[bytes]:
 def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
     """Check that the frames of `writer` can be decoded, and then yield the chunks."""
     with _without_collections():
-        reader = Reader(writer.names, only_check=writer, is_old=writer.names is not state.names)
+        is_version_3 = writer.names is not state.names  # `_writer` gives that version its own table of names
+        reader = Reader(writer.names, checked_writer=writer, is_old=is_version_3)
         for _ in reader.read(writer.frames):
             # `reader.foreign` lists the values that this program cannot rebuild. Such values are expected
             # only if the state holds attributes of another version of the class.
@@ -125,16 +139,35 @@ def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
 
     From version 4 on, reading them puts the digest of each attribute into `parts`.
     """
-    if not state.is_exact:
-        with contextlib.suppress(*NOT_VERSION_2):  # a state that version 2 cannot hold is encoded in version 3
-            return iter([*encode_in_slices(_version_2(state))])
+    is_before_version_3 = not state.is_exact
+    if is_before_version_3:
+        chunks = _content_of_version_2(state)
+        if chunks is not None:
+            return iter(chunks)
+    if state.is_recorded:
+        return _content_from_version_4(state, parts)
+    return _content_of_version_3(state)
+
+
+def _content_of_version_2(state: State) -> list[bytes] | None:
+    """Return the encoded map, or None if version 2 cannot hold the state. Version 3 then takes its place."""
+    try:
+        return [*encode_in_slices(_version_2(state))]
+    except NOT_VERSION_2:
+        return None
+
+
+def _content_of_version_3(state: State) -> Iterator[bytes]:
+    # raftctl may compare this digest with that of a member of 0.3.0, so it must have the same form.
     sessions = state.sessions.to_bytes()
-    if not state.is_recorded:
-        # raftctl may compare this digest with that of a member of 0.3.0, so it must have the same form.
-        writer = _writer(state)
-        write_values(state, writer, {**_own(state, sessions), **state.declared()}, with_types=False)
-        return iter(writer.finish())
-    values = _own(state, _without_results(sessions)) | state.declared()
+    writer = _writer(state)
+    write_values(state, writer, {**_engine_values(state, sessions), **state.declared()}, with_types=False)
+    return iter(writer.finish())
+
+
+def _content_from_version_4(state: State, parts: dict[str, str]) -> Iterator[bytes]:
+    sessions = state.sessions.to_bytes()
+    values = _engine_values(state, _without_results(sessions)) | state.declared()
     return digest_lines({name: Frozen(value) for name, value in values.items()}, parts)
 
 
@@ -144,7 +177,7 @@ def _without_results(sessions: bytes) -> bytes:
     return msgspec.msgpack.encode([(session, floor, list(results.keys())) for session, floor, results in rows])
 
 
-def _own(state: State, sessions: bytes) -> dict[str, Any]:
+def _engine_values(state: State, sessions: bytes) -> dict[str, Any]:
     """Return the parts of the state that are not attributes."""
     own = {VERSIONS: tuple(sorted(state.versions.items())), SESSIONS: sessions}
     if state.is_recorded:

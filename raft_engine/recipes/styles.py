@@ -1,9 +1,9 @@
 """Tells type checkers whether a call returns its result or a coroutine.
 
 One class serves programs with and without asyncio, and Python's types cannot derive one set of
-methods from the other. So each method is a descriptor whose type depends on the object: its calls
-are coroutines if the object is `Awaited`, and return their results otherwise. The second case also
-holds inside a command, where other commands are ordinary calls.
+methods from the other. So a type checker sees each method as a descriptor whose type depends on the
+object: its calls are coroutines if the object is `Awaited`, and return their results otherwise. The
+second case also holds inside a command, where other commands are ordinary calls.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
+# `Owner_co` is the type of the object that has returned a recipe, and so decides the style of the recipe's calls.
 if TYPE_CHECKING:
     import typing_extensions  # part of every type checker
 
@@ -37,6 +38,7 @@ class Awaited:
         """The name of the state in backups. A class that only adds `Awaited` uses the name of its
         base class, unless that is `Replicated` itself.
         """
+        # This keeps the promise that `Awaited` changes nothing: both classes give their backups the same name.
         cls = type(self)
         # Python adds the names that begin with `__` to every class, and `Replicated` adds those with `_raft_`.
         own_names = [name for name in vars(cls) if not name.startswith(("__", "_raft_"))]

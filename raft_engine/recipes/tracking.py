@@ -103,13 +103,13 @@ class Tracker:
 
         # Before any command has run, only the annotations and the bytecode show which attributes are state.
         uses = used_by_commands(machine.__class__)
-        all_names = {*dir(machine), *uses.own, *uses.own_read}
+        all_names = {*dir(machine), *uses.assigned, *uses.loaded}
         undeclared = {name for name in all_names if self.may_be_state(name)}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
         """The undeclared attributes whose first value is not a scalar, and so may be changed in place."""
-        self._assigned = undeclared & uses.own
+        self._assigned = undeclared & uses.assigned
         """The undeclared attributes that commands assign."""
-        mutable_and_read = self._mutable & uses.own_read
+        mutable_and_read = self._mutable & uses.loaded
         self.used = {*declared, *self._assigned, *mutable_and_read}
         self._known_state = frozenset(self.used)
         """The attributes that the annotations or the bytecode show to be state. Only a problem with one

@@ -1,5 +1,7 @@
 """Tells whether a value that no snapshot can store holds data.
 
+Such a value is not restored with the state, which is harmless only if it holds no data.
+
 Only the *tools* that this module lists, such as locks and callbacks, are known to hold none. Any
 other object that cannot be taken apart is *opaque*, and counts as data.
 """
@@ -48,11 +50,11 @@ def changes_with_use(value: object) -> bool:
     owner = getattr(value, "__self__", value)
     if isinstance(owner, io.IOBase):
         return isinstance(owner, io.StringIO | io.BytesIO)
-    return isinstance(owner, Iterator | array.array) or hasattr(type(owner), "hexdigest")
+    return isinstance(owner, Iterator | array.array) or hasattr(type(owner), "hexdigest")  # the last is a hash object
 
 
 def _is_tool(value: object) -> bool:
-    if is_stateless(value) or type(value) is object:
+    if is_stateless(value) or type(value) is object:  # a bare `object()` is a sentinel
         return True
     is_listed = inspect.isroutine(value) or isinstance(value, (*_CODE, *_SIGNALS, *_RESOURCES, ServedMachine))
     return is_listed and not changes_with_use(value)
@@ -111,8 +113,7 @@ def _taken_apart(value: object) -> Contents | None:
             fields = fields_of(part)
             inner = [(item, is_key) for item in fields.values()]
             if isinstance(part, dict):
-                inner += [(key, True) for key in part]
-                inner += [(item, False) for item in (*part.values(), getattr(part, "default_factory", None))]
+                inner += _parts_of_dict(part)
             else:
                 inner += [(item, is_key) for item in kind.parts(part)]
             contents.outline.append((cls, [*fields], len(inner)))
@@ -120,13 +121,20 @@ def _taken_apart(value: object) -> Contents | None:
     return contents
 
 
-def differs_in_data(first: object, now: object) -> bool:
-    """Return whether data may be lost if `first` takes the place of `now`."""
-    old = contents_of(first)
-    new = contents_of(now)
-    if old is None or new is None:
+def _parts_of_dict(mapping: dict[Any, Any]) -> list[tuple[Any, bool]]:
+    """Return the keys, the values and the default factory of a dict, each with whether it is a key."""
+    keys = [(key, True) for key in mapping]
+    others = [(item, False) for item in (*mapping.values(), getattr(mapping, "default_factory", None))]
+    return keys + others
+
+
+def differs_in_data(initial: object, current: object) -> bool:
+    """Return whether data may be lost if `initial` takes the place of `current`."""
+    in_initial = contents_of(initial)
+    in_current = contents_of(current)
+    if in_initial is None or in_current is None:
         return True
-    return (old.has_data or new.has_data) and old != new
+    return (in_initial.has_data or in_current.has_data) and in_initial != in_current
 
 
 def copy_of(value: object) -> Any:

@@ -1,6 +1,7 @@
 """Finds the attributes that the commands of a class use, in their bytecode.
 
-The result is part of a class's id, so it must not depend on the version of Python.
+Members compare their versions of a class by a description of it (`Program`) and by its id. The uses are part
+of both, so they must not depend on the version of Python.
 tests/recipes/test_uses.py has the statements that the compilers treat differently.
 
 In this file, `steps` are the instructions of one method, and `at` and `jump` are positions in that list.
@@ -22,8 +23,8 @@ from typing import Any, Final, NamedTuple
 from raft_engine.recipes.calls import Command, Method
 from raft_engine.recipes.values.kinds import SCALARS
 
-_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
-_STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
+_ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
+_ATTRIBUTE_STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT")
 _PADDING: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN")
 _SEARCHING_METHODS: Final = ("get", "keys", "count", "index")
@@ -34,30 +35,32 @@ class Uses(NamedTuple):
     """The names of the attributes that the application's commands use, directly or through methods.
 
     Attributes:
-        own: The attributes of `self` that are assigned.
-        own_read: The attributes of `self` that are read.
-        opened: The part of `own_read` whose values may be changed in place, because the code does
+        assigned: The attributes of `self` that are assigned or deleted.
+        loaded: The attributes of `self` that are read.
+        maybe_mutated: The loaded attributes whose values may be changed in place, because the code does
             more than test or search those values.
-        consulted: The part of `own_read` that some line reads without also writing it. The values of
-            these attributes may affect other attributes or a result. This set is no part of an id.
+        influential: The loaded attributes that some line reads without also writing them. Their values
+            may affect other attributes or a result. This set is no part of an id.
     """
 
-    own: set[str]
-    own_read: set[str]
-    opened: set[str]
-    consulted: set[str]
+    assigned: set[str]
+    loaded: set[str]
+    maybe_mutated: set[str]
+    influential: set[str]
 
     def changed(self, types: Mapping[str, Any]) -> set[str]:
         """Return those of the annotated attributes that are assigned, or may be changed in place."""
-        return {name for name in types if name in self.own or (name in self.opened and types[name] not in SCALARS)}
+        return {
+            name for name in types if name in self.assigned or (name in self.maybe_mutated and types[name] not in SCALARS)
+        }
 
 
 @functools.lru_cache(maxsize=1024)
 def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) -> Uses:
     """Find the uses of attributes in the bytecode of all commands, or of the command named `only`.
 
-    The result is part of a `Program`, which members need before a command has run. It may miss uses,
-    so it never keeps an attribute out of a snapshot.
+    Members compare their versions of a class before any command has run, so the uses are found statically.
+    The search may miss some. Callers must therefore not use it to leave an attribute out of a snapshot.
 
     Args:
         deep: Also search the functions that get `self` as an argument. A class's id leaves them
@@ -66,7 +69,7 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
     unsearched = _application_members(cls)
     commands = [name for name, definitions in unsearched.items() if any(isinstance(one, Command) for one in definitions)]
     todo = [name for name in commands if only is None or name == only]
-    uses = Uses(own=set(), own_read=set(), opened=set(), consulted=set())
+    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set(), influential=set())
     while todo:
         for member in unsearched.pop(todo.pop(), ()):
             functions = _receivers(member) if deep else [(member, "self")]
@@ -89,7 +92,7 @@ def _application_members(cls: type) -> dict[str, list[Any]]:
 
 def _accessed_names(steps: list[dis.Instruction]) -> list[str]:
     """Return the name of every attribute that the instructions access, on any object."""
-    return [step.argval for step in steps if step.opname in (*_STORES, *_LOADS, "LOAD_SUPER_ATTR")]
+    return [step.argval for step in steps if step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS, "LOAD_SUPER_ATTR")]
 
 
 def _receivers(member: Any) -> list[tuple[Any, str]]:
@@ -137,27 +140,35 @@ def _parameters_given(variable: str, call: ast.Call, callee: FunctionType) -> li
 
 def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> None:
     """Add one function's uses of the attributes of `self` to `uses`. The function calls that object `self_name`."""
-    # These sets have pairs of an attribute's name and a line number. A line that reads an attribute only
-    # to write it again, such as `self.count = self.count + 1`, does not consult the attribute.
-    read: set[tuple[str, object]] = set()
-    written: set[tuple[str, object]] = set()
     for at, step in enumerate(steps):
         name = step.argval
-        line = step.positions.lineno if step.positions else None
-        if step.opname in _STORES and _loads(steps[at - 1], self_name):  # `self.name = …` or `del self.name`
-            uses.own.add(name)
-            written.add((name, line))
-        elif _begins_augmented_assignment(steps, at, self_name):
-            uses.own.add(name)
-        elif step.opname in _LOADS and _loads(steps[at - 1], self_name):  # `self.name` in an expression
-            uses.own_read.add(name)
+        is_assignment_or_del = step.opname in _ATTRIBUTE_STORES and _pushes_variable(steps[at - 1], self_name)
+        if is_assignment_or_del or _begins_augmented_assignment(steps, at, self_name):
+            uses.assigned.add(name)
+        elif step.opname in _ATTRIBUTE_LOADS and _pushes_variable(steps[at - 1], self_name):  # `self.name` in an expression
+            uses.loaded.add(name)
             if not _only_reads(steps, at + 1):
-                uses.opened.add(name)
-            if _only_fills(steps, at + 1):
-                written.add((name, line))
-            else:
-                read.add((name, line))
-    uses.consulted.update(name for name, _ in read - written)
+                uses.maybe_mutated.add(name)
+    uses.influential.update(_read_without_write_on_same_line(steps, self_name))
+
+
+def _read_without_write_on_same_line(steps: list[dis.Instruction], self_name: str) -> set[str]:
+    """Return the attributes of `self` that some line reads, other than to write them again.
+
+    `self.count = self.count + 1` and `self.items.append(x)` do not count, because the value affects only itself.
+    """
+    reads: set[tuple[str, object]] = set()
+    writes: set[tuple[str, object]] = set()
+    for at, step in enumerate(steps):
+        accesses_attribute = step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS)
+        if not accesses_attribute or not _pushes_variable(steps[at - 1], self_name):
+            continue
+        line = step.positions.lineno if step.positions else None
+        if step.opname in _ATTRIBUTE_STORES or _only_fills(steps, at + 1):
+            writes.add((step.argval, line))
+        else:
+            reads.add((step.argval, line))
+    return {name for name, _line in reads - writes}
 
 
 def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_name: str) -> bool:
@@ -165,7 +176,11 @@ def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_nam
 
     Such a statement loads `self`, copies it for the later store, and then loads the attribute.
     """
-    return steps[at].opname in _LOADS and steps[at - 1].opname == "COPY" and _loads(steps[at - 2], self_name)
+    return (
+        steps[at].opname in _ATTRIBUTE_LOADS
+        and steps[at - 1].opname == "COPY"
+        and _pushes_variable(steps[at - 2], self_name)
+    )
 
 
 def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
@@ -174,8 +189,9 @@ def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
     if step.opname == "JUMP_FORWARD":
         return _only_reads(steps, _target(steps, at))
     if (jump := _short_circuit(steps, at)) is not None:
+        # The left value of `and` or `or` may become the result, which later code could change. It is safe if dropped.
         return _is_dropped_after(steps, jump)
-    is_lookup = step.opname in _LOADS and step.argval in _SEARCHING_METHODS
+    is_lookup = step.opname in _ATTRIBUTE_LOADS and step.argval in _SEARCHING_METHODS
     return is_lookup or step.opname.startswith(("CONTAINS_OP", "COMPARE_OP", *_TESTS))
 
 
@@ -199,10 +215,14 @@ def _is_dropped_after(steps: list[dis.Instruction], jump: int) -> bool:
     next_jump = _short_circuit(steps, target)
     if next_jump is None:
         return steps[target].opname.startswith(("POP_TOP", *_TESTS))
-    is_same_operator = ("TRUE" in steps[jump].opname) == ("TRUE" in steps[next_jump].opname)
-    if is_same_operator:  # the value makes this operator jump too
-        return _is_dropped_after(steps, next_jump)
-    return True  # the other operator drops the value, and evaluates its right side
+    if _jumps_if_true(steps[jump]) == _jumps_if_true(steps[next_jump]):
+        return _is_dropped_after(steps, next_jump)  # as in `a or b or c`: `a` makes the next operator jump too
+    return True  # as in `a and b or c`: the `or` drops `a`, and evaluates `c`
+
+
+def _jumps_if_true(jump: dis.Instruction) -> bool:
+    """Return True for the jump of an `or`, and False for that of an `and`."""
+    return "TRUE" in jump.opname
 
 
 def _target(steps: list[dis.Instruction], jump: int) -> int:
@@ -212,7 +232,7 @@ def _target(steps: list[dis.Instruction], jump: int) -> int:
 
 def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
     """Return whether the value that was just loaded is only added to, as by `.append(x)` or `[key] = x`."""
-    if steps[at].opname in _LOADS:
+    if steps[at].opname in _ATTRIBUTE_LOADS:
         return steps[at].argval in _FILLING_METHODS
     return _assigns_item(steps, at)
 
@@ -234,7 +254,7 @@ def _assigns_item(steps: list[dis.Instruction], at: int) -> bool:
     return False
 
 
-def _loads(step: dis.Instruction, variable: str) -> bool:
+def _pushes_variable(step: dis.Instruction, variable: str) -> bool:
     """Return whether an instruction leaves this variable on top of the stack."""
     loads_variable = "LOAD_FAST" in step.opname or step.opname == "LOAD_DEREF"
     if not loads_variable:

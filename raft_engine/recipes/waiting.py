@@ -2,6 +2,9 @@
 
 The callers of one process that wait for the same thing form a line. Only the first caller watches
 the cluster, and the others sleep until the first caller wakes them.
+
+`Watch` is that caller's long poll of one query, and `Watcher` is the client that sends it. The public iterator
+`watch` is in watching.py. `soon_after` limits how long a request may outlast a caller's deadline.
 """
 
 from __future__ import annotations
@@ -99,6 +102,10 @@ def ttl_in_ms(ttl_s: float) -> int:
     return math.ceil(ttl_s * 1000)
 
 
+_NO_MARK: Final[tuple[float, float]] = (math.inf, -math.inf)
+"""The `Line.mark` before any read. No lease has a higher index."""
+
+
 class Line(OrderedDict[Hashable, "Place"]):
     """The callers of one process that wait for the same thing: their places by name, in order.
 
@@ -111,7 +118,7 @@ class Line(OrderedDict[Hashable, "Place"]):
     """
 
     holder = ""
-    mark = (math.inf, -math.inf)
+    mark = _NO_MARK
 
 
 class _Lines:
@@ -135,8 +142,8 @@ class Place:
         self.signal = style.signal()
         """Set when this caller has become the first, or is woken by name."""
         self.renewed_at = 0.0
-        """When the line's lease was last renewed. The first caller passes this time on to the next
-        caller.
+        """For a lock: when the places of this line in the lock's queue were last renewed. The first caller passes
+        this time on to the next caller.
         """
         self._topic = topic
         self._name = id(self) if name is None else name
@@ -173,7 +180,8 @@ class Place:
             first = next(iter(self.line.values()), None)
             if first is None:
                 del self._lines.by_topic[self._topic]
-            if first is None or first.is_first:
+                return
+            if first.is_first:
                 return
             first.renewed_at = max(first.renewed_at, self.renewed_at)
             first.is_first = True

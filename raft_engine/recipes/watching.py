@@ -44,8 +44,9 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
     The query runs again only after an entry was applied, so it must depend on the state alone.
     Members before 0.5.0 answer a watch too, but they also run its query while nothing is written,
     and send a value of more than 4 KiB again every second.
-    A lock appears as expired once the leader has recorded that, usually within half a second. With
-    members before 0.5.0, or with plain calls, an expired holder may briefly reappear.
+    When you watch a lock, it appears as expired once the leader has recorded that, usually within half
+    a second. With members before 0.5.0, or with plain calls (the encoding that older members
+    understand), an expired holder may briefly reappear.
     To follow the leader, use `Raft.leader_changes`.
 
     Args:
@@ -62,6 +63,34 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         Rejected: An argument does not fit its annotation.
         RuntimeError: The caller is a command or a query.
     """
+    if _is_query_method(read):
+        app = read.func.__self__
+        request = _request_of_query(app, read, args, kwargs)
+    elif query := _query_behind(read):
+        app = read.__self__._shared
+        request = _request_of_shared_item(app, query, read, args, kwargs)
+    else:
+        example = 'watch(shop.stock, "apples") or watch(shared.counter("hits").value)'
+        raise TypeError(f"watch takes a query or a shared item's reading method, not a command or a result; write {example}")
+    if app.raft_is_inside:
+        raise RuntimeError("a command or query cannot watch, because the state does not change while it runs")
+    return Changes(app.raft_client, request)
+
+
+def _is_query_method(read: object) -> bool:
+    """Return whether `read` is `app.some_query`, which is implemented as `partial(app.raft_send, query)`."""
+    return isinstance(read, functools.partial) and len(read.args) > 0 and isinstance(read.args[0], Query)
+
+
+def _request_of_query(app: Any, read: functools.partial[Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
+    """Return the request for `app.some_query`, to which the caller may have bound arguments with a further `partial`."""
+    query, *bound_args = read.args
+    arguments = query.arguments(app, (*bound_args, *args), read.keywords | kwargs)
+    return Request(app.raft_codec, query, arguments, WATCHED)
+
+
+def _query_behind(read: object) -> Query[..., Any] | None:
+    """Return the query that a shared item's reading method sends, such as `counter.value`. Return None for anything else."""
     # This table is local, because mypy cannot type it at module level within the cycle of imports.
     queries: dict[object, Query[..., Any]] = {
         SharedCounter.value: Shared._counter_value,
@@ -72,25 +101,19 @@ def watch(read: Any, /, *args: Any, **kwargs: Any) -> Changes[Any]:
         SharedQueue.claimed: Shared._queue_claimed,
         SharedLock.inspect: Shared._lock_info,
     }
-    if isinstance(read, functools.partial) and read.args and isinstance(query := read.args[0], Query):
-        # `app.some_query` is `partial(app.raft_send, query)`. Any further arguments in it were bound by the caller.
-        app = cast("Any", read.func).__self__
-        arguments = query.arguments(app, read.args[1:] + args, read.keywords | kwargs)
-        request = Request(app.raft_codec, query, arguments, WATCHED)
-    elif query := queries.get(getattr(read, "__func__", None)):
-        # This is a bound method of a shared item, such as `counter.value`.
-        app = read.__self__._shared
-        arguments = inspect.signature(read).bind(*args, **kwargs).arguments
-        default = arguments.pop("default", None)  # `SharedDict.get` applies its default in the caller, not in the query
-        request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments}, WATCHED)
-        if query is Shared._dict_get:
-            request.then = lambda found: found[0] if found else default
-    else:
-        example = 'watch(shop.stock, "apples") or watch(shared.counter("hits").value)'
-        raise TypeError(f"watch takes a query or a shared item's reading method, not a command or a result; write {example}")
-    if app.raft_is_inside:
-        raise RuntimeError("a command or query cannot watch, because the state does not change while it runs")
-    return Changes(app.raft_client, request)
+    return queries.get(getattr(read, "__func__", None))
+
+
+def _request_of_shared_item(
+    app: Any, query: Query[..., Any], read: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Request:
+    """Return the request for the reading method `read` of a shared item, which sends `query`."""
+    arguments = inspect.signature(read).bind(*args, **kwargs).arguments
+    default = arguments.pop("default", None)  # `SharedDict.get` applies its default in the caller, not in the query
+    request = Request(app.raft_codec, query, {"name": read.__self__.name, **arguments}, WATCHED)
+    if query is Shared._dict_get:  # it returns a sequence with the value, or an empty one
+        request.then = lambda found: found[0] if found else default
+    return request
 
 
 class Changes(Generic[R]):
@@ -144,7 +167,10 @@ class Changes(Generic[R]):
             raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
         try:
             self._signal = self._client.style.signal()
-            while not self._is_closed and (reply := await self._retried_reply(self._signal)) is not None:
+            while not self._is_closed:
+                reply = await self._retried_reply(self._signal)
+                if reply is None:  # closed meanwhile
+                    break
                 new_fingerprint = fingerprint(reply.value)
                 if new_fingerprint == self._fingerprint:
                     continue
@@ -166,8 +192,10 @@ class Changes(Generic[R]):
             try:
                 return await self._reply(signal)
             except (ForwardToLeader, Overloaded) as error:
-                # A request with the default time limit may give up just before `until`.
-                if isinstance(error, NotAdmitted) or style.now() + RETRY_S >= until:
+                if isinstance(error, NotAdmitted):
+                    raise  # this is not an outage, because only an operator can end it
+                # A request with the default time limit may give up just before `until`. Another one would double the wait.
+                if style.now() + RETRY_S >= until:
                     raise
             await style.sleep(RETRY_S)
         return None
@@ -181,13 +209,13 @@ class Changes(Generic[R]):
         known = self._fingerprint
         if known is None:  # the first request returns the current value without waiting
             return cast("Reply", await style.result(self._client.watch(self._request, None, 0)))
-        reply: Future[Reply] = Future()
+        outcome: Future[Reply] = Future()
 
         async def poll() -> None:
             try:
-                reply.set_result(await style.result(self._client.watch(self._request, known, POLL_S)))
+                outcome.set_result(await style.result(self._client.watch(self._request, known, POLL_S)))
             except BaseException as error:  # noqa: BLE001 (raised in the caller)
-                reply.set_exception(error)
+                outcome.set_exception(error)
             signal.set()
 
         polling = style.start(poll(), "raft-watch")
@@ -196,7 +224,7 @@ class Changes(Generic[R]):
         finally:
             if isinstance(polling, asyncio.Task):
                 polling.cancel()
-        return None if self._is_closed else reply.result()
+        return None if self._is_closed else outcome.result()
 
     def _decode(self, reply: Reply) -> tuple[R, Hashable]:
         value = self._request.finish(reply)
@@ -207,17 +235,18 @@ class Changes(Generic[R]):
 
 
 def _content_of(value: Any, *, has_order: bool) -> Hashable:
-    """Return an immutable copy of a value's data, by which a change is told from a repeat.
+    """Return a key that is equal for equal data, by which a change is told from a repeat.
 
-    Encodings of one value differ between members. `==` fails for NaN and for objects without
-    `__eq__`, and an application's `__eq__` may ignore the field that has changed.
+    The encoded bytes cannot serve, because members may encode one value differently. Nor can `==`, because it fails
+    for NaN and for objects without `__eq__`, and an application's `__eq__` may ignore the field that has changed.
 
     Args:
-        has_order: Whether the order of a dict counts. With plain calls, it may differ between members.
+        has_order: Whether the order of a dict counts. It may differ between members with plain calls, which use the
+            plain msgpack of older members.
     """
     cls: type = type(value)
     if cls in SCALARS:
-        return rank(value)
+        return rank(value)  # tells 1 from 1.0, and makes NaN equal to itself
     copy_of = functools.partial(_content_of, has_order=has_order)
     if cls is dict:
         items = map(copy_of, value.items())

@@ -87,7 +87,7 @@ StateMachineCommand = Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapsh
 class DamageListener(Protocol):
     """Keeps track of damage to the state machine. Its methods are called on the event loop."""
 
-    def may_halt(self, error: BaseException) -> bool:
+    def halt_unless_only_voter(self, error: BaseException) -> bool:
         """Record that no more entries can be applied. Return whether the engine should go on voting."""
 
     def state_replaced(self) -> None:
@@ -177,7 +177,7 @@ class ApplyWorker:
     def halt(self, error: BaseException) -> bool:
         """Stop applying entries because of an error. Return False if the engine must end instead."""
         listener = self.damage_listener
-        self._is_halted = is_unreadable(error) and listener is not None and listener.may_halt(error)
+        self._is_halted = is_unreadable(error) and listener is not None and listener.halt_unless_only_voter(error)
         return self._is_halted
 
     def abandon(self) -> None:

@@ -73,7 +73,9 @@ def why_worse(new: LoadedTls, present: LoadedTls, management: str) -> str:
         if not certificate.is_valid_at(now):
             return _describe_validity(new, path, certificate, now)
     refuse = new.settings.refuse
-    if path.own.fingerprint in refuse and present.own.chain[0].fingerprint not in refuse:
+    new_certificate = path.own
+    present_chain = present.own.chain  # the node's own certificate comes first
+    if new_certificate.fingerprint in refuse and present_chain[0].fingerprint not in refuse:
         return f"tls.refuse lists the certificate in {new.settings.cert}"
     if why_misnamed(present, management):  # clients refuse the present certificate too
         return ""

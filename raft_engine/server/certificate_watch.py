@@ -13,7 +13,7 @@ In these cases, the node keeps its present certificate and raises the alarm `cer
 - The new certificate is listed in `tls.refuse`, while the present one is not.
 
 After SIGHUP, the node raises and logs the alarm at once. If the node noticed the new files by itself, it
-waits 30 seconds before it raises the alarm, because you may still be copying the files.
+waits 30 seconds before it raises the alarm, because the copying of the files may not be over.
 `raft-engine check-config` checks the files without that delay.
 """
 
@@ -104,7 +104,7 @@ class CertificateWatch:
             if not needs_reading:
                 return
             try:
-                await self._load(present.settings, self._management)
+                await self._switch_to(present.settings, self._management)
             except ConfigError as error:
                 now = time.monotonic()
                 self._failing_since = self._failing_since or now
@@ -127,7 +127,7 @@ class CertificateWatch:
                 self._settings_alarm = None  # TLS that could not be switched on is no longer wanted
                 return True
             try:
-                await self._load(settings, management or self._management)
+                await self._switch_to(settings, management or self._management)
             except ConfigError as error:
                 is_reload = present is not None and settings == present.settings
                 if is_reload:
@@ -141,7 +141,7 @@ class CertificateWatch:
             self._failing_since = None
             return True
 
-    async def _load(self, settings: TlsSettings | None, management: str) -> None:
+    async def _switch_to(self, settings: TlsSettings | None, management: str) -> None:
         """Load the certificates for these settings.
 
         Raises:
@@ -157,7 +157,8 @@ class CertificateWatch:
         self._management = management
         if present is None or (loaded.settings, loaded.own) != (present.settings, present.own):
             self._tls.use(loaded)
-            until = utc(loaded.own.path(time.time()).first_to_end.not_after)
+            trust_path = loaded.own.path(time.time())
+            until = utc(trust_path.first_to_end.not_after)
             logger.info("the certificate %s is in use, valid until %s", settings.cert, until)
 
     def _read(self, settings: TlsSettings, present: LoadedTls | None, management: str) -> LoadedTls:

@@ -13,22 +13,21 @@ machine's data. So a restart does not forget them, and whatever replaces that da
 Damage is *proven* if data fail their checksum, or the state differs from that of the majority. A failed
 read proves nothing about the data, so it is not kept in the note, and has an alarm of its own.
 
-These rules complete those of the core:
+A *halted* node applies no entries, but still votes. `Scrub.examine` restarts its engine only after it has
+read the whole state without an error, because a restart that failed would cost the cluster that vote. If
+the application passed its state machine as an object instead of a factory, the node stays halted, because
+that object may hold part of a batch.
+
+Other modules act on the findings as follows:
 
 - A damaged node takes no full snapshot, because that would replace its last intact one.
 - A damaged leader chooses its successor itself, because only the leader knows the fitness of all
   voters.
-- A halted node applies no entries, but still votes. A failed start would cost the cluster that vote, so
-  the node restarts its engine only after it has read its whole state without an error. Proven damage
-  is still known after that restart.
-- A node stays halted if the application passed its state machine as an object instead of a factory,
-  because the object may hold part of a batch.
-- Each node judges itself by the voters' digests, so a damaged leader cannot blame a healthy node.
-- A refused read gets the code `recovering`, after which released clients try another node. Digests
-  travel in the request for a member's status, because a new kind of message would break the connection
-  to an earlier release.
-- One read both verifies the data and computes the digest. An idle cluster writes no entry for the
-  comparison, because scripts may rely on an idle log staying unchanged.
+- A client's read that is refused because of damage gets the code `recovering`, because released
+  clients answer that code by trying another node.
+
+`scrub.py` explains how the nodes compare their states. Each node judges only itself there, so a damaged
+leader cannot blame a healthy node.
 """
 
 from __future__ import annotations
@@ -73,7 +72,8 @@ class DamageWatch:
             one that 0.4.0 has stored is removed.
 
     Attributes:
-        note: The current findings, in the form in which they are stored.
+        note: The current findings, in the form in which they are stored. Its field `differs` describes
+            the difference from the majority's state, and is empty if none is known.
         is_halted: Whether the state machine applies no more entries.
         in_doubt: Set while the node is halted, or while reads have failed without proving damage.
             `Scrub.examine` waits for this event, and then reads the state again.
@@ -93,13 +93,18 @@ class DamageWatch:
         self._stored = read_note(self._directory)
         """The note as it is on the disk. It lags behind `note` until `store` has run."""
         self.note = msgspec.structs.replace(self._stored, is_copy=is_copy or self._stored.is_copy)
-        if self.note.reason:
-            known.record(self.note.reason)
-        known.watch(self._update_soon)
-        engine.apply_worker.damage_listener = self
-        self._update(differs=self.note.differs if may_blame else "")
-        # The identity file records only for a while that the directory is a copy, so the note must take over at once.
+        self._start_watching()
+        # `is_copy` comes from the directory's identity file, which drops that mark in `DataDir.confirm_copy`.
+        # The state may still be unverified then, so store the note at once, from which a restart learns of the copy.
         self.store()
+
+    def _start_watching(self) -> None:
+        """Restore the findings of the note, subscribe to new findings, and tell the engine."""
+        if self.note.reason:
+            self._known.record(self.note.reason)
+        self._known.watch(self._update_soon)
+        self._engine.apply_worker.damage_listener = self
+        self._update(differs=self.note.differs if self.may_blame else "")
 
     @property
     def damage(self) -> Damage | None:
@@ -128,7 +133,8 @@ class DamageWatch:
         damage = self.damage
         if damage is None:
             return ()
-        if damage.why == UNVERIFIED:  # no damage was found in the copy; `Scrub.alarms` reports if it cannot be verified
+        is_merely_unverified = damage.why == UNVERIFIED
+        if is_merely_unverified:  # `Scrub.alarms` reports a copy that cannot be verified
             return ()
         metrics = self._engine.watch.current()
         node_id = metrics.me.node_id
@@ -156,26 +162,29 @@ class DamageWatch:
 
     # -- findings ----------------------------------------------------------------------------------
 
-    def blame(self, differs: str) -> None:
-        """Record that the state differs from that of the other nodes, if that proves damage.
+    def blame(self, description: str) -> None:
+        """Record that a comparison has found the state to differ from that of the other nodes.
 
-        `differs` describes the difference. In the note, an empty `differs` means that none is known.
+        The state has been compared, so it is no longer an unverified copy. If digests prove nothing
+        (`may_blame` is false), the note is left without any difference.
         """
-        self._update(differs=differs if self.may_blame else "", is_copy=False)
+        proven_difference = description if self.may_blame else ""
+        self._update(differs=proven_difference, is_copy=False)
 
-    def acquit(self, findings: int, *, equals_majority: bool) -> None:
+    def acquit(self, damage_count_at_start: int, *, equals_majority: bool) -> None:
         """Clear the findings that a complete read of the state, and the comparison of its digest,
         have disproved.
 
         Args:
-            findings: The store's count of findings when that read began.
+            damage_count_at_start: How often the store had recorded damage when that read began.
             equals_majority: Whether a majority of the voters has the same state.
         """
         if not self.is_halted:
-            self._known.clear(findings)
-        self._update(is_copy=False, differs="" if equals_majority else self.note.differs)
+            self._known.clear(damage_count_at_start)
+        remaining_difference = "" if equals_majority else self.note.differs
+        self._update(is_copy=False, differs=remaining_difference)
 
-    def may_halt(self, error: BaseException) -> bool:
+    def halt_unless_only_voter(self, error: BaseException) -> bool:
         """Record the error with which applying has stopped, and halt the node unless it is the only voter.
 
         Return whether the node has halted. If so, its engine goes on voting; otherwise the engine fails.

@@ -42,25 +42,25 @@ class KeyValueHost(Host):
     def open_state_machine(self) -> StateMachine:
         guard = self.node.member.kind
         guard.admit(MachineKind.KEY_VALUE)  # before a database is created
-        with suppress(OSError):  # a class may have been served by mistake while the log was empty
+        # If this directory was first opened with a replicated class, but nothing was written, remove that class's file.
+        with suppress(OSError):
             (self.node.data_dir.state_machine_path / CLASS_FILE).unlink()
         store = self._open_store()
         store._on_bad_command = guard.on_bad_command  # noqa: SLF001 (not for applications, which may subclass the store)
         return store
 
     def _open_store(self) -> KeyValueStore:
+        """Open the store, and make it the node's."""
         data_dir = self.node.data_dir
-        if self.node.config.state_machine != "memory":
-            store = self.node.store = open_node_store(data_dir)
-            if data_dir.identity.copied is Copied.RUNNING or read_note(data_dir.state_machine_path).is_copy:
-                _rebuild_copy(store, data_dir)
-            return store
-        newest = data_dir.snapshots.newest()
-        if newest is not None and newest.is_point:  # the store was on disk until now
-            with closing(open_node_store(data_dir)) as on_disk:
-                restore_node(data_dir.log, data_dir.snapshots, on_disk, full=True)
-        self.node.store = MemoryStore()
-        return self.node.store
+        if self.node.config.state_machine == "memory":
+            _replace_checkpoint_with_full_snapshot(data_dir)
+            self.node.store = MemoryStore()
+            return self.node.store
+        store = open_node_store(data_dir)
+        self.node.store = store
+        if data_dir.identity.copied is Copied.RUNNING or read_note(data_dir.state_machine_path).is_copy:
+            _reset_copied_database(store, data_dir)
+        return store
 
     def engine_started(self, raft: Raft) -> None:
         node = self.node
@@ -83,16 +83,35 @@ class KeyValueHost(Host):
         return of_node
 
 
-def _rebuild_copy(store: DiskStore, data_dir: DataDir) -> None:
+def _replace_checkpoint_with_full_snapshot(data_dir: DataDir) -> None:
+    """Prepare the directory of a store that was on disk for a store in memory.
+
+    The snapshot of a store on disk is a checkpoint: it has no data, and only refers to the database. A store in
+    memory cannot load that, so a full snapshot is written from the database.
+    """
+    newest = data_dir.snapshots.newest()
+    if newest is not None and newest.is_point:
+        with closing(open_node_store(data_dir)) as on_disk:
+            restore_node(data_dir.log, data_dir.snapshots, on_disk, full=True)
+
+
+def _reset_copied_database(store: DiskStore, data_dir: DataDir) -> None:
     """Reset a database that was copied while it was written, if the snapshot and the log have all its entries.
 
-    Such a file may be torn, and a single voter has no other node to compare the file with.
+    Such a file may be torn, and a single voter has no other node to compare the file with. After the reset, the
+    engine applies the log again.
     """
     snapshot = data_dir.snapshots.newest()
     log = data_dir.log.state()
     if store.applied().index > log.last.index:  # a reset would lose the entries that only the database has
         return
-    if snapshot is None and log.purged == BEFORE_LOG:
-        store.restore(MemoryStore().snapshot(), BEFORE_LOG)
-    elif snapshot is not None and not snapshot.is_point and log.purged.index <= snapshot.last_log_id.index:
+    if snapshot is None:
+        is_log_complete = log.purged == BEFORE_LOG
+        if is_log_complete:
+            empty_snapshot = MemoryStore().snapshot()
+            store.restore(empty_snapshot, BEFORE_LOG)
+        return
+    snapshot_has_data = not snapshot.is_point
+    log_continues_snapshot = log.purged.index <= snapshot.last_log_id.index
+    if snapshot_has_data and log_continues_snapshot:
         store.restore(data_dir.snapshots.open(snapshot), snapshot.last_log_id)

@@ -257,7 +257,7 @@ class Node:
         try:
             if not starts_engine:
                 await node.member.stay_stopped()
-            elif stays_on_damage or stays_on_full_disk:
+            elif stays_on_damage or stays_on_full_disk:  # the endpoint stays, even if the engine cannot start
                 await node.member.start_or_stay(on_damage=stays_on_damage)
             else:
                 await node.member.start_raft()
@@ -311,9 +311,9 @@ class Node:
         if self.config.listen_management:
             from raft_engine.management.http.server import ManagementServer  # an application may have no endpoint
 
-            host, _, port = self.config.listen_management.rpartition(":")
+            host_name, _, port = self.config.listen_management.rpartition(":")
             self._server = ManagementServer(self)
-            await self._server.start(host.strip("[]"), int(port))
+            await self._server.start(host_name.strip("[]"), int(port))
 
     def _watch_files(self) -> None:
         """Watch node.toml, the tokens and the certificates for changes.
@@ -357,7 +357,9 @@ class Node:
         """Log the alarms about certificates, with the hints that the host gives them."""
         certificate_alarms = tuple(self._certificates.alarms)
         all_alarms = self._host.alarms(certificate_alarms)
-        for alarm in all_alarms[: len(certificate_alarms)]:  # the host's own alarms follow these
+        # The host returns the given alarms first, each with its hint, and then its own alarms.
+        with_hints = all_alarms[: len(certificate_alarms)]
+        for alarm in with_hints:
             _log_alarm(alarm)
 
     def _audit_events_of(self, raft: Raft) -> None:
@@ -401,18 +403,18 @@ class Node:
         else:
             _collect_cycles(owns_process=self._owns_process)
 
-    async def _answer_member(self, digest_at: int | None) -> bytes:
+    async def _answer_member(self, question: int | None) -> bytes:
         """Return the JSON answer to another member's status request.
 
-        A new kind of message would break the connection to an earlier release. So one request carries three
-        questions, which its field `digest_at` tells apart: None asks for the status, `ASK_NEEDS` for
-        `Host.needs`, and any other value goes to the scrub, which reads it as the index of a digest.
+        A new kind of message would break the connection to an earlier release. So the request's field `digest_at`
+        carries one of three questions: None asks for the status, `ASK_NEEDS` for `Host.needs`, and any other
+        value goes to the scrub, which reads it as the index of a digest.
         """
-        if digest_at is None:
+        if question is None:
             return await self._encoded_status()
-        if digest_at == ASK_NEEDS:
+        if question == ASK_NEEDS:
             return msgspec.json.encode(await self._host.needs())
-        return b"null" if self.scrub is None else await self.scrub.answer(digest_at)
+        return b"null" if self.scrub is None else await self.scrub.answer(question)
 
     async def _encoded_status(self) -> bytes:
         # An application without an endpoint may never need this module, so it is imported late. The import
@@ -443,7 +445,7 @@ class Node:
 
     def _use_config(self, config: NodeConfig) -> None:
         """Replace the settings, which include who has access."""
-        self.audit.change_access(self.security, config.security)
+        self.audit.record_access(self.security, config.security)
         if self.security.has_admin and not config.security.has_admin:
             logger.warning(
                 "no admin is left in %s, so no client can change members or rebuild this node", config.tokens_file
@@ -541,7 +543,8 @@ class Node:
 
     async def start_raft(self) -> None:
         if self._file is not None and self.member.raft is None:
-            await self._use_security(await self._file.take_up(self.config))
+            settings_for_restart = await self._file.take_up(self.config)
+            await self._use_security(settings_for_restart)
             config = self.config
             self.data_dir.snapshots_to_keep = config.snapshots_to_keep
             self.forwards_writes = config.forward_writes

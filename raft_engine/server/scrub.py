@@ -103,7 +103,7 @@ _decode_answer: Callable[[bytes], DigestAnswer | None] = msgspec.json.Decoder(Di
 logger = logging.getLogger("raft_engine.node")
 
 
-class Named(Protocol):
+class ProgramIdentity(Protocol):
     """Tells which code a state machine runs. The answers may change while the members are upgraded."""
 
     @property
@@ -130,11 +130,12 @@ class Scrub:
     """
 
     def __init__(
-        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, machine: Named
+        self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, machine: ProgramIdentity
     ) -> None:
         is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
-        may_blame = not hashes_own_snapshot(machine.program)
-        self.damage = DamageWatch(raft._loop, store.known_damage, data_dir, is_copy=is_copy, may_blame=may_blame)  # noqa: SLF001 (not for applications)
+        digest_proves_damage = not hashes_own_snapshot(machine.program)
+        engine = raft._loop  # noqa: SLF001 (not for applications)
+        self.damage = DamageWatch(engine, store.known_damage, data_dir, is_copy=is_copy, may_blame=digest_proves_damage)
         raft.owns(self.damage.store)
         self._machine = machine
         self.last: Comparison | None = None
@@ -145,6 +146,7 @@ class Scrub:
         """The file that records when the last clean read ended, and how long it took."""
         self._ask = ask
         self._interval_s = interval_s
+        self._compares_with_voters = interval_s != 0
         self._loop = asyncio.get_running_loop()
         self._digests: dict[int, Digest] = {}
         """The latest digests by index, oldest first."""
@@ -186,7 +188,7 @@ class Scrub:
         """Return the `DigestAnswer` for an entry as JSON. If that entry is the last applied entry,
         begin to read the state.
         """
-        if not self._interval_s:
+        if not self._compares_with_voters:
             return msgspec.json.encode(DigestAnswer())
         if index == NEW_MARK:
             return msgspec.json.encode(DigestAnswer(self._machine.program, is_coming=await self._append_mark()))
@@ -266,7 +268,7 @@ class Scrub:
             # A copy serves no requests until a round succeeds, so it retries early, and backs off after each failure.
             backoff_s = (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10)
             pause_s = min(pause_s, backoff_s)
-        if self._interval_s:
+        if self._compares_with_voters:
             pause_s = min(pause_s, self._interval_s)
         elif self.damage.damage is None:
             return math.inf  # regular rounds are switched off, and there is no alarm to clear
@@ -285,22 +287,37 @@ class Scrub:
             self._round.cancel()
         self._round = asyncio.create_task(work, name="raft-scrub")
 
-    async def _begin_after(self, delay_s: float, *, needs_mark: bool = False) -> None:
-        """Begin a round after a delay, unless another node begins a round first.
-
-        If the log is growing, or with `needs_mark`, the leader is asked for a mark. When the mark is applied,
-        `_on_mark` cancels this task and continues the round. Otherwise the node reads its present state.
-        """
+    async def _begin_after(self, delay_s: float) -> None:
+        """Begin a round after a delay, unless another node begins a round first."""
         if delay_s == math.inf:
             return
         await asyncio.sleep(delay_s)
         is_log_growing = await self._observe_log()
-        wants_mark = self._interval_s != 0 and (needs_mark or is_log_growing)
-        if wants_mark and await self._request_mark():
-            # The mark cancels this task during the sleep. The code below runs only if the mark is lost.
+        if is_log_growing:
+            await self._hand_over_to_mark()
+        await self._read_without_mark(then=self._finish_or_repeat)
+
+    async def _repeat_with_mark(self) -> None:
+        """Repeat a round whose entry a voter has missed, with a mark even if the log is idle. This happens only once."""
+        await asyncio.sleep(0)
+        await self._observe_log()
+        await self._hand_over_to_mark()
+        await self._read_without_mark(then=self._finish)
+
+    async def _hand_over_to_mark(self) -> None:
+        """Ask for a mark, and wait to be cancelled by `_on_mark`, which continues the round in a new task.
+
+        This returns only if no mark comes: comparisons are off, the leader appends none, or the mark is lost.
+        """
+        if self._compares_with_voters and await self._request_mark():
             await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))
+
+    async def _read_without_mark(self, then: Callable[[Digest], Coroutine[Any, Any, None]]) -> None:
+        """Begin to read the present state, and continue the round with `then`. After an error, plan another round."""
         try:
-            self._begin_comparing(await self._present_digest(), may_retry_with_mark=not needs_mark)
+            digest = await self._present_digest()
+            self._keep(digest)
+            self._continue_with(then(digest))
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
             self._report(error)
             self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
@@ -345,44 +362,54 @@ class Scrub:
         return await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
 
     def _on_mark(self, digest: Digest) -> None:
-        if self._interval_s or self.damage.damage is not None:
+        if self._compares_with_voters or self.damage.damage is not None:
             with suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(self._begin_comparing, digest)
 
-    def _begin_comparing(self, digest: Digest, *, may_retry_with_mark: bool = False) -> None:
-        """Keep a digest for the questions of other nodes, and make it the subject of the current round."""
+    def _begin_comparing(self, digest: Digest) -> None:
+        """Join the round that a mark or another node's question has begun."""
+        self._keep(digest)
+        self._continue_with(self._finish(digest))
+
+    def _keep(self, digest: Digest) -> None:
+        """Keep a digest for the questions of other nodes."""
         self._digests.pop(digest.log_id.index, None)  # so that the index moves to the end, as the newest
         self._digests[digest.log_id.index] = digest
         if len(self._digests) > DIGESTS_MAX:
             oldest_index = next(iter(self._digests))
             del self._digests[oldest_index]
-        self._continue_with(self._finish(digest, may_retry_with_mark=may_retry_with_mark))
 
     # -- finishing it ------------------------------------------------------------------------------
 
-    async def _finish(self, digest: Digest, *, may_retry_with_mark: bool) -> None:
-        """Wait for the read, compare its result, and plan the next round.
+    async def _finish(self, digest: Digest) -> None:
+        await self._check_log_and_state(digest)
+        self._plan_next_round()
 
-        Without a mark, a write may arrive before the voters have begun to read. They have then missed the entry
-        of the digest. With `may_retry_with_mark`, such a round is repeated at once, this time with a mark.
+    async def _finish_or_repeat(self, digest: Digest) -> None:
+        """Finish a round that this node has begun without a mark, so that the voters learn of it only from its question.
+
+        A write may arrive before the voters have begun to read. They have then missed the entry of the digest,
+        and the round is repeated at once.
         """
         index = digest.log_id.index
-        if may_retry_with_mark:
-            await self._ask_voters(index)  # the voters must begin to read before the next entry arrives
-        await self._check_log()
-        await _until_over(digest)
-        answers = await self._judge(digest)
+        await self._ask_voters(index)  # the voters must begin to read before the next entry arrives
+        answers = await self._check_log_and_state(digest)
         log_has_grown = self._raft.metrics().last_log.index > index
         voter_missed_entry = any(answer is not None and answer.has_passed for answer in answers.values())
-        if may_retry_with_mark and log_has_grown and voter_missed_entry:
-            self._continue_with(self._begin_after(0, needs_mark=True))
-            return
+        if log_has_grown and voter_missed_entry:
+            self._continue_with(self._repeat_with_mark())
+        else:
+            self._plan_next_round()
+
+    def _plan_next_round(self) -> None:
         if self.damage.note.is_copy:  # a round that verifies the copy clears this flag
             self._failed_rounds += 1
         self._continue_with(self._begin_after(self._pause_s()))
 
-    async def _judge(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
-        """Act on a read that is over. Return the answers of the voters, if the read has succeeded."""
+    async def _check_log_and_state(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
+        """Check the log, wait for the read, and compare its result. Return the voters' answers, if the read has succeeded."""
+        await self._check_log()
+        await _until_over(digest)
         if digest.value.cancelled():
             return {}
         if (error := digest.value.exception()) is not None:
@@ -390,7 +417,7 @@ class Scrub:
             return {}
         self._read_s = digest.took_s or self._read_s
         await in_thread(_write_stamp, self._stamp, self._read_s)
-        return await self._compare(digest)
+        return await self._poll_and_compare(digest)
 
     async def _check_log(self) -> None:
         """Stop the engine if a log segment was removed or cut short, as a read of that segment would."""
@@ -405,7 +432,7 @@ class Scrub:
         self._store.known_damage.record_error(error)
         logger.error("the scrub could not read the state machine: %s: %s", type(error).__name__, error)
 
-    async def _compare(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
+    async def _poll_and_compare(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
         """Ask the voters until they have read their states, or the next round is due, and act on the result.
 
         The node acts as soon as a majority agrees. It then goes on asking slower voters for a short time, and
@@ -417,20 +444,20 @@ class Scrub:
         deadline = self._loop.time() + self._usual_pause_s()
         while True:
             answers = await self._ask_voters(index)
-            voters = self._raft.voter_ids if self._interval_s else [self._raft.node_id]
+            voters = self._raft.voter_ids if self._compares_with_voters else [self._raft.node_id]
             comparison = compare(index, self._raft.node_id, own_answer, answers, voters, time.time())
             expects_more_digests = any(answer is not None and answer.is_coming for answer in answers.values())
             if not expects_more_digests or self._loop.time() >= deadline:
-                self._act_on(comparison, digest, answers)
+                self._record_verdict(comparison, digest, answers)
                 return answers
             if comparison.has_majority:
-                self._act_on(comparison, digest, answers)
+                self._record_verdict(comparison, digest, answers)
                 if wait_s >= _SLOW_VOTER_WAIT_S:
                     return answers
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, longest_wait_s)
 
-    def _act_on(self, comparison: Comparison, digest: Digest, answers: Mapping[NodeId, DigestAnswer | None]) -> None:
+    def _record_verdict(self, comparison: Comparison, digest: Digest, answers: Mapping[NodeId, DigestAnswer | None]) -> None:
         """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm."""
         differing_answers = [answer for node in comparison.differing if (answer := answers[node])]
         self.last = comparison
@@ -459,7 +486,7 @@ class Scrub:
         """Return whether this node's state counts as wrong.
 
         It does if a majority has another state. A copied directory is suspect from the start, so one differing
-        voter is enough against it, unless another voter confirms it or may still do so.
+        voter is enough against it, unless another voter has the same digest, or may still report it.
         """
         if comparison.has_majority and not comparison.is_in_majority:
             return True
@@ -467,6 +494,8 @@ class Scrub:
             return False
         if comparison.equal:
             return False
+        # If the digest proves damage, blame takes the copy out of service, so a missing voter gets its say first.
+        # Otherwise `blame` records no difference and only ends the wait for verification.
         awaits_missing_voter = bool(comparison.missing) and self.damage.may_blame
         return not awaits_missing_voter
 
@@ -494,7 +523,7 @@ class Scrub:
 
     async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
         """Return each other voter's answer about an entry. Nobody is asked if comparisons are switched off."""
-        if not self._interval_s or index == 0:  # in a question, 0 would mean `NEW_MARK`
+        if not self._compares_with_voters or index == 0:  # in a question, 0 would mean `NEW_MARK`
             return {}
         others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id]
         answers = await asyncio.gather(*(self._ask_one(voter, index) for voter in others))

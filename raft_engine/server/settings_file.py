@@ -38,7 +38,7 @@ class SettingsFile:
         self.watch = FileWatch()
         self.alarms: tuple[Alarm, ...] = ()
         self._kept: NodeConfig | None = None
-        """The settings in use, if the settings in the file need a restart of the process."""
+        """The settings in use, for as long as the file has a change that `take_up` has refused."""
         self._reading = asyncio.Lock()
         """Allows one read at a time, so that the alarm describes the latest content."""
 
@@ -48,7 +48,9 @@ class SettingsFile:
         """
         if any(alarm.code == _INVALID for alarm in self.alarms) or await self.watch.has_changed([self._path]):
             async with self._reading:
-                await self._read(self._kept)
+                in_file = await self._load()
+                if in_file is not None:
+                    self._refresh_alarm(in_file)
 
     async def read_security(self, present: NodeConfig) -> NodeConfig:
         """Return the present settings with [security] and [tls] taken from the file, if those two
@@ -58,7 +60,7 @@ class SettingsFile:
             in_file = await self._load()
             if in_file is None:
                 return present
-            self._accept(in_file, self._kept)  # only updates the alarm; the two sections are used in any case
+            self._refresh_alarm(in_file)
         names = ", ".join(token.name for token in in_file.security.tokens) or "none"
         logger.info("[security] in %s was read again; tokens: %s", self._path, names)
         return msgspec.structs.replace(
@@ -66,43 +68,47 @@ class SettingsFile:
         )
 
     async def take_up(self, present: NodeConfig) -> NodeConfig:
-        """Return the settings in the file, or the present settings if the file cannot be used now."""
+        """Return the settings for an engine that is about to start again.
+
+        These are the settings in the file, or the present settings if the file cannot be used now.
+        """
         async with self._reading:
-            in_file = await self._read(present)
-        if in_file is None:
-            return present
+            in_file = await self._load()
+            if in_file is None:
+                return present
+            if changed := _needing_process_restart(in_file, present):
+                self._kept = present
+                self._warn_of_restart(changed, present)
+                return present
+            self._clear_alarm()
         if in_file != present:
             logger.info("the engine now uses the changed settings in %s", self._path)
         return in_file
 
-    async def _read(self, present: NodeConfig | None) -> NodeConfig | None:
-        """Return the settings, or None if they cannot be used. An alarm then says why."""
-        in_file = await self._load()
-        return None if in_file is None else self._accept(in_file, present)
-
     async def _load(self) -> NodeConfig | None:
         """Return the settings, or None if the file is invalid. An alarm then says why."""
         try:
-            return await self.watch.read([self._path], lambda: _load_without_secrets(self._path))
+            return await self.watch.read([self._path], lambda: _load_with_safe_error(self._path))
         except ConfigError as error:
             detail = f"the next start would be refused: {error}; the engine keeps its earlier settings"
             self._warn(Alarm(_INVALID, detail, command_line("raft-engine check-config --config", self._path)))
             return None
 
-    def _accept(self, in_file: NodeConfig, present: NodeConfig | None) -> NodeConfig | None:
-        """Clear the alarm and return `in_file`. If going from `present` to those settings needs a restart of
-        the process, raise an alarm instead, and return None.
-        """
-        changed = [name for name in _OF_PROCESS if present is not None and getattr(in_file, name) != getattr(present, name)]
-        if present is not None and changed:
-            self._kept = present
-            names = " and ".join(name.replace("listen_", "listen.") for name in changed)
-            detail = f"{names} in {self._path} changed, which requires a restart of the process; the engine keeps all earlier settings"
-            self._warn(Alarm("settings_need_process", detail, "restart the process, or revert the change", present.node_id))
-            return None
+    def _refresh_alarm(self, in_file: NodeConfig) -> None:
+        """Clear the alarm, unless the valid file still has a change that `take_up` has refused."""
+        if self._kept is not None and (changed := _needing_process_restart(in_file, self._kept)):
+            self._warn_of_restart(changed, self._kept)
+        else:
+            self._clear_alarm()
+
+    def _clear_alarm(self) -> None:
         self._kept = None
         self.alarms = ()
-        return in_file
+
+    def _warn_of_restart(self, changed: list[str], present: NodeConfig) -> None:
+        names = " and ".join(name.replace("listen_", "listen.") for name in changed)
+        detail = f"{names} in {self._path} changed, which requires a restart of the process; the engine keeps all earlier settings"
+        self._warn(Alarm("settings_need_process", detail, "restart the process, or revert the change", present.node_id))
 
     def _warn(self, alarm: Alarm) -> None:
         if alarm not in self.alarms:
@@ -110,17 +116,22 @@ class SettingsFile:
         self.alarms = (alarm,)
 
 
-def _load_without_secrets(path: Path) -> NodeConfig:
+def _needing_process_restart(in_file: NodeConfig, present: NodeConfig) -> list[str]:
+    """Return the names of the changed settings that need a restart of the process."""
+    return [name for name in _OF_PROCESS if getattr(in_file, name) != getattr(present, name)]
+
+
+def _load_with_safe_error(path: Path) -> NodeConfig:
     try:
         return load_node_config(path)
     except TokensSettingError as error:
-        raise ConfigError(_without_token(path, str(error))) from None
+        raise ConfigError(_safe_message(path, str(error))) from None
 
 
-def _without_token(path: Path, error: str) -> str:
-    """Return an error without the value of `security.tokens`, unless that value names a file. An
-    operator may have written a token in place of the path, and every reader of the status sees
-    alarms.
+def _safe_message(path: Path, error: str) -> str:
+    """Return `error` if `security.tokens` names a file, and otherwise a message that does not show its value.
+
+    An operator may have written a token in place of the path, and every reader of the status sees alarms.
     """
     try:
         written = parse_node_toml(read_text(path))["security"]["tokens"]

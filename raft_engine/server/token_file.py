@@ -29,7 +29,7 @@ class TokenFile:
             use: Called with a copy of these settings that has the new tokens.
         """
         self.alarms: tuple[Alarm, ...] = ()
-        """The alarm that the file could not be loaded. The alarm that it is exposed belongs to the settings."""
+        """The alarm that the file could not be loaded. An alarm about its permissions is in `NodeConfig.alarms` instead."""
         self._config = config
         self._use = use
         self.watch = FileWatch()
@@ -56,7 +56,7 @@ class TokenFile:
         self.alarms = ()
         if self._config() is not config:  # the settings were replaced during the read; the next check reads again
             return
-        updated = _with_tokens(config, tokens, exposure_alarms)
+        updated = _updated_if_changed(config, tokens, exposure_alarms)
         if updated is not None:
             self._checked = updated
             self._use(updated)
@@ -70,7 +70,9 @@ class TokenFile:
         self.alarms = (alarm,)
 
 
-def _with_tokens(config: NodeConfig, tokens: tuple[Token, ...], exposure_alarms: tuple[Alarm, ...]) -> NodeConfig | None:
+def _updated_if_changed(
+    config: NodeConfig, tokens: tuple[Token, ...], exposure_alarms: tuple[Alarm, ...]
+) -> NodeConfig | None:
     """Return the settings with the tokens and the alarms of the file, or None if they have both already."""
     other_alarms = [alarm for alarm in config.alarms if alarm.code != TOKENS_EXPOSED]
     alarms = (*other_alarms, *exposure_alarms)

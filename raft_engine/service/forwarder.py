@@ -42,20 +42,21 @@ class Forwarder(WriteForwarder):
 
     async def _is_final(self, error: RaftError, deadline: float | None = None) -> bool:
         """Return whether another attempt would fail too, until an operator acts."""
-        if not isinstance(error, NotAdmitted):
-            return isinstance(error, Stopped) and self.is_closed()
-        try:
-            async with asyncio.timeout_at(deadline):
-                return not await self.is_being_admitted()
-        except TimeoutError:
-            return True
+        if isinstance(error, NotAdmitted):
+            try:
+                async with asyncio.timeout_at(deadline):
+                    return not await self.is_being_admitted()
+            except TimeoutError:  # no time is left for another attempt
+                return True
+        return isinstance(error, Stopped) and self.is_closed()
 
     async def _write_here(self, data: bytes) -> WriteOutcome:
         if self._announcing is not None:
             self._announcing.cancel()
             self._announcing = None
-        outcome = await Raft.client_write(self.raft, data, timeout_s=None)
-        self._announcing = self._announcing or asyncio.get_running_loop().call_later(ANNOUNCE_S, self._announce)
+        outcome = await Raft.client_write(self.raft, data, timeout_s=None)  # the handle's override may forward the write
+        if self._announcing is None:  # a concurrent write may have set the timer meanwhile
+            self._announcing = asyncio.get_running_loop().call_later(ANNOUNCE_S, self._announce)
         return outcome
 
     def _announce(self) -> None:
@@ -65,12 +66,12 @@ class Forwarder(WriteForwarder):
     async def _pass_on(self, seen: Outline | RaftMetrics, data: bytes, attempt: Attempt) -> WriteOutcome:
         """Send a write to the leader, and return this node's own result once it has applied the entry."""
         check_in_service(seen)
-        number = self.results.begin(seen.applied.index)
+        reservation = self.results.begin(seen.applied.index)
         try:
             log_id, _ = await self._send(seen, data, attempt)
             result = await self.results.of(log_id.index)
         finally:
-            self.results.end(number)
+            self.results.end(reservation)
         if result is UNKNOWN:
             detail = f"the write is committed as {log_id}, but this node installed a snapshot and does not know its result"
             raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail))

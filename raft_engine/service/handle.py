@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 
 class Look(Protocol):
-    """Calls a function with the state machine while no entry is applied."""
+    """Gives a function a look at the state machine, by calling it while no entry is being applied."""
 
     async def __call__(self, function: Callable[[Any], T]) -> T: ...
 
@@ -63,6 +63,7 @@ class ServiceRaft(Raft):
             exclusion: Returns why the cluster runs without this node, if it does.
         """
         self._engines = EnginesWatch(failure)
+        # The base class sets `_home`, the engine's event loop and thread, and `_loop`, the runtime that runs there.
         super().__init__(first._running, self._engines)  # noqa: SLF001 (of the base class)
         self._close = close
         self._make_app = management_app
@@ -74,7 +75,7 @@ class ServiceRaft(Raft):
         self.look: Look
         self.ask_member: Ask
         self._writes_by_loop: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
-        self._client: object = self
+        self._outer_handle: Any = self
         """The handle that the application uses: this object, or the `SyncRaft` around it."""
         self.queries: QueryWatch
         """Runs the queries of callers that wait for a lock or a queue."""
@@ -82,23 +83,29 @@ class ServiceRaft(Raft):
         """Runs the queries of `watch`. They may be slow, so they are kept apart from `queries`."""
         self.before_shutdown: Callable[[], Awaitable[None]] | None = None
         """Called while the engine can still write. The recipes use it to release their locks."""
-        self._ending: asyncio.Task[None] | None = None
+        self._shutdown_task: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
-        """Use this engine from now on."""
+        """Switch to this engine and its state machine. The name has nothing to do with a follower in Raft."""
         self._use(raft._running)  # noqa: SLF001 (of the base class)
         self.state_machine = state_machine
-        self.use_for_state_machine(self._client)
+        self._link_handle_and_state_machine()
         self._engines.switch(self._loop.watch)
 
     def use_for_state_machine(self, client: Any) -> None:
-        """Give `client`, the application's handle, the state machine of each engine. A state machine
-        that makes its own writes, such as `recipes.Replicated`, makes them through that handle.
+        """Record that the application uses `client`, a `SyncRaft`, as its handle instead of this object."""
+        self._outer_handle = client
+        self._link_handle_and_state_machine()
+
+    def _link_handle_and_state_machine(self) -> None:
+        """Give the application's handle the current state machine.
+
+        A state machine that makes its own writes, such as `recipes.Replicated`, gets that handle in return.
         """
-        self._client = client
-        client.state_machine = self.state_machine
+        handle = self._outer_handle
+        handle.state_machine = self.state_machine
         if isinstance(self.state_machine, ServedMachine):
-            self.state_machine.opened(client)
+            self.state_machine.opened(handle)
 
     @property
     def is_closed(self) -> bool:
@@ -138,7 +145,9 @@ class ServiceRaft(Raft):
             if expect is not NOTHING_EXPECTED:
                 raise ValueError("forward=True cannot be combined with expectations (expect=…)")
             return self._write_anywhere(data, timeout_s)
-        if get_ident() == self._thread or expect is not NOTHING_EXPECTED:
+        is_on_engines_thread = get_ident() == self._thread
+        has_expectation = expect is not NOTHING_EXPECTED  # the queue of `_hand_over` cannot carry one
+        if is_on_engines_thread or has_expectation:
             return Raft.client_write(self, data, timeout_s=timeout_s, expect=expect)
         return self._hand_over(data, timeout_s)
 
@@ -146,7 +155,7 @@ class ServiceRaft(Raft):
         """Write on any node, from any loop."""
         if not self._home.is_current:
             return await self._home.run(lambda: self._write_anywhere(data, timeout_s))
-        if timeout_s is not None and type(timeout_s) is not int:
+        if timeout_s is not None and type(timeout_s) is not int:  # the usual int skips the check, for speed
             timeout_s = number("timeout_s", timeout_s)
         return await self.forwarder.write(data, timeout_s)
 
@@ -155,7 +164,7 @@ class ServiceRaft(Raft):
         if not self._home.loop.is_running():
             raise self._stopped()
         self._check_data(data)
-        if timeout_s is not None and type(timeout_s) is not int:
+        if timeout_s is not None and type(timeout_s) is not int:  # the usual int skips the check, for speed
             timeout_s = number("timeout_s", timeout_s)
         loop = asyncio.get_running_loop()
         writes = self._writes_by_loop.get(loop) or self._connect_loop(loop)
@@ -254,8 +263,10 @@ class ServiceRaft(Raft):
         return self._error(Refusal(RefusalCode.NO_LEADER, detail), refused)
 
     async def wait_over(self) -> None:
-        """Return when the node was shut down or its engine failed. A temporary stop by an operator
-        does not count.
+        """Wait until the node is shut down or its engine has failed.
+
+        Unlike `wait_closed`, this returns after a failure instead of raising. A temporary stop by an operator does
+        not count.
         """
         if not self._home.is_current:
             await self._home.run(self.wait_over)
@@ -290,11 +301,11 @@ class ServiceRaft(Raft):
                 if self.thread is not None:
                     await in_daemon_thread(self.thread.stop, "raft-stop")
             return
-        if self._ending is None:
-            self._ending = asyncio.create_task(self._end(), name="raft-shutdown")
-        await asyncio.shield(self._ending)
+        if self._shutdown_task is None:
+            self._shutdown_task = asyncio.create_task(self._shut_down_once(), name="raft-shutdown")
+        await asyncio.shield(self._shutdown_task)
 
-    async def _end(self) -> None:
+    async def _shut_down_once(self) -> None:
         if self.before_shutdown is not None:
             await self.before_shutdown()
         await self._close()

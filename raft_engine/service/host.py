@@ -54,7 +54,10 @@ def _with_application_hint(alarm: Alarm) -> Alarm:
 
 
 class ApplicationHost(Host):
-    """Runs an application's state machine, and gives the application a handle that outlasts each engine."""
+    """Runs an application's state machine, and gives the application a handle that outlasts each engine.
+
+    Except for `handle` and `exclusion`, the public methods and properties are those of `Host`, which documents them.
+    """
 
     has_store = False
 
@@ -101,7 +104,7 @@ class ApplicationHost(Host):
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         """Write data that another node has forwarded."""
         raft = self.node.raft
-        machine = self._machine and self._machine.inner
+        machine = None if self._machine is None else self._machine.inner
         try:
             if raft is None:
                 done(Refusal(RefusalCode.NO_LEADER, "the engine is stopped"))
@@ -135,7 +138,7 @@ class ApplicationHost(Host):
 
     def _running_class(self) -> ServedMachine | None:
         """Return the state machine if it is a replicated class, and its engine runs."""
-        machine = self._machine and self._machine.inner
+        machine = None if self._machine is None else self._machine.inner
         return machine if isinstance(machine, ServedMachine) and self.node.raft is not None else None
 
     async def check_start(self) -> None:
@@ -211,7 +214,8 @@ class ApplicationHost(Host):
         if self._announcing is not None:
             self._announcing.cancel()
         if self._handle is not None:
-            # The handle is marked as closed only later. Until then, a new read would wait for another engine.
+            # Make forwarded reads fail at once. Otherwise they would wait for another engine, because the handle is
+            # marked as closed only later.
             self._handle.forwarder.is_closed = lambda: True
             self._handle.forwarder.close()
 

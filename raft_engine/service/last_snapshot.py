@@ -1,9 +1,11 @@
 """The snapshot that an application's node takes at a clean stop.
 
-The next start may run other code, which must not compute acknowledged results again. A snapshot of
-the running engine would miss the entries that are applied meanwhile. So this snapshot is taken after
-the engine has ended, when leadership is handed over and every caller has its answer. If it fails, or
-the process is killed, the next start replays the log as after a crash.
+Without a snapshot, the next start replays the log. If it runs other code, the replay may give results
+that differ from those already acknowledged.
+
+A snapshot of the running engine would miss the entries that are applied meanwhile. So this snapshot is
+taken after the engine has ended, when leadership is handed over and every caller has its answer. If it
+fails, or the process is killed, the next start replays the log as after a crash.
 
 In two cases the log is safer than a snapshot, and the node takes none:
 
@@ -41,7 +43,10 @@ logger = logging.getLogger("raft_engine.node")
 
 
 async def plan_last_snapshot(raft: Raft, machine: ServiceMachine) -> None:
-    """Let an engine that is about to be stopped end with a snapshot, unless it takes snapshots only on request."""
+    """Let an engine that is about to be stopped end with a snapshot, unless it takes snapshots only on request.
+
+    This also waits up to `CATCH_UP_S` for the node to apply the entries that it has.
+    """
     if not raft.config.snapshot_logs_since_last:
         return
     raft._running.last_work = partial(_save, machine)  # noqa: SLF001 (not for applications)
@@ -87,14 +92,18 @@ async def _begin_snapshot(machine: ServiceMachine) -> Iterator[bytes]:
         SnapshotDeferred: The log is safer, or the state machine gave no data.
     """
     async with asyncio.timeout(LIMIT_S):
-        chunks = _failing_if_empty(machine, await _view(machine))
+        chunks = _failing_if_empty(machine, await _call_snapshot(machine))
         first = await in_thread(next, chunks, None)  # a generator may do all its work here
     _check_snapshot_is_safe(machine)
     return prefixed(first, chunks)
 
 
 def _is_only_in_memory(machine: ServiceMachine) -> bool:
-    """Return whether none of the application's state survives a restart, unless a snapshot is taken."""
+    """Return whether none of the application's state survives a restart, unless a snapshot is taken.
+
+    `applied` reports the last entry that a state machine has stored by itself. One without its own storage
+    therefore always reports `BEFORE_LOG`.
+    """
     return machine.inner.applied() == BEFORE_LOG
 
 
@@ -118,7 +127,7 @@ def _warn_of_no_snapshot(error: Exception) -> None:
     )
 
 
-async def _view(machine: StateMachine) -> Iterator[bytes]:
+async def _call_snapshot(machine: StateMachine) -> Iterator[bytes]:
     """Call `snapshot` on the loop or in a thread, as a running engine would."""
     may_take_long = isinstance(machine, MayTakeLong) and machine.may_take_long()
     if not may_take_long:
@@ -128,7 +137,11 @@ async def _view(machine: StateMachine) -> Iterator[bytes]:
 
 
 def _failing_if_empty(machine: ServiceMachine, chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield the chunks, and fail if the application has added no byte, because its `snapshot` may be a stub."""
+    """Yield the chunks, and fail if the application has added no byte, because its `snapshot` may be a stub.
+
+    The application's chunks follow one chunk for raftctl's keys, if there are any, and one for the sessions of
+    `ExactlyOnce`, if that is used.
+    """
     if machine.keys.key_count:
         yield next(chunks)  # the keys of raftctl
     if isinstance(machine.inner, ExactlyOnce):

@@ -10,7 +10,7 @@ Described in docs/disaster.md.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -98,22 +98,22 @@ def new_cluster(
 
 
 def state_kind_of(state_machine: MachineSource) -> StateKind:
-    """Describe an application's state machine for a new cluster. In its snapshots, raftctl's keys
-    come before the application's state.
-    """
+    """Describe an application's state machine for a new cluster."""
     with TemporaryDirectory() as empty:
         if is_object(state_machine):
             machine = cast("StateMachine", state_machine)
         else:
             machine = MachineMaker(state_machine, Path(empty)).make().inner
         name_in_backups = kind_of(machine)
-        kind = machine_kind(machine)
-    return StateKind(
-        name_in_backups, lambda scratch: nullcontext(MachineMaker(state_machine, scratch).make()), _as_of, machine=kind
-    )
+        kind_for_logs = machine_kind(machine)
+
+    def open_machine(scratch: Path) -> AbstractContextManager[StateMachine]:
+        return nullcontext(MachineMaker(state_machine, scratch).make())
+
+    return StateKind(name=name_in_backups, open=open_machine, as_of=_with_last_entry, machine=kind_for_logs)
 
 
-def _as_of(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
+def _with_last_entry(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the chunks of a snapshot, changed so that they name `last` as their last entry.
 
     Two parts of a snapshot may name an entry: raftctl's keys, which come first, and the application's

@@ -124,13 +124,13 @@ async def open_raft(
 
 async def open_here(given: Arguments, state_machine: MachineSource, wait_s: float | None) -> ServiceRaft:
     """Implement `open_raft` with the engine on the current event loop."""
-    config = node_config_of(given)
-    members = config.bootstrap or {}
+    node_config = node_config_of(given)
+    members = node_config.bootstrap or {}
     host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
-    node = await _open_node(config, host)
+    node = await _open_node(node_config, host)
     try:
         await _wait_for_cluster(node, members, wait_s)
-        _refuse_if_data_is_elsewhere(host, config.data_dir)
+        _refuse_if_data_is_elsewhere(host, node_config.data_dir)
     except BaseException:
         await node.close()
         raise

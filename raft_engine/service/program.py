@@ -12,7 +12,7 @@ from raft_engine.common.source_hash import hash_of_source
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.kv.stream import STATE_MACHINE as STORE_NAME_IN_BACKUPS
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.storage.interface import DurableStateMachine, StateMachine, SuppliesDigest
 from raft_engine.types.log_id import BEFORE_LOG
@@ -27,17 +27,26 @@ _SEARCHED_MAX = 1000
 
 
 def machine_kind(machine: StateMachine) -> MachineKind:
-    """Return whether a state machine is the key-value store, is built on it, or has nothing to do with it."""
+    """Classify a state machine, so that a node can refuse a log that another kind has written."""
     if type(machine) in {MemoryStore, DiskStore}:
         return MachineKind.KEY_VALUE
     if isinstance(machine, ServedMachine):
         return MachineKind.REPLICATED
+    # A machine that has applied entries before its node starts must have read their effects from its own files.
     has_files = machine.applied() != BEFORE_LOG or isinstance(machine, DurableStateMachine)
-    # Search only after the call of `applied`, because a wrapper may open its store at its first use.
-    wraps_store = any(KeyValueStore in type(part).__mro__ for part in _nearest_objects(machine))
-    if kind_of(machine) == STATE_MACHINE or wraps_store:
+    # This must follow the call of `applied`, because a wrapper may open its store at its first use.
+    if _is_built_on_store(machine):
         return MachineKind.BUILT_ON_STORE
-    return MachineKind.ON_DISK if has_files else MachineKind.IN_MEMORY
+    if has_files:
+        return MachineKind.ON_DISK
+    return MachineKind.IN_MEMORY
+
+
+def _is_built_on_store(machine: StateMachine) -> bool:
+    """Return whether a state machine contains a key-value store, or has the store's name in its backups."""
+    contains_store = any(KeyValueStore in type(part).__mro__ for part in _nearest_objects(machine))
+    name_in_backups = kind_of(machine)
+    return name_in_backups == STORE_NAME_IN_BACKUPS or contains_store
 
 
 def _nearest_objects(machine: StateMachine) -> list[object]:
@@ -50,14 +59,15 @@ def _nearest_objects(machine: StateMachine) -> list[object]:
 
 
 def program_of(machine: StateMachine) -> str:
-    """Return a name that changes with the state machine's version.
+    """Return the name by which members decide whether their digests are comparable.
 
-    A replicated class names its own version. For any other state machine, the name is derived from
-    the source files of its class and base classes.
+    Members compare digests only if this name is equal. A replicated class supplies a fingerprint of its
+    interface. For any other state machine, the name is derived from the source files of its class and
+    base classes.
 
     The last part of the name says what the digests cover (`common/programs.py`). A member of 0.4.0
-    has no such part, so the names differ and it does not compare its digest with this node's.
-    Otherwise it would find a difference, and take itself out of service.
+    has no such part, so it never compares its digest with this node's. If it did, it would find a
+    difference, and take itself out of service.
     """
     if isinstance(machine, ServedMachine):
         return f"{machine.raft_program()}/values"
@@ -70,7 +80,11 @@ def program_of(machine: StateMachine) -> str:
 
 
 def version_of(machine: StateMachine) -> str:
-    """Return the version that operators see. It changes with any edit of the class."""
+    """Return the version that operators see. It changes with any edit of the class.
+
+    For a replicated class, it adds a fingerprint of the source. So it also changes with an edit that
+    keeps the interface, which leaves `program_of` the same.
+    """
     if isinstance(machine, ServedMachine):
         return machine._raft_version()  # noqa: SLF001 (a subclass may have any public name)
     return program_of(machine).rpartition("/")[0]

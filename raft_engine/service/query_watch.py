@@ -6,14 +6,14 @@ that they take, so that they cannot slow down the node's writes much.
 A *timed* query waits for a lock or a queue. Its result can also change without an entry, because a
 lease expires. Timed queries are short, and have a `QueryWatch` of their own.
 
-A *run* executes one query, and a *pass* goes over all waiting queries. Throughout, `data` is an encoded query.
+A *run* executes one query, and a *pass* goes over all waiting queries. Queries are always in their encoded form.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
 from raft_engine.api.engine_view import outline_of
@@ -22,6 +22,7 @@ from raft_engine.common.tasks import settle, wait_set
 from raft_engine.service.local_results import LocalResults
 from raft_engine.service.state_machine import InThread, ServiceMachine
 from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import RaftMetrics, ServerState
 from raft_engine.types.reply import Reply, fingerprint
 
@@ -34,7 +35,7 @@ tenth of a busy node's time.
 IDLE_PAUSE: Final = 200
 """The multiple that replaces `BUSY_PAUSE` while no entry is applied."""
 PAUSE_MIN_S: Final = 0.002
-"""The further pause after each pass over the queries, and after each change of threads."""
+"""The further pause after each pass over the queries, and after each query that ran in another thread."""
 PAUSE_MAX_S: Final = 2.0
 CREDIT_S: Final = 0.02
 """The total length of the pauses that the watch may skip. It gets this credit after a quiet time, and
@@ -56,6 +57,36 @@ class _Waiting(NamedTuple):
     may_take_long: bool
 
 
+class _LatestRun(NamedTuple):
+    """What is remembered of a query's latest run: the applied index, and the hash of the result's fingerprint."""
+
+    applied: int
+    result_hash: int
+
+
+class _Result(NamedTuple):
+    """What a run has returned or raised, and how long it took. An error has no fingerprint."""
+
+    outcome: Reply | Exception
+    fingerprint: bytes | None
+    spent_s: float
+
+
+class _Throttle:
+    """The pause that the watch owes for its work. Idle time pays in advance, up to `CREDIT_S`."""
+
+    def __init__(self) -> None:
+        self.paid_at = 0.0
+        """The moment at which the pause ends. The time since that moment is the credit."""
+
+    def charge(self, pause_s: float) -> None:
+        begins_at = max(self.paid_at, time.monotonic() - CREDIT_S)
+        self.paid_at = begins_at + min(pause_s, PAUSE_MAX_S)
+
+    def give_full_credit(self) -> None:
+        self.paid_at = 0.0
+
+
 class QueryWatch:
     """Runs waiting queries in one task, each once for all its callers. Used on the engine's event loop."""
 
@@ -72,16 +103,16 @@ class QueryWatch:
         self._is_timed = is_timed
         self._waiting: dict[bytes, dict[asyncio.Future[_Outcome], _Waiting]] = {}
         """The callers of each encoded query, by their futures."""
-        self._runs: dict[int, tuple[int, int]] = {}
-        """The applied index and the hash of the result at the latest run of each query, by the query's hash.
+        self._latest_runs: dict[int, _LatestRun] = {}
+        """The latest run of each query, by the query's hash.
         This is kept after the callers have left, so that the query need not run when they poll again.
         """
-        self._pause_until = 0.0
+        self._throttle = _Throttle()
         self._running: bytes | None = None
         """The query that is running at this moment."""
         self._task: asyncio.Task[None] | None = None
 
-    async def changed(self, data: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply:
+    async def changed(self, query: bytes, unless: bytes, wait_s: float, may_take_long: bool) -> Reply:
         """Return the reply to a query once its result differs from `unless`, which is an encoded result
         or its `fingerprint`. Call this after a linearizable read.
 
@@ -93,23 +124,23 @@ class QueryWatch:
             RaftError: This node cannot run the query.
         """
         future: asyncio.Future[_Outcome] = asyncio.get_running_loop().create_future()
-        callers = self._waiting.setdefault(data, {})
+        callers = self._waiting.setdefault(query, {})
         caller = _Waiting(fingerprint(unless), self._leader(), self._applied(), may_take_long)
         callers[future] = caller
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._run(), name="raft-queries")
-        elif not self._is_timed and not self._is_current(data, caller):
+            self._task = asyncio.create_task(self._pass_forever(), name="raft-queries")
+        elif not self._is_timed and not self._is_current(query, caller):
             self._results.wake()  # begin a pass without waiting for an entry; timed queries run regularly anyway
         try:
             await asyncio.wait([future], timeout=wait_s)
             if not self._is_timed:
                 # Wait for a run in progress. Otherwise a query that takes longer than `wait_s` would never answer.
-                while self._running == data and not future.done():
+                while self._running == query and not future.done():
                     await asyncio.wait([future], timeout=CHECK_S)
         finally:
             del callers[future]
             if not callers:
-                del self._waiting[data]
+                del self._waiting[query]
             if not self._waiting and self._task is not None:  # the last caller ends the task
                 self._task.cancel()
                 self._task = None
@@ -130,28 +161,20 @@ class QueryWatch:
             return None
         return outline.leader
 
-    def _is_current(self, data: bytes, caller: _Waiting) -> bool:
+    def _is_current(self, query: bytes, caller: _Waiting) -> bool:
         """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
         if self._is_timed:  # the result may have changed without an entry
             return False
-        return self._runs.get(hash(data)) == (self._applied(), hash(caller.fingerprint))
-
-    def _pause(self, seconds: float) -> None:
-        """Add to the pause before the next query.
-
-        Up to `CREDIT_S` of the time since the previous pause ended counts towards this one.
-        """
-        begins_at = max(self._pause_until, time.monotonic() - CREDIT_S)
-        self._pause_until = begins_at + min(seconds, PAUSE_MAX_S)
+        return self._latest_runs.get(hash(query)) == (self._applied(), hash(caller.fingerprint))
 
     def _stalest_first(self) -> list[bytes]:
         """Return the waiting queries: first those without a known run, then the others by the applied index of their run."""
-        return sorted(self._waiting, key=lambda data: self._runs.get(hash(data), ()))
+        return sorted(self._waiting, key=lambda query: self._latest_runs.get(hash(query), ()))
 
-    async def _run(self) -> None:
+    async def _pass_forever(self) -> None:
         """Pass over the waiting queries whenever their results may have changed, until the task is cancelled."""
         while True:
-            await asyncio.sleep(self._pause_until - time.monotonic())
+            await asyncio.sleep(self._throttle.paid_at - time.monotonic())
             woken = self._results.watch()
             leader = self._leader()
             spent_s = await self._pass_over_queries()
@@ -163,63 +186,60 @@ class QueryWatch:
 
     async def _pass_over_queries(self) -> float:
         """Answer the callers of each waiting query, and return the time that the queries took."""
-        if len(self._runs) > RUNS_MAX:
-            self._runs.clear()
+        if len(self._latest_runs) > RUNS_MAX:
+            self._latest_runs.clear()
         spent_s = 0.0
-        for data in self._stalest_first():
-            spent_s += await self._answer(data)
+        for query in self._stalest_first():
+            spent_s += await self._answer(query)
             if not self._is_timed:  # timed queries are short, so they pause only after the whole pass
-                await asyncio.sleep(self._pause_until - time.monotonic())
-        self._pause(PAUSE_MIN_S)
+                await asyncio.sleep(self._throttle.paid_at - time.monotonic())
+        self._throttle.charge(PAUSE_MIN_S)
         return spent_s
 
-    async def _answer(self, data: bytes) -> float:
+    async def _answer(self, query: bytes) -> float:
         """Run a query if its result may have changed, and answer its callers. Return the time that this took."""
-        callers = dict(self._waiting.get(data, {}))
+        callers = dict(self._waiting.get(query, {}))
         applied = self._applied()
         members = outline_of(self._raft).membership.membership.nodes
-        if all(self._is_current(data, caller) for caller in callers.values()):
-            self._settle_callers(callers, applied, reply=None, new_fingerprint=None)
+        if all(self._is_current(query, caller) for caller in callers.values()):
+            self._settle_callers(callers, applied, result=None)
             return 0.0
-
         may_take_long = any(caller.may_take_long for caller in callers.values())
+        result = await self._execute(query, members, applied, may_take_long=may_take_long)
+        thread_change_s = PAUSE_MIN_S if may_take_long else 0
+        self._throttle.charge(result.spent_s * BUSY_PAUSE + thread_change_s)
+        self._settle_callers(callers, applied, result)
+        return result.spent_s
+
+    async def _execute(
+        self, query: bytes, members: Mapping[NodeId, NodeAddress], applied: int, *, may_take_long: bool
+    ) -> _Result:
+        """Run a query, in another thread if it may take long. Remember the run if it succeeds."""
         clock = time.monotonic if may_take_long else time.thread_time  # an application's query may block
 
-        def run(machine: Any) -> tuple[Reply, bytes, float]:
+        def run(machine: Any) -> _Result:
             begun = clock()
-            result = machine.raft_query(data, members)
-            return result, fingerprint(result.value), clock() - begun
+            reply = machine.raft_query(query, members)
+            return _Result(reply, fingerprint(reply.value), clock() - begun)
 
-        reply: Reply | Exception
-        new_fingerprint: bytes | None
-        self._running = data
+        result: _Result
+        self._running = query
         try:
-            reply, new_fingerprint, spent_s = await self._machine().look(InThread(run) if may_take_long else run)
-            self._runs[hash(data)] = applied, hash(new_fingerprint)
+            result = await self._machine().look(InThread(run) if may_take_long else run)
+            self._latest_runs[hash(query)] = _LatestRun(applied, hash(result.fingerprint))
         except Exception as error:  # noqa: BLE001 (raised in the callers, and the other queries go on)
-            reply = error
-            new_fingerprint = None
-            spent_s = 0.0
+            result = _Result(error, fingerprint=None, spent_s=0.0)
         self._running = None
-        thread_change_s = PAUSE_MIN_S if may_take_long else 0
-        self._pause(spent_s * BUSY_PAUSE + thread_change_s)
-        self._settle_callers(callers, applied, reply, new_fingerprint)
-        return spent_s
+        return result
 
     def _settle_callers(
-        self,
-        callers: dict[asyncio.Future[_Outcome], _Waiting],
-        applied: int,
-        reply: Reply | Exception | None,
-        new_fingerprint: bytes | None,
+        self, callers: dict[asyncio.Future[_Outcome], _Waiting], applied: int, result: _Result | None
     ) -> None:
-        """End the wait of each caller who lacks `reply`, or for whom this node may miss changes.
+        """End the wait of each caller who lacks the result, or for whom this node may miss changes.
 
         Args:
             applied: The applied index before the query ran.
-            reply: What the query returned or raised, or None if it did not need to run.
-            new_fingerprint: The fingerprint of the result. After an exception it is None, so every
-                caller lacks the reply.
+            result: The result of the run, or None if the query did not need to run.
         """
         leader = self._leader()
         applied = min(applied, self._applied())  # a new engine may have started during the run
@@ -228,7 +248,11 @@ class QueryWatch:
             is_replaying = applied < caller.applied  # a new engine has not reached the caller's state yet
             if has_lost_leader or is_replaying:
                 settle(future, None)
-            elif reply is not None and new_fingerprint != caller.fingerprint:
-                settle(future, reply)
+                continue
+            if result is None:
+                continue
+            has_raised = result.fingerprint is None
+            if has_raised or result.fingerprint != caller.fingerprint:
+                settle(future, result.outcome)
                 if self._is_timed:
-                    self._pause_until = 0.0  # gives the watch its full `CREDIT_S` again
+                    self._throttle.give_full_credit()

@@ -1,4 +1,4 @@
-"""The class that `raft-engine serve --state-machine` runs in place of the key-value store."""
+"""Loads and hosts the class that `raft-engine serve --state-machine` runs in place of the key-value store."""
 
 from __future__ import annotations
 
@@ -92,7 +92,11 @@ class ServedHost(ApplicationHost):
         self.node.request_shutdown()
 
     def alarms(self, of_node: tuple[Alarm, ...]) -> tuple[Alarm, ...]:
-        """Keep the usual hints, and compare no addresses, because node.toml configures this node."""
+        """Return the node's alarms, and those about the time.
+
+        The base class also rewords hints for `open_raft`, and compares the members' addresses with that
+        function's arguments. Neither applies here, because node.toml configures this node.
+        """
         return (*of_node, *self._time_alarms())
 
     def begin_closing(self) -> None:

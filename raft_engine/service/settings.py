@@ -65,6 +65,7 @@ def node_config_of(given: Arguments) -> NodeConfig:
     if advertised.management:
         check_management_url(advertised.management, "members.management")
     tokens_file = None if given.tokens is None else setting_path(str(given.tokens), "tokens", base)
+    # `section` is empty, because the messages name arguments instead of settings in a section of node.toml.
     security, alarms = read_security(
         listen, advertised.management, list(given.allowed_hosts), list(given.trusted_proxies), tokens_file, tls, section=""
     )
@@ -77,7 +78,7 @@ def node_config_of(given: Arguments) -> NodeConfig:
         advertise=advertised,
         bootstrap=members,
         raft=given.config or Config(),
-        state_machine="disk",
+        state_machine="disk",  # this setting only chooses the kind of the bundled key-value store
         snapshots_to_keep=1,
         scrub_interval_s=check_scrub_interval(given.scrub_interval_s, "scrub_interval_s"),
         security=security,
@@ -85,7 +86,7 @@ def node_config_of(given: Arguments) -> NodeConfig:
         tls=tls,
         tokens_file=tokens_file,
     )
-    risk_alarms = _accepted_risks(config, given.insecure_allow_plaintext)
+    risk_alarms = _check_exposure(config, given.insecure_allow_plaintext)
     return msgspec.structs.replace(config, alarms=(*alarms, *risk_alarms))
 
 
@@ -107,8 +108,8 @@ def _with_management_url(address: NodeAddress, listen: str, tls: TlsSettings | N
     return NodeAddress(address.raft, f"{scheme}://{listen}")
 
 
-def _accepted_risks(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
-    """Return the alarms about what other machines can do without encryption or credentials.
+def _check_exposure(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
+    """Refuse the risks that need consent and lack it, and return an alarm for each risk that remains.
 
     A raft port without TLS needs no consent, so that a first program runs without certificates.
 

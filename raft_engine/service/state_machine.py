@@ -56,9 +56,15 @@ class ServedMachine:
     """The base class of a state machine that makes its own writes and answers other processes
     (`recipes.Replicated`).
 
+    This is a kind of application, whereas `ServiceMachine` is the wrapper around every application.
+
     These hooks are called only on subclasses, so any other state machine may use the same names for
-    its own purposes. The prefixes `raft_` and `_raft_` mean the same: they keep a hook apart from the
-    names that an application gives to its commands. A released hook keeps its name.
+    its own purposes. The prefixes `raft_` and `_raft_` keep a hook apart from the names that an
+    application gives to its commands. The underscore does not mean private: other modules call both kinds.
+    Both prefixes exist only because a hook must not be renamed once it is released.
+
+    Two terms come from the recipes. A *program* describes one member's version of the class. An attribute is
+    *set aside* while another member's program lacks it: the changes that commands make to it are undone.
     """
 
     @abstractmethod
@@ -163,15 +169,15 @@ class ServiceMachine:
         results: LocalResults | None = None,
         *,
         has_own_loop: bool = False,
-        views_in_thread: bool = False,
+        may_use_threads: bool = False,
     ) -> None:
         """Wrap a state machine.
 
         Args:
             has_own_loop: Whether only the engine uses its event loop. If so, a slow state machine
                 is moved to a thread.
-            views_in_thread: Whether the application's `snapshot` may take long, and so is called in
-                a thread.
+            may_use_threads: Whether the application may be called outside the loop's thread. If so, its
+                `snapshot` is always called in a thread, and so is an `apply` that may take long.
             results: Receives the result of each entry.
             keys_file: The file for raftctl's keys, if the application stores its own state.
         """
@@ -181,9 +187,9 @@ class ServiceMachine:
             self._served.raft_prepare()
         self._keys_file = keys_file
         self._results = results
-        self._loop_thread_id = get_ident() if views_in_thread else None
-        """The thread that `_raise_if_on_loop` keeps slow steps off, or None if they may run in any thread."""
-        self.keys = OperatorKeys(self._take_content, views_in_thread=views_in_thread)
+        self._loop_thread_id = get_ident() if may_use_threads else None
+        """The thread that `_raise_if_on_loop` keeps slow steps off. It is None without `may_use_threads`."""
+        self.keys = OperatorKeys(self._take_content, views_in_thread=may_use_threads)
         self._gate = Lock()
         """Held during each use of the application's state: to apply, read, digest, snapshot or restore it."""
         self._turn = asyncio.Lock()
@@ -199,12 +205,20 @@ class ServiceMachine:
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
         """
-        for name in _OPTIONAL:
-            if callable(getattr(inner, name, None)):
-                setattr(self, name, getattr(inner, name))
+        self._expose_optional_methods()
         if has_own_loop:
-            application_may_take_long = getattr(self, "may_take_long", _never)
-            self.may_take_long = lambda: self.is_slow or application_may_take_long()
+            self._apply_in_thread_while_slow()
+
+    def _expose_optional_methods(self) -> None:
+        """Give the wrapper each optional method that the application has."""
+        for name in _OPTIONAL:
+            if callable(getattr(self.inner, name, None)):
+                setattr(self, name, getattr(self.inner, name))
+
+    def _apply_in_thread_while_slow(self) -> None:
+        """Extend `may_take_long`, which the engine asks to decide whether to apply entries in a thread."""
+        application_may_take_long = getattr(self, "may_take_long", _never)
+        self.may_take_long = lambda: self.is_slow or application_may_take_long()
 
     @property
     def is_slow(self) -> bool:
@@ -218,6 +232,10 @@ class ServiceMachine:
         return monotonic() < self._slow_until
 
     def applied(self) -> LogId:
+        """Return the last entry in the application's stored state, and set the wrapper to that entry.
+
+        If there is such an entry, this also loads raftctl's keys from their file.
+        """
         applied = self.inner.applied()
         self.keys.last_applied = self.inner_applied = applied
         if applied != BEFORE_LOG and self._keys_file.exists():
@@ -476,7 +494,7 @@ class MachineMaker:
         if stores_own_state:  # the engine continues after the entry that the object reports
             return
         if self._machine is None:  # this is the first engine, so the object is still empty
-            self._empty_snapshot = _content(inner)
+            self._empty_snapshot = _snapshot_or_none(inner)
             return
         has_applied_entries = self._machine.keys.last_applied != BEFORE_LOG
         if has_applied_entries or isinstance(inner, ServedMachine):
@@ -512,7 +530,7 @@ class MachineMaker:
             return wrapper(inner, keys_file)
         has_own_loop = not self._was_given_instance  # an object runs on the application's event loop
         may_use_threads = has_own_loop or getattr(inner, "snapshot_in_thread", False)
-        return wrapper(inner, keys_file, self._results, has_own_loop=has_own_loop, views_in_thread=may_use_threads)
+        return wrapper(inner, keys_file, self._results, has_own_loop=has_own_loop, may_use_threads=may_use_threads)
 
     def _arguments(self) -> tuple[Path, ...]:
         """Return the arguments for the class or function. If it takes a directory, create that directory."""
@@ -531,7 +549,7 @@ def _is_required_positional(parameter: inspect.Parameter) -> bool:
     return is_positional and parameter.default is parameter.empty
 
 
-def _content(machine: StateMachine) -> list[bytes] | None:
+def _snapshot_or_none(machine: StateMachine) -> list[bytes] | None:
     """Return the chunks of a snapshot, or None if taking it fails."""
     try:
         return list(machine.snapshot())

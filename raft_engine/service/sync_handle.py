@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from typing import Any, Self, TypeVar
 
-from raft_engine.api.leader_watch import leads_since
+from raft_engine.api.leader_watch import leading_term
 from raft_engine.errors import RaftError, Stopped
 from raft_engine.service.engine_thread import EngineThread
 from raft_engine.service.handle import ServiceRaft
@@ -37,7 +37,7 @@ class SyncRaft:
         self.working_for: ContextVar[int | None] = ContextVar("working_for", default=None)
         """The token of the work that `while_leading` runs in this thread."""
         self._reading: ContextVar[bool] = ContextVar("reading", default=False)
-        raft.use_for_state_machine(self)
+        raft.use_for_state_machine(self)  # this sets `state_machine`
         atexit.register(self._at_exit)
 
     def write(self, data: bytes, *, timeout_s: float = 10) -> WriteOutcome:
@@ -74,12 +74,13 @@ class SyncRaft:
         """
 
         def reading(machine: Any) -> T:
-            before = self._reading.set(True)
+            reset_token = self._reading.set(True)
             try:
                 return function(machine)
             finally:
-                self._reading.reset(before)
+                self._reading.reset(reset_token)
 
+        # The wrapper must run where `function` would, on the loop or in a thread.
         wrapped = InThread(reading, function.unless) if isinstance(function, InThread) else reading
         return self.run(lambda raft: raft.read(wrapped, timeout_s=timeout_s))
 
@@ -126,7 +127,7 @@ class SyncRaft:
         Returns:
             False from the end of that term on, even if this node is elected again.
         """
-        return leads_since(self.metrics()) == token
+        return leading_term(self.metrics()) == token
 
     def shutdown(self) -> None:
         """Transfer leadership and stop the engine.

@@ -49,17 +49,20 @@ class Summary(NamedTuple):
         """
         about = self.about
         keys = f"state of {printable(about.state_machine)}" if self.keys is None else counted(self.keys, "key")
-        taken_at = printable(about.taken_at).replace("T", " ").split(".")[0].rstrip("Z") + "Z"
-        holds = f"holds every write acknowledged before {taken_at}"
-        if not about.current:
-            holds = f"taken {taken_at}, may lack recent writes"
-        if about.committed not in {None, about.last_log_id}:
-            holds += ", and may hold writes that were never committed"
+        to_the_second = printable(about.taken_at).replace("T", " ").split(".")[0]
+        taken_at = to_the_second.rstrip("Z") + "Z"
+        if about.current:
+            coverage = f"holds every write acknowledged before {taken_at}"
+        else:
+            coverage = f"taken {taken_at}, may lack recent writes"
+        may_have_uncommitted = about.committed not in {None, about.last_log_id}
+        if may_have_uncommitted:
+            coverage += ", and may hold writes that were never committed"
         if about.left_out is not None:
-            holds += f", and lacks {counted(about.left_out.count, 'damaged key')}"
+            coverage += f", and lacks {counted(about.left_out.count, 'damaged key')}"
         if about.program == "etcd":
-            return f"revision {about.last_log_id.index}, {human_bytes(self.size_bytes)}, {holds}"
-        return f"entry {about.last_log_id.index}, {keys}, {human_bytes(self.size_bytes)}, {holds}"
+            return f"revision {about.last_log_id.index}, {human_bytes(self.size_bytes)}, {coverage}"
+        return f"entry {about.last_log_id.index}, {keys}, {human_bytes(self.size_bytes)}, {coverage}"
 
     @property
     def data(self) -> dict[str, Any]:

@@ -130,4 +130,5 @@ def _common_index(about: BackupDescription, kept: LogId) -> int:
     A term has one leader, so two logs with entries of one term agree up to the earlier of those entries.
     """
     ends = [end.index for end in (*about.term_ends, about.last_log_id) if end.term == kept.term]
-    return min(max(ends, default=0), kept.index)
+    disk_end_in_term = max(ends, default=0)
+    return min(disk_end_in_term, kept.index)

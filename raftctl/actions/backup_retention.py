@@ -4,7 +4,7 @@ Backups are ordered by log id. Dates only measure age, so a wrong date never cha
 
 The new backup is always kept, and so is the latest intact one that was saved without `--stale`. The files that
 count towards `--keep` are verified before anything is deleted, and a damaged one does not count. A backup that
-is dated in the future has the age of the next backup.
+is dated in the future has the age of the next newer backup.
 
 Source: the names of the options and their meaning together follow restic's `--keep-last` and
 `--keep-within`.
@@ -28,7 +28,12 @@ class Stored(NamedTuple):
 
 
 class Retention(NamedTuple):
-    """The rules for keeping backups. A backup stays if either rule keeps it. A rule that is None is not used."""
+    """The rules for keeping backups. A backup stays if either rule keeps it. A rule that is None is not used.
+
+    Attributes:
+        latest: How many of the newest intact backups stay.
+        within_s: The age up to which a backup stays.
+    """
 
     latest: int | None = None
     within_s: float | None = None
@@ -53,7 +58,8 @@ class Retention(NamedTuple):
         """
         recent = {each.path for each in self._recent(stored, saved, now)}
         keep_count = self.latest or 0
-        if not self.is_limited or len(stored) <= keep_count or len(recent) == len(stored):
+        one_rule_keeps_all = len(stored) <= keep_count or len(recent) == len(stored)
+        if not self.is_limited or one_rule_keeps_all:
             return []
 
         saved_without_stale = [each for each in stored if each.about.current]

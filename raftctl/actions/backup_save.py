@@ -2,6 +2,8 @@
 
 Keys and checksums are checked as they arrive. A file gets its final name only after the whole file was read
 back. If the node fails, another node is asked.
+
+A *part* is the range of a backup's bytes that one request downloads.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from raft_engine.storage.backup_format import DESCRIPTION_BYTES_MAX, BackupDescr
 from raftctl.actions.action import Plan
 from raftctl.actions.backup_file import BackupFile, Summary, damage_named
 from raftctl.actions.backup_retention import Retention
-from raftctl.actions.backup_target import PartFile, Target, delete, described
+from raftctl.actions.backup_target import Target, UnfinishedFile, delete, described
 from raftctl.actions.last_backup import now, record_and_revision
 from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
@@ -129,14 +131,17 @@ class Saved(NamedTuple):
 class Source(NamedTuple):
     """A backup that a node has ready.
 
-    `first` is the beginning of the backup or, when a download is resumed, the last byte of the unfinished
-    file.
+    Attributes:
+        size_bytes: The size that the node reported when the download began or was resumed. It is an estimate
+            unless the node reported `sha256` too.
+        sha256: The checksum that the node reported then, if it knew it already.
     """
 
     node: int
     id: str
-    first: BackupPart
     about: BackupDescription
+    size_bytes: int
+    sha256: str | None
 
 
 class _Arriving:
@@ -159,7 +164,9 @@ class Saver:
     def __init__(self, session: Session, *, node: int | None, stale: bool, skip_damaged: bool = False) -> None:
         self._session = session
         self._node = node
-        self._stale = stale or skip_damaged
+        self._needs_no_quorum = stale or skip_damaged
+        self._prefers_most_applied = stale and not skip_damaged
+        """Whether the nodes are ranked by what they have applied. With `--skip-damaged`, the usual ranking stays."""
         self._skip_damaged = skip_damaged
         self._failed: dict[int, CtlError] = {}
         self._reported: set[tuple[int, str]] = set()
@@ -201,7 +208,7 @@ class Saver:
         try:
             with self._session.deadline.paused():
                 expendable = target.expendable(
-                    observed.cluster, cluster_id, keep, forget, saved=None, current=not self._stale
+                    observed.cluster, cluster_id, keep, forget, saved=None, current=not self._needs_no_quorum
                 )
         except OSError as error:
             self._session.output.warn(f"older backups cannot be listed: {error}")
@@ -220,11 +227,11 @@ class Saver:
         observed = self._session.observe_with_leader()
         unfinished = self._resume_or_clean_up(target, observed)
         is_resumed = unfinished is not None
-        part, source = unfinished or self._begin_download(target, observed)
-        while (completed := self._complete(part, source, is_resumed=is_resumed)) is None:
+        file, source = unfinished or self._begin_download(target, observed)
+        while (completed := self._complete(file, source, is_resumed=is_resumed)) is None:
             is_resumed = False
             observed = self._session.observe()
-            part, source = self._begin_download(target, observed)
+            file, source = self._begin_download(target, observed)
         summary, final_path = completed
         self._drop(source)
         about = summary.about
@@ -245,51 +252,52 @@ class Saver:
             up_to_date=about.current and has_every_entry,
         )
 
-    def _begin_download(self, target: Target, observed: Observation) -> tuple[PartFile, Source]:
+    def _begin_download(self, target: Target, observed: Observation) -> tuple[UnfinishedFile, Source]:
         """Have a node make a new backup, and write its first part to a new unfinished file."""
-        source = self._make(observed)
-        return self._start_part_file(target, source), source
+        source, beginning = self._make(observed)
+        return self._create_unfinished_file(target, source, beginning), source
 
-    def _complete(self, part: PartFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
+    def _complete(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
         """Download the rest, verify the file and give it its final name.
 
         Return the summary and that name. If the node has failed, or a resumed file turns out to be damaged, remove
-        the file and return None, so that the caller starts over.
+        the file and return None, so that the caller starts over. But if the operator has named the failed node, its
+        error is raised, and the file stays.
         """
         try:
-            part.need(source.first.size_bytes)
-            summary = self._fetch(source, str(part.path), part.pieces(), part.size, part.append)
-            part.sync()
-            _read_back(part, summary.sha256)
-            final_path = part.path.with_suffix("")
-            part.finish(final_path)
+            file.need(source.size_bytes)
+            summary = self._fetch(source, str(file.path), file.pieces(), file.size, file.append)
+            file.sync()
+            _read_back(file, summary.sha256)
+            final_path = file.path.with_suffix("")
+            file.finish(final_path)
         except CtlError as error:
             if error.code == "damaged" and is_resumed:
                 self._session.output.note(f"{printable(error.message)}; starting over")
                 self._drop(source)
             elif error.code in _NODE_FAILED:
-                self._note_failure(source.node, error)
+                self._skip_node_or_raise(source.node, error)
             else:
-                if not part.path.exists():  # nothing is left to resume
+                if not file.path.exists():  # nothing is left to resume
                     self._drop(source)
                 raise
-            part.remove()
+            file.remove()
             return None
         finally:
-            part.close()
+            file.close()
         return summary, final_path
 
-    def _resume_or_clean_up(self, target: Target, observed: Observation) -> tuple[PartFile, Source] | None:
+    def _resume_or_clean_up(self, target: Target, observed: Observation) -> tuple[UnfinishedFile, Source] | None:
         """Return an unfinished file whose download can be resumed, and remove the files that cannot be resumed."""
         for path in target.parts(observed.cluster):
             about = described(path)
-            part = PartFile(path)
-            source = self._resumable_source(about, part.size, observed) if about is not None and about.id else None
+            file = UnfinishedFile(path)
+            source = self._resumable_source(about, file.size, observed) if about is not None and about.id else None
             if source is not None:
                 self._session.output.note(f"resuming {printable(str(path))}")
-                return part, source
-            part.remove()
-            part.close()
+                return file, source
+            file.remove()
+            file.close()
         return None
 
     def _resumable_source(self, about: BackupDescription, size: int, observed: Observation) -> Source | None:
@@ -303,31 +311,31 @@ class Saver:
             last_byte = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
         except CtlError:
             return None
-        return Source(about.node_id, about.id, last_byte, about)
+        return Source(about.node_id, about.id, about, last_byte.size_bytes, last_byte.sha256)
 
     def _is_as_asked(self, about: BackupDescription) -> bool:
         """Return whether the options of this command allow a backup that an earlier command began."""
         if self._node is not None and self._node != about.node_id:
             return False
-        if not about.current and not self._stale:
+        if not about.current and not self._needs_no_quorum:
             return False
         return about.left_out is None or self._skip_damaged
 
-    def _start_part_file(self, target: Target, source: Source) -> PartFile:
+    def _create_unfinished_file(self, target: Target, source: Source, beginning: bytes) -> UnfinishedFile:
         """Create the unfinished file of a download, and write the first part to it."""
-        part = None
+        file = None
         try:
-            part = PartFile(target.part_of(source.about))
-            part.start_over()
-            part.need(source.first.size_bytes)
-            part.append(source.first.data)
+            file = UnfinishedFile(target.part_of(source.about))
+            file.start_over()
+            file.need(source.size_bytes)
+            file.append(beginning)
         except CtlError:
-            if part is not None:
-                part.remove()
-                part.close()
+            if file is not None:
+                file.remove()
+                file.close()
             self._drop(source)
             raise
-        return part
+        return file
 
     def _prune(
         self, target: Target, about: BackupDescription, saved: Path, plan: SavePlan, to_delete: list[Path]
@@ -365,7 +373,7 @@ class Saver:
         Raises:
             CtlError: No node can make the backup, the download fails, or the output cannot be written.
         """
-        source = self._make(self._session.observe_with_leader())
+        source, beginning = self._make(self._session.observe_with_leader())
 
         def write(data: bytes) -> None:
             try:
@@ -374,7 +382,6 @@ class Saver:
                 raise CtlError("target_failed", f"{lost}; the output is not a usable backup") from lost
 
         try:
-            beginning = source.first.data
             write(beginning)
             summary = self._fetch(source, "the output", iter([beginning]), len(beginning), write)
         except CtlError as error:
@@ -388,8 +395,8 @@ class Saver:
 
     # -- from a node -------------------------------------------------------------------------------
 
-    def _make(self, observed: Observation) -> Source:
-        """Ask the nodes for a backup, the most suitable node first.
+    def _make(self, observed: Observation) -> tuple[Source, bytes]:
+        """Ask the nodes for a backup, the most suitable node first. Return the backup and its first bytes.
 
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
@@ -400,58 +407,73 @@ class Saver:
             try:
                 return self._made_by(node)
             except CtlError as error:
-                if error.code not in _NODE_FAILED | _NO_QUORUM:
-                    raise
-                if error.code in _NO_QUORUM and time.monotonic() >= quorum_deadline:
-                    hint = "to save the data of one node without a quorum, add --stale"
-                    raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
-                if error.code in _NODE_FAILED:
-                    self._note_failure(node, error)
-                needs_pause = error.code != "busy"  # `_choose_node` itself waits for a busy node
-                if needs_pause and not self._session.deadline.again(every_s=0.5):
+                if error.code == "busy":
+                    self._skip_node_or_raise(node, error)  # `_choose_node` pauses if no other node is left
+                elif error.code in _NODE_FAILED:
+                    self._skip_node_or_raise(node, error)
+                    if not self._session.deadline.again(every_s=0.5):
+                        raise
+                elif error.code in _NO_QUORUM:
+                    if time.monotonic() >= quorum_deadline:
+                        hint = "to save the data of one node without a quorum, add --stale"
+                        raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
+                    if not self._session.deadline.again(every_s=0.5):
+                        raise
+                else:
                     raise
             observed = self._session.observe()
 
     def _choose_node(self, observed: Observation) -> int:
-        """Return the node to ask next: the one that the operator named, or else the most suitable one."""
+        """Return the node that the operator named, or else the most suitable one. Wait if only busy nodes are left."""
         if self._node is None:
-            return self._most_suitable_node(observed)
-        self._wait_for_busy()
+            return self._await_most_suitable_node(observed)
+        if self._busy_nodes():
+            self._wait_for_busy_nodes()
+            self._failed = {}
         if observed.status(self._node) is None:
             reachable = ", ".join(str(status.node_id) for status in observed.statuses)
             raise CtlError("node_not_found", f"node {self._node} does not answer; reachable nodes: {reachable}")
         return self._node
 
-    def _most_suitable_node(self, observed: Observation) -> int:
+    def _await_most_suitable_node(self, observed: Observation) -> int:
         """Return the best node that has not failed. If only busy nodes are left, wait and consider all nodes again."""
-        failures = {node: error.message for node, error in self._failed.items()}
         try:
-            best_first = sources(observed, stale=self._stale and not self._skip_damaged, failed=failures)
+            return self._best_remaining_node(observed)
         except CtlError:
-            if not self._wait_for_busy():
+            if not self._busy_nodes():
                 raise
-            return self._most_suitable_node(observed)
+        self._wait_for_busy_nodes()
+        self._failed = {}
+        return self._best_remaining_node(observed)
+
+    def _best_remaining_node(self, observed: Observation) -> int:
+        """Return the best node that has not failed.
+
+        Raises:
+            CtlError: `no_healthy_member` if there is no such node.
+        """
+        failures = {node: error.message for node, error in self._failed.items()}
+        best_first = sources(observed, stale=self._prefers_most_applied, failed=failures)
         return best_first[0].node_id
 
-    def _wait_for_busy(self) -> bool:
-        """If any node was busy with another backup, wait a moment and return True.
+    def _busy_nodes(self) -> list[int]:
+        """Return the nodes that have failed because they were busy with another backup."""
+        return sorted(node for node, error in self._failed.items() if error.code == "busy")
+
+    def _wait_for_busy_nodes(self) -> None:
+        """Give the busy nodes a moment to finish their other backups.
 
         Raises:
             CtlError: `busy` if there is no time left to wait.
         """
-        busy = sorted(node for node, error in self._failed.items() if error.code == "busy")
-        if not busy:
-            return False
         deadline = self._session.deadline
         if deadline.left_s < _LAST_TRY_S or not deadline.again(every_s=_BUSY_POLL_S):
-            message = f"{node_list(busy, 'is', 'are')} busy with another backup; nothing was saved"
+            message = f"{node_list(self._busy_nodes(), 'is', 'are')} busy with another backup; nothing was saved"
             raise CtlError(
                 "busy", message, hint="repeat the command when that backup has finished, or wait with a longer --timeout"
             )
-        self._failed = {}  # all nodes are asked again
-        return True
 
-    def _note_failure(self, node: int, error: CtlError) -> None:
+    def _skip_node_or_raise(self, node: int, error: CtlError) -> None:
         """Record that a node failed, so that the next node is asked.
 
         Raises:
@@ -469,23 +491,24 @@ class Saver:
             self._session.output.note(f"node {node}: {printable(error.message)}; {then}")
         self._failed[node] = error
 
-    def _made_by(self, node: int) -> Source:
-        """Ask this node to make a backup, and wait for its first part."""
+    def _made_by(self, node: int) -> tuple[Source, bytes]:
+        """Ask this node to make a backup, and wait for its first part. Return the backup and the bytes of that part."""
         client = self._session.engine
         deadline = self._session.deadline
         begun = client.begin_backup(
-            node, stale=self._stale, wait_s=deadline.server_wait_s(1.0), skip_damaged=self._skip_damaged
+            node, stale=self._needs_no_quorum, wait_s=deadline.server_wait_s(1.0), skip_damaged=self._skip_damaged
         )
         self._session.changes.seen()  # a backup changes nothing that needs a check after Ctrl-C
-        while (first := self._first(node, begun.id)) is None:
+        while (first := self._first_part(node, begun.id)) is None:
             if not deadline.again():
                 raise CtlError("out_of_time", f"node {node} is still making the backup", hint="use a longer --timeout")
         try:
-            return Source(node, begun.id, first, read_description(first.data, f"the backup of node {node}"))
+            about = read_description(first.data, f"the backup of node {node}")
         except StorageError as error:
             raise CtlError("damaged", f"the data that node {node} sent is not a backup: {error.message}") from error
+        return Source(node, begun.id, about, first.size_bytes, first.sha256), first.data
 
-    def _first(self, node: int, backup_id: str) -> BackupPart | None:
+    def _first_part(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup, or None if the node is still making the backup."""
         wait_s = self._session.deadline.server_wait_s(_FIRST_PART_POLL_S, is_needed=True)
         with ignoring("timed_out"):
@@ -506,15 +529,15 @@ class Saver:
         Raises:
             CtlError: `damaged`, or the download failed.
         """
-        latest_part = source.first  # only the final part is sure to carry the checksum
-        is_small = source.first.size_bytes < _PROGRESS_BAR_BYTES_MIN
+        reported_sha256 = source.sha256  # only the final part is sure to carry the checksum
+        is_small = source.size_bytes < _PROGRESS_BAR_BYTES_MIN
         with self._session.output.progress("saving", hidden=is_small) as bar:
 
             def download_and_write() -> Iterator[bytes]:
-                nonlocal latest_part
+                nonlocal reported_sha256
                 fetched_bytes = downloaded_bytes
                 for part in self._rest(source, downloaded_bytes):
-                    latest_part = part
+                    reported_sha256 = part.sha256
                     write(part.data)
                     fetched_bytes += len(part.data)
                     bar.update(fetched_bytes, max(fetched_bytes, part.size_bytes), "bytes")
@@ -523,7 +546,7 @@ class Saver:
             # Reading this stream drives the download.
             whole_backup = _Arriving(chain(downloaded, download_and_write()))
             summary = BackupFile(whole_backup, name).read_to_the_end()
-        if summary.sha256 != latest_part.sha256:
+        if summary.sha256 != reported_sha256:
             message = f"the checksum of {name} differs from the one that node {source.node} reports"
             raise CtlError("damaged", message, hint="repeat the command")
         return summary
@@ -533,23 +556,24 @@ class Saver:
 
         The size that a part reports is an estimate until a part carries the checksum.
         """
-        part = source.first
+        latest_report: Source | BackupPart = source  # of the backup's size and checksum
         part_bytes = FIRST_BYTES
         failures_in_a_row = 0
-        while part.sha256 is None or offset < part.size_bytes:
+        while latest_report.sha256 is None or offset < latest_report.size_bytes:
             asked_at = time.monotonic()
             try:
                 part = self._session.engine.backup_part(source.node, source.id, offset, part_bytes, wait_s=0.0)
             except CtlError as error:
                 failures_in_a_row += 1
                 if self._session.deadline.is_over:
-                    raise _download_timed_out(offset, part) from error
+                    raise _download_timed_out(offset, latest_report) from error
                 if error.code != "unreachable" or failures_in_a_row == _SAME_NODE_TRIES:
                     raise
                 part_bytes = FIRST_BYTES
                 time.sleep(0.5 * failures_in_a_row)
                 continue
             failures_in_a_row = 0
+            latest_report = part
             yield part
             offset += len(part.data)
             if time.monotonic() - asked_at < _FAST_PART_S:
@@ -572,28 +596,28 @@ def _covers_log_of_leader(about: BackupDescription, observed: Observation) -> bo
     return leader is not None and index_of(leader.last_log) <= about.last_log_id.index
 
 
-def _download_timed_out(fetched_bytes: int, latest_part: BackupPart) -> CtlError:
-    total = f"{latest_part.size_bytes}" if latest_part.sha256 else f"about {latest_part.size_bytes}"
+def _download_timed_out(fetched_bytes: int, latest_report: Source | BackupPart) -> CtlError:
+    total = f"{latest_report.size_bytes}" if latest_report.sha256 else f"about {latest_report.size_bytes}"
     message = f"{fetched_bytes} of {total} bytes were fetched before the timeout"
     return CtlError("out_of_time", message, hint="repeat the command to resume the download")
 
 
-def _read_back(part: PartFile, sha256: str) -> None:
+def _read_back(file: UnfinishedFile, sha256: str) -> None:
     """Verify the file that was written.
 
     Raises:
         CtlError: `damaged` if the file does not hold what was written.
     """
     digest = hashlib.sha256()
-    with damage_named(str(part.path)):
-        for piece in part.pieces():
+    with damage_named(str(file.path)):
+        for piece in file.pieces():
             digest.update(piece)
     if digest.hexdigest() != sha256:
-        message = f"{part.path} does not contain the data that was written to it"
+        message = f"{file.path} does not contain the data that was written to it"
         raise CtlError("damaged", message, hint="check that disk, and repeat the command")
 
 
-def name_left_out(session: Session, about: BackupDescription) -> None:
+def report_left_out_keys(session: Session, about: BackupDescription) -> None:
     """List the damaged keys that a backup lacks, and set the exit code to report them."""
     if about.left_out is not None:
         for line in about.left_out.lines:

@@ -138,11 +138,11 @@ class Target:
     def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
         """Return the backups that `keep` gives up. If no backup is `saved` yet, the planned one counts as the latest."""
         now = dt.datetime.now(dt.UTC)
+        newest = saved or self.path  # a planned backup has no file yet, so the directory's own path stands for it
         if saved is None and stored:
-            # The planned backup has no file yet, so the directory's own path stands for it.
             about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
-            stored = [*stored, Stored(self.path, about)]
-        return keep.expired(stored, saved or self.path, now, self._is_intact)
+            stored = [*stored, Stored(newest, about)]
+        return keep.expired(stored, newest, now, self._is_intact)
 
     def _is_intact(self, path: Path) -> bool:
         if path not in self._intact:
@@ -226,7 +226,7 @@ def _is_ours_alone(descriptor: int) -> bool:
 
 
 def check_part_file(path: Path) -> None:
-    """Check, for a dry run, that a `PartFile` could be created.
+    """Check, for a dry run, that a `UnfinishedFile` could be created.
 
     Raises:
         CtlError: `target_failed` if the file cannot be written.
@@ -237,7 +237,7 @@ def check_part_file(path: Path) -> None:
         raise _failed(path.parent, f"cannot be written: {error.strerror}", _ELSEWHERE) from error
 
 
-class PartFile:
+class UnfinishedFile:
     """An unfinished file, locked while one process writes it.
 
     Raises:
@@ -285,11 +285,13 @@ class PartFile:
         with self._reporting_write_errors():
             view = memoryview(data)
             while view:
-                count = os.pwrite(self._descriptor, view[: WRITE_BEHIND_BYTES - self._unflushed_bytes], self.size)
+                room = WRITE_BEHIND_BYTES - self._unflushed_bytes
+                count = os.pwrite(self._descriptor, view[:room], self.size)
                 view = view[count:]
                 self.size += count
-                self._unflushed_bytes = (self._unflushed_bytes + count) % WRITE_BEHIND_BYTES
-                if not self._unflushed_bytes:
+                self._unflushed_bytes += count
+                if self._unflushed_bytes == WRITE_BEHIND_BYTES:
+                    self._unflushed_bytes = 0
                     write_behind(self._descriptor)
                     _forget_cached(self._descriptor)
 

@@ -42,7 +42,10 @@ Answers = Mapping[int, DigestReply | CtlError]
 
 
 class _Digests(NamedTuple):
-    """The answers of the nodes at the entry `entry_index`, and whether that entry is a mark."""
+    """The answers of the nodes at the entry `entry_index`, and whether that entry is a mark.
+
+    `entry_index` is 0 if the nodes were asked at rest, and none returned a digest.
+    """
 
     answers: Answers
     entry_index: int
@@ -88,6 +91,7 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_etcd(self) -> bool:
+        """Whether the digests are from etcd, which alone uses CRC-32C."""
         return any(reply.algorithm == "crc32c" for reply in self._replies.values())
 
     @property
@@ -112,13 +116,22 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_tied(self) -> bool:
-        """Whether the most common digest has no more nodes behind it than another, so that it may be the wrong one."""
-        return any(self.digests[node] == self.common for node in self.differing)
+        """Whether even a node with the most common digest is outvoted, so that this digest may be the wrong one.
+
+        That happens if the node's program has another digest that is as common.
+        """
+        with_common_digest = [node for node, digest in self.digests.items() if digest == self.common]
+        return any(node in self.differing for node in with_common_digest)
 
     @property
     def not_comparable(self) -> list[int]:
-        """The nodes whose digest differs from the most common one, but which run a different program."""
-        return [node for node, digest in self.digests.items() if digest != self.common and node not in self.differing]
+        """The nodes whose digest differs from the most common one, but which run a different program.
+
+        These are the nodes that have another digest without being outvoted. Such a digest prevails among the nodes
+        that it can be compared with, so the programs must differ.
+        """
+        with_other_digest = [node for node, digest in self.digests.items() if digest != self.common]
+        return [node for node in with_other_digest if node not in self.differing]
 
     @property
     def missing(self) -> list[int]:
@@ -175,22 +188,37 @@ def compare(session: Session, at: int | None) -> Comparison:
 def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[int]) -> _Digests:
     """Return the digests of the nodes at rest if possible, and otherwise at a mark."""
     can_mark = not session.flags.dry_run and observed.leader is not None
-    first_rounds = _rounds_without_mark(observed, nodes, can_mark=can_mark)
-    at_rest = _at_rest(session, nodes, first_rounds)
+    rounds = _rounds_before_mark(observed, nodes) if can_mark else ROUNDS_MAX
+    at_rest = _try_at_rest(session, nodes, rounds)
     if at_rest is not None:
         return at_rest
     if not can_mark:
         raise _no_common_entry(dry_run=session.flags.dry_run)
+    return _at_a_mark_if_allowed(session, nodes, rounds_left=ROUNDS_MAX - rounds)
+
+
+def _rounds_before_mark(observed: Observation, nodes: Sequence[int]) -> int:
+    """Return how often to ask for the present digests before a mark is written."""
+    if observed.is_etcd:
+        return ROUNDS_MAX  # only raft_engine has marker entries
+    if _are_at_same_entry(observed, nodes):
+        return 1
+    return 0  # writes are in progress, so the present digests could not be compared
+
+
+def _at_a_mark_if_allowed(session: Session, nodes: Sequence[int], *, rounds_left: int) -> _Digests:
+    """Return the digests at a mark. A client that may not write one uses `rounds_left` to find the nodes at rest.
+
+    Raises:
+        CtlError: The mark cannot be written, and the nodes were not found at rest.
+    """
     try:
         return _at_a_mark(session, nodes)
     except CtlError as error:
-        if error.exit_code is not ExitCode.AUTH:
-            raise
-        # This client may not write a mark, so it uses the remaining rounds to find the nodes at rest.
-        at_rest = _at_rest(session, nodes, ROUNDS_MAX - first_rounds)
-        if at_rest is None:
-            raise
-        return at_rest
+        is_denied = error.exit_code is ExitCode.AUTH
+        if is_denied and (at_rest := _try_at_rest(session, nodes, rounds_left)) is not None:
+            return at_rest
+        raise
 
 
 def _hashable_members(session: Session, observed: Observation) -> Collection[int]:
@@ -200,13 +228,6 @@ def _hashable_members(session: Session, observed: Observation) -> Collection[int
     learners_are = node_list(membership.learners, "is", "are")
     session.output.note(f"{learners_are} skipped, because etcd cannot hash the data of a learner")
     return sorted(membership.voters)
-
-
-def _rounds_without_mark(observed: Observation, nodes: Sequence[int], *, can_mark: bool) -> int:
-    """Return how often to ask for the present digests, in the hope that the nodes are at the same entry."""
-    if observed.is_etcd or not can_mark:
-        return ROUNDS_MAX
-    return 1 if _is_at_rest(observed, nodes) else 0
 
 
 def _no_common_entry(*, dry_run: bool) -> CtlError:
@@ -258,16 +279,16 @@ def _digests_at(session: Session, nodes: Sequence[int], index: int | None) -> An
     return session.client.digests(nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))
 
 
-def _is_at_rest(observed: Observation, nodes: Sequence[int]) -> bool:
+def _are_at_same_entry(observed: Observation, nodes: Sequence[int]) -> bool:
     """Return whether all nodes are at the same entry. Digests of different entries cannot be compared."""
     statuses = [status for status in observed.statuses if status.node_id in nodes]
     return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
 
 
-def _at_rest(session: Session, nodes: Sequence[int], rounds: int) -> _Digests | None:
+def _try_at_rest(session: Session, nodes: Sequence[int], rounds: int) -> _Digests | None:
     """Ask for the present digests up to `rounds` times, until all are of one entry. Return them with its index.
 
-    The index is 0 if no node returned a digest. The result is None if the nodes were never at the same entry.
+    The result is None if the nodes were never at the same entry.
     """
     for _ in range(rounds):
         answers = _digests_at(session, nodes, None)
@@ -300,10 +321,10 @@ def _at_a_mark(session: Session, nodes: Sequence[int]) -> _Digests:
             if error.code == "outcome_unknown":
                 continue
             raise
-        digests = _ask_at_mark(session, nodes, mark_index)
+        digests = _digests_of_mark(session, nodes, mark_index)
         if not _has_any_node_missed_mark(digests.answers):
             return digests
-    return _ask_at_mark(session, nodes, _append_mark(session))
+    return _digests_of_mark(session, nodes, _append_mark(session))
 
 
 def _append_mark(session: Session) -> int:
@@ -312,7 +333,7 @@ def _append_mark(session: Session) -> int:
     return session.engine.barrier([], digest=True, expect=None, wait_s=wait_s).log_id.index
 
 
-def _ask_at_mark(session: Session, nodes: Sequence[int], mark_index: int) -> _Digests:
+def _digests_of_mark(session: Session, nodes: Sequence[int], mark_index: int) -> _Digests:
     session.output.note(f"writes are in progress; comparing at entry {mark_index}")
     return _Digests(_digests_at(session, nodes, mark_index), mark_index, marked=True)
 
@@ -381,8 +402,9 @@ def _table(verdict: Comparison) -> Table:
     # A narrow table can do without the index: it has 14 digits after a restore, and the sentence below names it too.
     columns = [Column("NODE", right=True), Column(index_title, right=True, spare=1), Column(digest_title)]
     if verdict.missing or verdict.not_comparable:
-        columns.append(Column("NOTE", below=True))
-    return Table(columns, [row[: len(columns)] for row in rows])
+        return Table([*columns, Column("NOTE", below=True)], rows)
+    rows_without_note = [row[:-1] for row in rows]
+    return Table(columns, rows_without_note)
 
 
 def _advice(verdict: Comparison) -> Advice | None:

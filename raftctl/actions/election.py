@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from contextlib import suppress
 
 from raftctl.actions import requests
@@ -19,56 +20,83 @@ from raftctl.output.prompt import Tier
 from raftctl.session import Session
 
 
-def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
-    """Start an election.
+class _Way(enum.Enum):
+    """How a node is to become the leader."""
 
-    Without a pre-vote, the action is severe if there is a leader, because it deposes that leader. With `hands_over`,
-    an election without a pre-vote is *forced*: the leader is first asked to hand over, and the node does not campaign
-    if it is known to be unable to win.
+    PRE_VOTE = enum.auto()
+    """The node campaigns if its pre-vote succeeds."""
+    AT_ONCE = enum.auto()
+    """The node campaigns without a pre-vote."""
+    CHECKED = enum.auto()
+    """There is no leader. The node campaigns without a pre-vote, unless it is known to be unable to win."""
+    HANDOVER_FIRST = enum.auto()
+    """The leader is asked to hand over. If that fails, the node campaigns as with `CHECKED`."""
+
+    @property
+    def is_forced(self) -> bool:
+        """Whether this is one of the two ways of `trigger elect --force`."""
+        return self in {_Way.CHECKED, _Way.HANDOVER_FIRST}
+
+
+def _way_to_elect(observed: Observation, node: int, *, pre_vote: bool, may_hand_over: bool) -> _Way:
+    if may_hand_over and _lacks_quorum(observed):
+        return _Way.PRE_VOTE  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
+    if pre_vote:
+        return _Way.PRE_VOTE
+    if not may_hand_over or observed.leads(node):
+        return _Way.AT_ONCE
+    return _Way.CHECKED if observed.leader is None else _Way.HANDOVER_FIRST
+
+
+def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
+    """Return the action that starts an election on a node.
+
+    Without a pre-vote, the action is severe if there is a leader, because it deposes that leader.
+
+    Args:
+        hands_over: Whether an election without a pre-vote may begin with a handover (see `_Way`).
     """
     status = reachable_status(observed, node)
-    already_leads = observed.leads(node)
-    if hands_over and _lacks_quorum(observed):
-        pre_vote = True  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
-    is_forced = hands_over and not pre_vote and not already_leads
-    starts_with_handover = is_forced and observed.leader is not None
+    way = _way_to_elect(observed, node, pre_vote=pre_vote, may_hand_over=hands_over)
+    uses_pre_vote = way is _Way.PRE_VOTE
 
     def send() -> ActionReply:
         try:
-            if starts_with_handover:
+            if way is _Way.HANDOVER_FIRST:
                 return force_election(session, observed, node)
             expect = expectation(status) if observed.leader is not None else None
             with explaining_blank(observed, status):
-                return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
+                return session.engine.elect(node, pre_vote=uses_pre_vote, expect=expect, wait_s=wait_s(session))
         except CtlError as error:
-            if error.code in {"pre_vote_refused", "election_lost"}:
-                raise _defeat(session, error, observed, node, is_forced=is_forced) from error
-            raise
+            if error.code not in {"pre_vote_refused", "election_lost"}:
+                raise
+            after = _observe_after_defeat(session, error, observed)
+            raise _defeat(error, observed, after, node, way) from error
 
-    def seen(after: Observation) -> str | None:
+    def describe_success(after: Observation) -> str | None:
         candidate = after.status(node)
         if candidate is not None and candidate.leads:
             return f"node {node} leads term {candidate.term}"
         return None
 
-    if starts_with_handover:
+    if way is _Way.HANDOVER_FIRST:
         steps = _handover_steps(observed, node)
         manner = ""
     else:
-        steps = _campaign_steps(observed, node, pre_vote=pre_vote)
-        manner = "" if pre_vote else " without a pre-vote"
-    rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
+        steps = _campaign_steps(observed, node, pre_vote=uses_pre_vote)
+        manner = "" if uses_pre_vote else " without a pre-vote"
+    rules = force_rules(observed, status) if way.is_forced else elect_rules(observed, node)
     return Action(
         name="elect",
         what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
         node=node,
-        requested=requests.Elect(pre_vote),
-        tier=_tier(observed, node, pre_vote=pre_vote),
-        has_work=not already_leads,
+        requested=requests.Elect(uses_pre_vote),
+        tier=_tier(observed, node, pre_vote=uses_pre_vote),
+        has_work=not observed.leads(node),
         cluster=observed.cluster,
         send=send,
-        seen=seen,
-        findings=[*rules, *foreseen(session, observed, status, pre_vote=pre_vote)],
+        seen=describe_success,
+        findings=[*rules, *foreseen(session, observed, status, pre_vote=uses_pre_vote)],
         steps=steps,
     )
 
@@ -110,19 +138,22 @@ def _campaign_steps(observed: Observation, node: int, *, pre_vote: bool) -> list
     return [campaign, f"{leads} and will be deposed", f"while clients write, node {node} often loses to a longer log"]
 
 
-def _defeat(session: Session, error: CtlError, before: Observation, node: int, *, is_forced: bool) -> CtlError:
-    """Return the error of a lost election. The node knows only its votes, so the cause comes from a new poll."""
-    after = _observe_after_defeat(session, error, before)
-    message = f"node {node} was not elected: {error.message}"
+def _defeat(error: CtlError, before: Observation, after: Observation, node: int, way: _Way) -> CtlError:
+    """Return the error of a lost election. The node knows only its votes, so the cause comes from the poll `after`."""
     if _lacks_quorum(after) and error.leader is None:
         _why, hint = no_leader(after)
-        message = f"node {node} was not elected, because there is no quorum: {voters_up(after)}"
-        return _reworded(error, "no_quorum", message, hint)
-    if after.leader is None:
-        return _reworded(error, error.code, message, _without_leader(after, node))
-    if after.leader.term > before.term:
-        message += f"; node {after.leader.node_id} now leads term {after.leader.term}"
-    return _reworded(error, error.code, message, see("doctor") if is_forced else how_to_elect(after, node))
+        no_quorum = f"node {node} was not elected, because there is no quorum: {voters_up(after)}"
+        return _reworded(error, "no_quorum", no_quorum, hint)
+
+    not_elected = f"node {node} was not elected: {error.message}"
+    leader = after.leader
+    if leader is None:
+        return _reworded(error, error.code, not_elected, _without_leader(after, node))
+
+    new_leader = f"; node {leader.node_id} now leads term {leader.term}" if leader.term > before.term else ""
+    # `how_to_elect` may advise a forced election, which is of no use if one has just failed.
+    next_step = see("doctor") if way.is_forced else how_to_elect(after, node)
+    return _reworded(error, error.code, not_elected + new_leader, next_step)
 
 
 def _observe_after_defeat(session: Session, error: CtlError, before: Observation) -> Observation:

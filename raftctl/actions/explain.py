@@ -53,17 +53,18 @@ def explain_action(observed: Observation, action: Action) -> Explanation:
 
 
 def _meaning(observed: Observation, action: Action) -> Meaning:
+    addressee = action.node or 0  # only the actions that are sent to one node use it
     match action.requested:
         case requests.Elect(pre_vote):
-            return _elect(observed, action.node or 0, pre_vote=pre_vote)
+            return _elect(observed, addressee, pre_vote=pre_vote)
         case requests.Heartbeat():
             return Meaning(
                 effect=["no entry is written, and no term changes", "a deposed leader learns that it was replaced"]
             )
         case requests.Snapshot():
-            return _snapshot(observed, action.node or 0)
+            return _snapshot(observed, addressee)
         case requests.PurgeLog(upto):
-            return _purge_log(observed, action.node or 0, upto)
+            return _purge_log(observed, addressee, upto)
         case requests.TransferLeader(to):
             return _transfer_leader(observed, to)
         case requests.AllowNextRevert(to, allow):
@@ -88,6 +89,7 @@ def show_explanations(session: Session, explanations: Sequence[Explanation]) -> 
 
 
 def explanation_of(observed: Observation, meaning: Meaning, plan: Plan, requested: object) -> Explanation:
+    """Assemble an explanation from a plan and from what its kind of action adds."""
     elections = [Elections("now", quorum.candidates(observed))]
     if meaning.voters is not None:
         elections.append(Elections("afterwards", quorum.candidates(observed, voters=meaning.voters)))
@@ -125,7 +127,7 @@ def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     if leader is not None and leader.node_id != node:
         effect.append("writes pause for about one election")
         undo = Command("trigger transfer-leader", to=leader.node_id)
-    cases = _loss(observed, node, f"if node {node} fails right after it wins")
+    cases = _case_without(observed, node, f"if node {node} fails right after it wins")
     return Meaning(effect=effect, cases=cases, without=[node], undo=undo)
 
 
@@ -139,7 +141,7 @@ def _snapshot(observed: Observation, node: int) -> Meaning:
         free_space = f" ({human_bytes(status.free_bytes)} free)"
     return Meaning(
         effect=[f"node {node} writes {amount} to its disk{free_space}", "no data is sent, and no log entry is deleted"],
-        cases=_loss(observed, node, f"if the disk of node {node} fills up and the node fails"),
+        cases=_case_without(observed, node, f"if the disk of node {node} fills up and the node fails"),
         without=[node],
     )
 
@@ -165,7 +167,7 @@ def _transfer_leader(observed: Observation, to: int) -> Meaning:
     remains = f"if node {to} does not take over in time, node {leader} remains leader"
     return Meaning(
         effect=[] if leader is None else [remains],
-        cases=_loss(observed, to, f"if node {to} fails right after it takes over"),
+        cases=_case_without(observed, to, f"if node {to} fails right after it takes over"),
         without=[to],
         data_to_send=[DataToSend(to, lag, None, "it is behind")] if lag > 0 else [],
         undo="" if leader in {None, to} else Command("trigger transfer-leader", to=leader),
@@ -243,14 +245,14 @@ def _undo_of_change(action: Action, before: set[int], after: set[int]) -> Hint:
 # -- shared ----------------------------------------------------------------------------------------
 
 
-def _loss(observed: Observation, node: int, when: str) -> list[Case]:
+def _case_without(observed: Observation, node: int, when: str) -> list[Case]:
     """Return the single case that the node is down."""
     return [Case(when, quorum.count(observed, without=[node]))]
 
 
 def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
     """Return two cases: the node is down, and the node is down together with the worst further failure."""
-    cases = _loss(observed, node, when)
+    cases = _case_without(observed, node, when)
     second = quorum.next_to_fail(observed, without=[node])
     if second is not None:
         cases.append(Case(f"if node {second} also fails", quorum.count(observed, without=[node, second])))

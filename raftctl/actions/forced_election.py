@@ -70,15 +70,12 @@ def _try_handovers(session: Session, observed: Observation, node: int) -> Action
         if next_step == "raise" or session.deadline.is_over:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
-        if next_step == "retry":
-            has_time_left = session.deadline.again(_PAUSE_S)  # pauses before the next poll
-            if not has_time_left:
-                next_step = "campaign"
+        will_retry = next_step == "retry" and session.deadline.again(_PAUSE_S)  # pauses before the next poll
 
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
             return elected
-        if next_step == "campaign" or observed.leader is None or attempt == HANDOVERS:
+        if not will_retry or observed.leader is None or attempt == HANDOVERS:
             return _FailedHandover(failure, observed)
         attempt += 1
 

@@ -4,6 +4,10 @@ A machine that is not a member is either new or removed. The directory does not 
 another copy of it, or by an earlier release. So four more things count as evidence of a removal: the context has seen
 the node as a member, the node itself has this cluster's log, a later member has its address, or the members' history
 records the removal.
+
+The *directory* is the folder with the cluster's certificates, and it knows a *machine* for each node's certificate.
+A machine is *in use* unless the local files show that it is a former member's, or a node with a higher id has its
+host and port (`machines_in_use`). A *former* node has once been a member. It is *removed* if it is none now.
 """
 
 from __future__ import annotations
@@ -50,13 +54,12 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
         return _without_members(machine_urls, urls_in_use, notes.former)
 
     members = _member_urls(observed, folder, machine_urls, urls_in_use)
-    removed_urls = {node: url for node, url in notes.removed.items() if url}
-    all_urls = machine_urls | removed_urls
-    non_members = {node: url for node, url in sorted(all_urls.items()) if node not in members}
+    non_members = _non_member_urls(machine_urls, notes.removed, members)
     answers = ask_nodes(session, observed, non_members)
     former = _former_members(session, observed, notes.former, members, non_members, answers)
 
-    inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
+    removed_but_running = answers.keys() & former
+    inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=removed_but_running)
     for node, url in non_members.items():
         if node in former:
             inventory.removed[node] = url
@@ -67,8 +70,19 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
     return inventory
 
 
+def _non_member_urls(machine_urls: dict[int, str], last_urls: Mapping[int, str], members: Container[int]) -> dict[int, str]:
+    """Return the URL of each node that the directory knows and that is no member, in the order of the ids.
+
+    Args:
+        last_urls: The URL that the directory has recorded at a node's removal, or "". It wins over the machine's URL.
+    """
+    urls = machine_urls | {node: url for node, url in last_urls.items() if url}
+    return {node: url for node, url in sorted(urls.items()) if node not in members}
+
+
 def _without_members(machine_urls: Mapping[int, str], urls_in_use: dict[int, str], former: set[int]) -> Inventory:
     """Return the inventory if no node names any members. Every machine in use then counts as new."""
+    # The URL decides, so a node whose URL a machine in use has taken over is not reported as unclear.
     unused = {node: url for node, url in machine_urls.items() if url not in urls_in_use.values()}
     unclear = {node: url for node, url in unused.items() if node not in former}
     return Inventory(members={}, new=urls_in_use, removed={}, unclear=unclear, answering=set())
@@ -98,7 +112,7 @@ def _former_members(
 
 
 def is_in_context(session: Session, url: str) -> bool:
-    """Return whether the operator has named a machine, which `cluster new` does for each machine that it writes."""
+    """Return whether a URL is an endpoint of a context that is not merely assumed. `cluster new` adds each machine there."""
     return url in session.settings.endpoints and not session.settings.is_context_assumed
 
 
@@ -154,8 +168,9 @@ def _member_urls(
     """Return the URL of each member. The directory comes first, because it is the first to know that a machine has moved."""
     urls = {}
     for node, address in observed.membership.nodes.items():
-        is_in_directory = node in in_use and f"node-{node}" in folder.machines
-        urls[node] = machine_urls[node] if is_in_directory else address.management
+        # A machine without a folder of its own has only a URL that is derived from its certificate and the context.
+        has_recorded_url = node in in_use and f"node-{node}" in folder.machines
+        urls[node] = machine_urls[node] if has_recorded_url else address.management
     return urls
 
 
@@ -174,10 +189,15 @@ def _removed_in_history(session: Session, observed: Observation) -> set[int]:
 
 
 def _may_be_new(session: Session, observed: Observation, node: int, url: str) -> bool:
-    """Return whether a machine in use waits to join. An id below a member's id usually belongs to a removed node."""
-    return node > max(observed.membership.nodes) or is_in_context(session, url) or _is_recovering(observed)
+    """Return whether a machine in use waits to join.
+
+    Ids grow, so an id above every member's is new. A lower id usually belongs to a removed node, unless the
+    context lists its URL, or the cluster is growing back after a recovery.
+    """
+    has_highest_id = node > max(observed.membership.nodes)
+    return has_highest_id or is_in_context(session, url) or _is_regrowing_after_recovery(observed)
 
 
-def _is_recovering(observed: Observation) -> bool:
+def _is_regrowing_after_recovery(observed: Observation) -> bool:
     """Return whether a recovery has left one member, to which the lost nodes return with their own ids."""
     return len(observed.membership.nodes) == 1 and any(status.continues for status in observed.statuses)

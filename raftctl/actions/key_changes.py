@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import secrets
 import tempfile
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import IO, Final, NamedTuple
@@ -137,11 +137,25 @@ def key_progress(session: Session, title: str, total: int) -> ProgressBar:
     return session.output.progress(title, hidden=total <= _BATCH_KEYS_MAX)
 
 
+class _PlannedKeys:
+    """Tells whether keys are in a plan. The plan and the questions are both sorted by key, so one pass is enough."""
+
+    def __init__(self, planned: Changes) -> None:
+        self._remaining = (change.key for change in planned)
+        self._current: bytes | None = b""
+        """The key that was last read from the plan, or None once the plan has ended."""
+
+    def advance_to(self, key: bytes) -> bool:
+        """Skip the planned keys before `key`, and return whether the plan has `key` itself."""
+        while self._current is not None and self._current < key:
+            self._current = next(self._remaining, None)
+        return self._current == key
+
+
 class KeyWriter:
     """Carries out changes, and counts the acknowledged ones.
 
-    The work is described by a lazy iterator of *steps*: advancing it writes one batch, or deletes one part of a
-    prefix. `_carry_out` advances it, and gives each step its own `--timeout`.
+    A *step* writes one batch, or deletes one part of a prefix. Each step gets its own `--timeout`.
 
     Attributes:
         raced: The keys that were skipped, because a client changed them after the plan was made.
@@ -156,68 +170,67 @@ class KeyWriter:
         self.created = Keys()
         self._has_lost_reply = False
 
-    def apply(self, changes: Changes, command: str, participle: str) -> None:
+    def apply(self, planned: Changes, command: str, participle: str) -> None:
         """Write in atomic batches.
 
         Args:
-            changes: The changes of an approved plan.
+            planned: The changes of an approved plan.
             command: Describes the operation in the history of the cluster.
             participle: What is done to the keys, as in "12 keys are restored".
 
         Raises:
             CtlError: A batch failed. Earlier batches stay written, and the message counts their keys.
         """
-        steps = map(self._write, _batches(changes))  # lazy: `_carry_out` drives the writes
-        self._carry_out(steps, changes, command, participle)
+        with self._reporting(planned, command, title="writing", participle=participle) as end_step:
+            for batch in _batches(planned):
+                self._write(batch)
+                end_step()
 
     def delete_prefix(self, prefix: bytes, upto_revision: int, planned: Changes, command: str) -> None:
         """Delete the keys with a prefix whose revision is at most `upto_revision`.
 
         Args:
-            planned: The keys that the prefix had at or after that revision. Afterwards each of them is gone or `raced`.
+            planned: The keys that the plan has listed. The listing must be at least as recent as `upto_revision`.
+                Afterwards each of these keys is gone or `raced`.
 
         Raises:
             CtlError: As in `apply`.
         """
-        steps = self._delete_and_count(prefix, upto_revision, (change.key for change in planned))
-        self._carry_out(steps, planned, command, "deleted")
+        planned_keys = _PlannedKeys(planned)
+        with self._reporting(planned, command, title="deleting", participle="deleted") as end_step:
+            after: bytes | None = b""  # None once the prefix has ended
+            while after is not None:
+                part = self._delete_next_part(prefix, after, upto_revision)
+                if part is None:
+                    self._delete_rest_by_key(prefix, after, upto_revision, planned_keys, end_step)
+                    break
+                self._count_kept(part.kept, planned_keys)
+                end_step()
+                after = part.next
         if self._has_lost_reply:  # the keys of that request are gone too, but no reply has counted them
             self.deleted = planned.count - self.raced.count
 
-    def _delete_and_count(self, prefix: bytes, upto_revision: int, planned_keys: Iterator[bytes]) -> Iterator[None]:
-        """Delete one part of a prefix in each step, and count the keys that were too new to be deleted.
+    def _count_kept(self, kept: Iterable[bytes], planned_keys: _PlannedKeys) -> None:
+        """Count the keys that were too new to be deleted: as `raced` if they are in the plan, and otherwise as `created`."""
+        for key in kept:
+            if planned_keys.advance_to(key):
+                self.raced.add(key)
+            else:
+                self.created.add(key)
 
-        Such a key is `raced` if it is in the plan, and otherwise `created`. The plan and these keys are both
-        sorted, so one pass through the plan is enough.
-        """
-        planned_key: bytes | None = b""  # None once the plan has ended
-        for kept in self._deletions(prefix, upto_revision):
-            for key in kept:
-                while planned_key is not None and planned_key < key:
-                    planned_key = next(planned_keys, None)
-                if planned_key == key:
-                    self.raced.add(key)
-                else:
-                    self.created.add(key)
-            yield
+    def _delete_next_part(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion | None:
+        """Delete and count the part of a prefix that follows `after`. Return None if the node cannot delete a prefix."""
+        try:
+            part = until_decided(self._session, partial(self._send_deletion, prefix, after, upto_revision))
+        except CtlError as error:
+            if error.status in _NO_SUCH_ROUTE:
+                return None
+            raise
+        self._session.changes.command = ""  # only the first request is entered into the history
+        self.deleted += part.deleted
+        return part
 
-    def _deletions(self, prefix: bytes, upto_revision: int) -> Iterator[list[bytes]]:
-        """Delete a prefix part by part, and yield the keys of each part that are too new."""
-        after: bytes | None = b""  # None once the prefix has ended
-        while after is not None:
-            try:
-                part = until_decided(self._session, partial(self._delete_part, prefix, after, upto_revision))
-            except CtlError as error:
-                if error.status not in _NO_SUCH_ROUTE:
-                    raise
-                yield from self._deletions_by_key(prefix, upto_revision, after)
-                return
-            self._session.changes.command = ""  # only the first request is entered into the history
-            self.deleted += part.deleted
-            after = part.next
-            yield part.kept
-
-    def _delete_part(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion:
+    def _send_deletion(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion:
         """Send one request to delete the keys that follow `after`, and remember if its reply is lost."""
         try:
             return self._session.engine.kv_delete_prefix(prefix, after=after, upto_revision=upto_revision)
@@ -225,46 +238,56 @@ class KeyWriter:
             self._has_lost_reply |= error.outcome_unknown
             raise
 
-    def _deletions_by_key(self, prefix: bytes, upto_revision: int, after: bytes | None) -> Iterator[list[bytes]]:
-        """Do the work of `_deletions` with batches of named keys, for a node that cannot delete a prefix."""
+    def _delete_rest_by_key(
+        self, prefix: bytes, after: bytes, upto_revision: int, planned_keys: _PlannedKeys, end_step: Callable[[], None]
+    ) -> None:
+        """Delete the keys that follow `after` in batches of named keys, for a node that cannot delete a prefix."""
         for page in pages(self._session, prefix, "revisions", after=after):
             rows = [(key, revision) for key, _, revision in page.rows if not key.startswith(OWN_PREFIX)]
             deletions = (Change(key, None, revision) for key, revision in rows if revision <= upto_revision)
             for batch in _batches(deletions):
                 self._write(batch)
-                yield []  # ends a step, so that each batch gets its own timeout
-            yield [key for key, revision in rows if revision > upto_revision]
+                end_step()
+            too_new = [key for key, revision in rows if revision > upto_revision]
+            self._count_kept(too_new, planned_keys)
+            end_step()
 
-    def _carry_out(self, steps: Iterator[None], changes: Changes, command: str, participle: str) -> None:
-        """Run the steps that write `changes`. If they fail or are interrupted, tell the user how far they came."""
+    @contextlib.contextmanager
+    def _reporting(self, planned: Changes, command: str, *, title: str, participle: str) -> Iterator[Callable[[], None]]:
+        """Show the progress of the block. If the block fails or is interrupted, tell the user how far it came.
+
+        The block calls the yielded function after each step. That restarts the timeout, and updates the progress bar.
+        """
         session = self._session
         session.changes.command = command
-        title = "deleting" if participle == "deleted" else "writing"
         try:
-            with key_progress(session, title, changes.count) as bar:
-                session.deadline.restart()
-                for _ in steps:
+            with key_progress(session, title, planned.count) as bar:
+
+                def end_step() -> None:
                     session.deadline.restart()
-                    bar.update(self.written + self.deleted + self.raced.count, changes.count, "keys")
+                    bar.update(self.written + self.deleted + self.raced.count, planned.count, "keys")
+
+                session.deadline.restart()
+                yield end_step
                 bar.finish()
         except CtlError as error:
-            self._add_progress_to(error, changes, participle)
+            self._add_progress_to(error, planned, participle)
             raise
         except KeyboardInterrupt:
-            session.output.note(f"{self._progress(changes, participle)}; to finish the rest, repeat the command")
+            session.output.note(f"{self._progress(planned, participle)}; to finish the rest, repeat the command")
             raise
         session.changes.seen()
 
-    def _add_progress_to(self, error: CtlError, changes: Changes, participle: str) -> None:
-        error.summary += f"; {self._progress(changes, participle)}"
+    def _add_progress_to(self, error: CtlError, planned: Changes, participle: str) -> None:
+        error.summary += f"; {self._progress(planned, participle)}"
         if error.is_transient:
             error.add_hint("to finish the rest, repeat the command when the cluster takes writes")
         elif self.written + self.deleted:
             error.add_hint("to finish the rest, fix the cause and repeat the command")
         error.measured |= {"written": self.written, "deleted": self.deleted}
 
-    def _progress(self, changes: Changes, participle: str) -> str:
-        return f"{self.written + self.deleted:,} of {counted(changes.count, 'key')} are known to be {participle}"
+    def _progress(self, planned: Changes, participle: str) -> str:
+        return f"{self.written + self.deleted:,} of {counted(planned.count, 'key')} are known to be {participle}"
 
     def _write(self, batch: Sequence[Change]) -> None:
         """Write a batch.

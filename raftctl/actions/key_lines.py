@@ -101,20 +101,23 @@ class ExportWriter:
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write
-        self._held: list[tuple[bytes, bytes]] = []
+        self._held: tuple[bytes, bytes] | None = None
         self.count = 0
 
     def add(self, items: Iterable[tuple[bytes, bytes]]) -> None:
-        ready = [*self._held, *items]
-        self._held = [ready.pop()] if ready else []
-        lines = [encode_line(key, value, first=position == 0) for position, (key, value) in enumerate(ready, self.count)]
+        ready = [*items] if self._held is None else [self._held, *items]
+        self._held = ready.pop() if ready else None
+        by_position_in_export = enumerate(ready, start=self.count)
+        lines = [encode_line(key, value, first=position == 0) for position, (key, value) in by_position_in_export]
         self._write(b"".join(lines))
         self.count += len(ready)
 
     def finish(self) -> None:
-        for key, value in self._held:
-            self.count += 1
-            self._write(encode_line(key, value, first=self.count == 1, last=True))
+        if self._held is None:
+            return
+        key, value = self._held
+        self.count += 1
+        self._write(encode_line(key, value, first=self.count == 1, last=True))
 
 
 def _text_or_bytes(data: bytes) -> tuple[str | None, bytes | None]:
@@ -129,7 +132,7 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
     """Yield the keys and values of a file in order, once the whole file is known to be valid.
 
     Args:
-        seen: Is filled in before the first key is yielded.
+        seen: Receives the counts of the file's lines. They are complete when the first key is yielded.
 
     Raises:
         CtlError: `usage` with the first invalid line; `target_failed` if there is no temporary space.

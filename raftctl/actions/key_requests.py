@@ -110,7 +110,7 @@ def pages(
 
     def read_page(after_key: bytes | None, keys_left: int | None) -> KeyPage:
         session.deadline.restart()
-        size = min(page_keys or PAGE_KEYS, keys_left or PAGE_KEYS)
+        size = min(page_keys or PAGE_KEYS, PAGE_KEYS if keys_left is None else keys_left)
         ask = partial(session.engine.kv_list, prefix, after=after_key, limit=size, consistency=consistency, content=content)
         return until_decided(session, ask)
 
@@ -124,11 +124,14 @@ def pages(
         if keys_left == 0 or page.next is None:
             yield page
             return
-        next_page: Callable[[], KeyPage] = partial(read_page, page.next, keys_left)
+        read_next_page = partial(read_page, page.next, keys_left)
         if ahead:
-            next_page = _begun_in_background(next_page).result
-        yield page
-        page = next_page()
+            prefetch = _begun_in_background(read_next_page)
+            yield page
+            page = prefetch.result()
+        else:
+            yield page
+            page = read_next_page()
 
 
 def _begun_in_background(work: Callable[[], T]) -> Future[T]:

@@ -1,4 +1,7 @@
-"""Finds, for `doctor`, the removed nodes that still run and the timers that were on their machines. It needs no ssh."""
+"""Finds, for `doctor`, the removed nodes that still run and the systemd timers that were on their machines.
+
+An example is the timer that saves backups. The search needs no ssh.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +44,14 @@ def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterato
     removed_machine_may_run = any(node not in notes.decommissioned for node in removed)
     for name, timer in TIMERS.items():
         token_ids = {line.id for line in folder.tokens() if line.name == timer.owner}
+        has_token = bool(token_ids)
         installations = sorted(note for note in notes.timers if note.name == name)
-        if token_ids:  # an installation whose token was revoked no longer counts
+        if has_token:  # an installation whose token was revoked no longer counts
             installations = [note for note in installations if note.token_id in token_ids]
 
         if installations:
             if all(note.node in removed for note in installations):
-                yield LostTimer(name, installations[0].node, has_token=bool(token_ids))
-        elif token_ids and removed_machine_may_run:
+                yield LostTimer(name, installations[0].node, has_token=has_token)
+        elif has_token and removed_machine_may_run:
             # The token shows that the timer was installed, but no note says where. It may be on a removed machine.
             yield LostTimer(name, None, has_token=True)

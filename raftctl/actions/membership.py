@@ -174,8 +174,9 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     learners = are("learner", membership.learners)
     wanted = node_list(nodes, "is a learner", "are learners")
     progress = "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up"
+    are_members = {*nodes} <= {*membership.members}  # a voter passes too, so that the command can be repeated
     rules = [
-        finding("target-learner", {*nodes} <= {*membership.members}, learners, wanted, hint=Command("member add", HOST)),
+        finding("target-learner", are_members, learners, wanted, hint=Command("member add", HOST)),
         finding("target-caught-up", not lags, progress, f"at most {LAG_MAX} entries behind, and receiving entries"),
     ]
     return _change_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
@@ -191,7 +192,8 @@ def demote(session: Session, observed: Observation, node: int) -> Action:
 def remove(session: Session, observed: Observation, node: int, *later: int) -> Action:
     """Plan the removal of a member.
 
-    With `later`, the plan covers the removal of those members too, in that order, but only removes `node`.
+    With `later`, the plan covers the removal of those members too, in that order. The action still removes
+    only `node`, and the caller plans each later removal in turn. If the leader is removed, it must come last.
     """
     leader_of(session, observed)
     nodes = [node, *later]
@@ -207,7 +209,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         requested=requests.RemoveMember(node),
         voters=voters,
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda after: node not in after.membership.members,
+        is_done=lambda poll: node not in poll.membership.members,
         done=f"node {node} is no longer a member",
         further_steps=[*_handover(observed, nodes[-1]), *afterwards],
     )
@@ -235,8 +237,8 @@ def _change_voters(
     verb = "demote" if is_demotion else "promote"
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
 
-    def is_done(after: Observation) -> bool:
-        return all(after.role(node) == role for node in nodes) and set(after.membership.voters) == set(voters)
+    def is_done(poll: Observation) -> bool:
+        return all(poll.role(node) == role for node in nodes) and set(poll.membership.voters) == set(voters)
 
     return _change(
         session,
@@ -294,9 +296,9 @@ def _change(
             enforce([_stores_fresh_entry(session, observed, voters)], what)
         return send(None if leader is None else same_members_as(leader))
 
-    def seen(now: Observation) -> str | None:
-        is_settled = now.membership.committed and len(now.membership.configs) == 1
-        return done if is_settled and is_done(now) else None
+    def seen(poll: Observation) -> str | None:
+        is_settled = poll.membership.committed and len(poll.membership.configs) == 1
+        return done if is_settled and is_done(poll) else None
 
     return Action(
         name=name,
@@ -319,10 +321,11 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
 
     In an idle cluster, a voter whose disk hangs looks healthy. Only a new entry shows that.
 
+    etcd's client detects a change of members by comparing them with its last poll. This function polls again,
+    which would hide a change since the plan, so it compares the members itself.
+
     Raises:
-        CtlError: `precondition_failed` if the members of etcd have changed since the plan. etcd's client would
-            miss such a change: it compares the members with its last poll, which is then the poll of this
-            function instead of the poll of the plan.
+        CtlError: `precondition_failed` if the members of etcd have changed since the plan.
     """
     working_voters = [node for node in planned.membership.voters if planned.is_up(node)]
     observe = partial(session.client.observe, full_timeout_for=working_voters)
@@ -352,9 +355,9 @@ def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Findin
     """
     if not voters:
         return finding(rule, False, "no voter remains", "at least one voter")
-    now = count(observed, voters=voters)
-    measured = f"{now.up} of {now.voters} voters {by_count(now.up, 'is', 'are')} up"
-    return finding(rule, now.up >= now.needed, measured, f"{now.needed} of {now.voters} up")
+    numbers = count(observed, voters=voters)
+    measured = f"{numbers.up} of {numbers.voters} voters {by_count(numbers.up, 'is', 'are')} up"
+    return finding(rule, numbers.up >= numbers.needed, measured, f"{numbers.needed} of {numbers.voters} up")
 
 
 def _even(voters: Collection[int]) -> list[Finding]:

@@ -2,6 +2,10 @@
 
 The first node reports how many bytes it has received, so an interrupted upload can resume. Once the cluster
 exists, the node only reports its cluster id.
+
+A new cluster must not replace one that still runs. So this module also looks for *earlier clusters*, which are
+those that share an address with the new members. It does so for a restore, and for `init`, which creates an empty
+cluster (`init_rule` and `replaced_clusters`).
 """
 
 from __future__ import annotations
@@ -9,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import BinaryIO, Final, NamedTuple
 
 from raft_engine.common.start_position import cluster_id_of
 from raftctl.actions.action import Plan
@@ -60,6 +64,19 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
     has_begun: bool
 
 
+class _Progress(NamedTuple):
+    """How far earlier commands have come with a restore. `RestorePlan` explains the other fields.
+
+    Attributes:
+        to_add: The other members that are no voters in the new cluster's latest membership.
+    """
+
+    first: int
+    cluster_id: str
+    has_begun: bool
+    to_add: list[int]
+
+
 def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -> RestorePlan:
     """Read the backup, poll the nodes, and return the plan. The first member gets the backup.
 
@@ -71,19 +88,16 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         stream.seek(-_CHECKSUM_BYTES, 2)
         checksum = stream.read()
     statuses = _statuses(session, members)
-    holder = _node_with_backup(checksum, statuses)
-    has_begun = holder is not None
-    first = holder if holder is not None else next(iter(members))
-    cluster_id = cluster_id_of(checksum, statuses[first].incarnation)
+    first, cluster_id, has_begun, to_add = _progress_so_far(checksum, statuses, members)
     cluster = statuses[first].cluster
-    to_add = sorted(members.keys() - {first, *_voters_of(cluster_id, statuses)})
 
     findings = member_rules(members, statuses, cluster_id, file)
-    signs = SignsOfLife() if has_begun else _neighbours(session, summary, members)
+    signs = SignsOfLife() if has_begun else _survivors_for_restore(session, summary, members)
     findings.append(no_living_cluster(members, signs, cluster_id, session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
 
-    lacks_voters = any(node not in statuses[first].membership.voters for node in to_add)
+    # This differs from `bool(to_add)` only if the first node has another membership than the latest.
+    first_lacks_voters = any(node not in statuses[first].membership.voters for node in to_add)
     doing = "finish restoring" if has_begun else "create"
     source = f"a backup of {printable(summary.about.cluster)}"
     return RestorePlan(
@@ -99,8 +113,16 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         first=first,
         cluster_id=cluster_id,
         has_begun=has_begun,
-        has_work=not has_begun or lacks_voters,
+        has_work=not has_begun or first_lacks_voters,
     )
+
+
+def _progress_so_far(checksum: bytes, statuses: Mapping[int, NodeStatus], members: Mapping[int, Address]) -> _Progress:
+    holder = _node_with_backup(checksum, statuses)
+    first = holder if holder is not None else next(iter(members))
+    cluster_id = cluster_id_of(checksum, statuses[first].incarnation)
+    to_add = sorted(members.keys() - {first, *_voters_of(cluster_id, statuses)})
+    return _Progress(first, cluster_id, has_begun=holder is not None, to_add=to_add)
 
 
 def _node_with_backup(checksum: bytes, statuses: Mapping[int, NodeStatus]) -> int | None:
@@ -201,7 +223,7 @@ def may_be_starting(error: CtlError) -> bool:
     return isinstance(error, NoTimeLeftError) or any(error.hint == Advice(hint) for hint in _HINTS_WHILE_STARTING)
 
 
-def _neighbours(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:
+def _survivors_for_restore(session: Session, summary: Summary, members: Mapping[int, Address]) -> SignsOfLife:
     """Return which other nodes still run in the backup's cluster and in the context's cluster.
 
     A cluster that shares no address with the members is not polled, because the restore is then a
@@ -209,12 +231,17 @@ def _neighbours(session: Session, summary: Summary, members: Mapping[int, Addres
     """
     of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
     of_context = [Address(management=url) for url in session.settings.endpoints_or_none]
-    return _signs_beside(session, members, of_backup, of_context)
+    return _poll_earlier_clusters(session, members, known_clusters=[of_backup, of_context])
 
 
 def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
-    """Return the rule that the empty nodes may form a cluster. An empty node does not know whether it once was a member."""
-    return no_living_cluster(members, _signs_beside(session, members), "", session.settings.context_name)
+    """Return the rule that the empty nodes may form a cluster.
+
+    An empty node may be a member of a running cluster that has lost its disk, and the node cannot know that. So
+    the other nodes that the contexts remember are polled.
+    """
+    signs = _poll_earlier_clusters(session, members, known_clusters=[])
+    return no_living_cluster(members, signs, cluster_id="", context=session.settings.context_name)
 
 
 def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[Finding]:
@@ -234,26 +261,27 @@ def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[
     return []
 
 
-def _signs_beside(session: Session, members: Mapping[int, Address], *clusters: Sequence[Address]) -> SignsOfLife:
+def _poll_earlier_clusters(
+    session: Session, members: Mapping[int, Address], known_clusters: Sequence[Sequence[Address]]
+) -> SignsOfLife:
     """Look for nodes that still run in an earlier cluster of these members.
 
-    An earlier cluster is one that shares an address with the members, and its other addresses are polled. The
-    candidates are `clusters`, and every cluster that a context has reached.
+    The candidates are `known_clusters`, and every cluster that a context remembers. A remembered address may have
+    another use by now, so it counts only if it returns a status.
     """
-    reached_clusters = [[Address(management=url) for url in urls] for urls in known_members()]
-    # A remembered address may have another use by now. So it is passed as one of `others`, which count only if they
-    # return a status.
-    remembered_urls = [address.management for address in _addresses_beside(members, reached_clusters)]
-    return survey(session, _addresses_beside(members, clusters), others=remembered_urls)
+    remembered_clusters = [[Address(management=url) for url in urls] for urls in known_members()]
+    remembered_urls = [address.management for address in _other_addresses(members, remembered_clusters)]
+    known_addresses = _other_addresses(members, known_clusters)
+    return survey(session, known_addresses, others=remembered_urls)
 
 
-def _addresses_beside(members: Mapping[int, Address], clusters: Sequence[Sequence[Address]]) -> list[Address]:
+def _other_addresses(members: Mapping[int, Address], clusters: Sequence[Sequence[Address]]) -> list[Address]:
     """Return the other addresses of each cluster that shares an address with the members."""
-    beside = []
+    others = []
     for addresses in clusters:
         if _overlap(addresses, members):
-            beside += [address for address in addresses if not _overlap([address], members)]
-    return beside
+            others += [address for address in addresses if not _overlap([address], members)]
+    return others
 
 
 def upload_backup(session: Session, plan: RestorePlan) -> Observation:

@@ -13,10 +13,11 @@ T = TypeVar("T")
 
 
 class Reports(Generic[T]):
-    """The reports of all nodes that sent one.
+    """The reports of all nodes that sent one. Creating the object asks the nodes.
 
     Args:
         what: Names the report in messages.
+        ask: Requests the reports of some nodes, and returns the reply or the error of each.
 
     Attributes:
         found: The reports by node id.
@@ -26,13 +27,12 @@ class Reports(Generic[T]):
     def __init__(self, observed: Observation, what: str, ask: Callable[[Sequence[int]], Mapping[int, T | CtlError]]) -> None:
         self.found: dict[int, T] = {}
         self.missing: list[str] = []
-        for report in observed.nodes:
-            if report.status is not None:
-                continue
-            if report.node_id:
-                self.missing.append(f"no {what} from node {report.node_id}, which {report.silence}")
+        silent = [polled for polled in observed.nodes if polled.status is None]
+        for polled in silent:
+            if polled.node_id:
+                self.missing.append(f"no {what} from node {polled.node_id}, which {polled.silence}")
             elif not observed.knows_members:
-                self.missing.append(f"no {what} from {report.management}, which {report.silence}")
+                self.missing.append(f"no {what} from {polled.management}, which {polled.silence}")
         self._error: CtlError | None = None
         versions = {status.node_id: status.version for status in observed.statuses}
         for node, reply in ask(list(versions)).items():
@@ -47,7 +47,7 @@ class Reports(Generic[T]):
                 self.missing.append(f"no {what} from node {node}: {reply.message}")
 
     def require_any(self, session: Session) -> None:
-        """Warn about the missing reports.
+        """Check that some node has sent a report, and warn about the missing ones.
 
         Raises:
             CtlError: No node sent a report.

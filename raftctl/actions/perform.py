@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from typing import Final, TypeVar
+from typing import Final, NoReturn, TypeVar
 
 import msgspec
 
@@ -38,6 +38,8 @@ _OF_THE_CLUSTER: Final = frozenset(
 """The actions whose result is about the whole cluster, whichever node replied."""
 _FAILURES_OF_ONE_NODE: Final = frozenset({ExitCode.UNREACHABLE, ExitCode.REFUSED, ExitCode.DEGRADED, ExitCode.MISMATCH})
 """The failures that say nothing about the other nodes."""
+_NO_NODE: Final = 0
+"""Stands in where a node id is required, but a plan names no node."""
 
 
 def approve(session: Session, *plans: Plan) -> bool:
@@ -78,12 +80,12 @@ def _raise_first_refusal(session: Session, plans: Sequence[Plan]) -> None:
 def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     """Check the caller's role on the nodes that act. For a plan without a node, check the role on the leader."""
     role = ROLES.get(plans[0].name)
-    observed = session.seen
-    if role is None or observed is None:
+    last_poll = session.seen
+    if role is None or last_poll is None:
         return
-    default_node = observed.view.node_id if observed.view else 0
+    default_node = last_poll.view.node_id if last_poll.view else _NO_NODE
     acting = {plan.node or default_node for plan in plans}
-    answering = [node for node in sorted(acting) if observed.status(node) is not None]
+    answering = [node for node in sorted(acting) if last_poll.status(node) is not None]
     check_role(session, role, answering, plans[0].what)
 
 
@@ -105,7 +107,7 @@ def perform(session: Session, actions: Sequence[Action]) -> None:
     try:
         _do(session, actions, outcome)
     finally:
-        _show_results(session, actions, outcome.results, [])
+        _show_results(session, actions, outcome.results, skipped=[])
 
 
 def perform_on_fit(
@@ -113,12 +115,13 @@ def perform_on_fit(
 ) -> None:
     """Carry out one action on each node that is fit for it, and skip the other nodes.
 
-    A skipped node gets a warning and a row in the results, and makes the exit code 10.
+    A node is *skipped* if it is *left out* from the start, or if its request has *failed*. A skipped node gets a
+    warning and a row in the results, and makes the exit code 10.
 
     Args:
-        left_out: The nodes that are known to be unfit.
+        left_out: The nodes that are known to be unfit before any request is sent.
         later: The command to repeat for one node, without `--node`.
-        strict: Whether to stop at a node that turns out to be unfit.
+        strict: Whether to stop at the first node whose request fails.
 
     Raises:
         CtlError: As for `perform`; or the first node's error if no node was served.
@@ -132,10 +135,10 @@ def perform_on_fit(
         _do(session, actions, outcome)
     finally:
         _show_results_and_skipped(session, actions, outcome, left_out, later)
-    if outcome.unfit and not outcome.results:
-        first_error = next(iter(outcome.unfit.values()))
+    if outcome.failed and not outcome.results:
+        first_error = next(iter(outcome.failed.values()))
         raise first_error
-    if left_out or outcome.unfit:
+    if left_out or outcome.failed:
         session.exit_code = ExitCode.DEGRADED
 
 
@@ -145,13 +148,13 @@ def _show_results_and_skipped(
     """Print the results, with a row for each node that was left out or has failed. Print nothing if no node was served."""
     if not outcome.results:
         return
-    failed = [
+    skipped_after_failure = [
         LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))
-        for node, error in outcome.unfit.items()
+        for node, error in outcome.failed.items()
     ]
-    for skipped in failed:
-        _warn_of_skipped(session, skipped)
-    _show_results(session, actions, outcome.results, [*left_out, *failed])
+    for one in skipped_after_failure:
+        _warn_of_skipped(session, one)
+    _show_results(session, actions, outcome.results, skipped=[*left_out, *skipped_after_failure])
 
 
 def _explain_or_approve(session: Session, actions: Sequence[Action]) -> bool:
@@ -181,13 +184,13 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
             enforce(action.findings, action.what)
             _do(session, [action], outcome)
     finally:
-        _show_results(session, [whole], outcome.results, [])
+        _show_results(session, [whole], outcome.results, skipped=[])
 
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask for one confirmation that covers all plans. The plans are of the same kind."""
     gravest = max(plans, key=lambda plan: list(Tier).index(plan.tier))
-    other_nodes = [plan.node or 0 for plan in plans if plan is not gravest]
+    other_nodes = [plan.node or _NO_NODE for plan in plans if plan is not gravest]
     question = gravest.what
     if other_nodes:
         question += f", and do the same on {node_list(other_nodes)}"
@@ -211,7 +214,7 @@ def show_rules(session: Session, findings: Sequence[Finding]) -> None:
         session.output.note(part)
 
 
-def by_default(session: Session, observed: Observation, chosen: int) -> int:
+def default_node_with_warning(session: Session, observed: Observation, chosen: int) -> int:
     """Return `chosen`, the node on which a command without `--node` acts.
 
     If the only endpoint is another node, the operator may have meant that node, and gets a warning.
@@ -248,12 +251,12 @@ class _Outcome(msgspec.Struct):
 
     Attributes:
         skippable: The errors after which the other nodes are still served.
-        unfit: The nodes that had such an error.
+        failed: The nodes that had such an error.
         results: The effects that were observed.
     """
 
     skippable: frozenset[ExitCode] = frozenset()
-    unfit: dict[int, CtlError] = {}
+    failed: dict[int, CtlError] = {}
     results: list[ActionReply] = []
 
 
@@ -263,23 +266,40 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
     Raises:
         CtlError: The first action that was refused or not observed.
     """
-    preparations = [action.first for action in actions if action.first is not None]
-    if preparations:
-        # The preparations share `unfit`, so a node that fails one is skipped below. Their results are not shown.
-        _do(session, preparations, _Outcome(skippable=outcome.skippable, unfit=outcome.unfit))
+    # The only action that has a preparation is a purge, which may need a snapshot first.
+    snapshots = [action.first for action in actions if action.first is not None]
+    if snapshots:
+        _prepare(session, snapshots, outcome)
     waiting, refused = _send_all(session, actions, outcome)
     if waiting:
-        shows_progress = bool(waiting[0].action.catches_up)
-        with session.output.progress() if shows_progress else nullcontext() as bar:
-            _await_effects(session, waiting, outcome.results, bar)
-    if refused is None:
-        return
-    # With this code, the node's message says that nothing was changed. That is wrong if earlier requests have succeeded.
-    if refused.code == "precondition_failed":
-        if outcome.results:
-            raise _rest_refused("a part of the plan was carried out", refused) from refused
-        if preparations:
-            raise _rest_refused("the snapshot was taken", refused) from refused
+        _await_with_progress(session, waiting, outcome.results)
+    if refused is not None:
+        _raise_refusal(refused, has_results=bool(outcome.results), took_snapshots=bool(snapshots))
+
+
+def _prepare(session: Session, preparations: Sequence[Action], outcome: _Outcome) -> None:
+    """Carry out preparations, and discard their results. A node at which one fails is added to `outcome.failed`."""
+    _do(session, preparations, _Outcome(skippable=outcome.skippable, failed=outcome.failed))
+
+
+def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
+    """Await the effects, with a progress bar if a node has to catch up."""
+    shows_progress = bool(waiting[0].action.catches_up)
+    with session.output.progress() if shows_progress else nullcontext() as bar:
+        _await_effects(session, waiting, results, bar)
+
+
+def _raise_refusal(refused: CtlError, *, has_results: bool, took_snapshots: bool) -> NoReturn:
+    """Raise a node's refusal.
+
+    The message of `precondition_failed` says that nothing was changed, so it is replaced if earlier requests have succeeded.
+    """
+    if refused.code != "precondition_failed":
+        raise refused
+    if has_results:
+        raise _rest_refused("a part of the plan was carried out", refused) from refused
+    if took_snapshots:
+        raise _rest_refused("the snapshot was taken", refused) from refused
     raise refused
 
 
@@ -296,14 +316,14 @@ def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) ->
     """
     waiting: list[_Sent] = []
     for action in actions:
-        if action.node in outcome.unfit:
+        if action.node in outcome.failed:
             continue
         try:
             sent = _send(session, action)
         except CtlError as error:
             if action.node is None or error.exit_code not in outcome.skippable:
                 return waiting, error
-            outcome.unfit[action.node] = error
+            outcome.failed[action.node] = error
             continue
         if sent.reply.observed:
             outcome.results.append(sent.reply)
@@ -319,7 +339,7 @@ def _send(session: Session, action: Action) -> _Sent:
         if not error.outcome_unknown:
             raise
         session.output.note(f"{error.message}; checking whether it took effect")
-        return _Sent(action, action.reply(action.node or 0, error.message, changed=True), "sent")
+        return _Sent(action, action.reply(action.node or _NO_NODE, error.message, changed=True), "sent")
 
 
 def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
@@ -338,7 +358,7 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
             break
 
         if bar is not None:
-            show_catch_up(bar, observed, waiting[0].action.catches_up or 0)
+            show_catch_up(bar, observed, waiting[0].action.catches_up or _NO_NODE)
         # Without an explicit --timeout, wait for as long as a node is still working on the request.
         if not session.has_timeout and any(request.action.works(observed) for request in waiting):
             session.deadline.restart()
@@ -366,17 +386,17 @@ def _state_to_report(session: Session, observed: Observation, earlier_state: str
     return earlier_state or condition(observed)
 
 
-def _collect_effects(waiting: Sequence[_Sent], observed: Observation, results: list[ActionReply]) -> list[_Sent]:
+def _collect_effects(waiting: Sequence[_Sent], poll: Observation, results: list[ActionReply]) -> list[_Sent]:
     """Add the effects that a poll shows to `results`, and return the requests whose effect it does not show."""
     still_waiting = []
     for request in waiting:
-        detail = request.action.seen(observed)
-        if detail is None:
+        effect = request.action.seen(poll)
+        if effect is None:
             still_waiting.append(request)
             continue
-        result = msgspec.structs.replace(request.reply, observed=True, detail=detail)
-        if observed.leader is not None:
-            result = msgspec.structs.replace(result, leader=observed.leader.node_id, term=observed.leader.term)
+        result = msgspec.structs.replace(request.reply, observed=True, detail=effect)
+        if poll.leader is not None:
+            result = msgspec.structs.replace(result, leader=poll.leader.node_id, term=poll.leader.term)
         results.append(result)
     return still_waiting
 
@@ -394,24 +414,27 @@ def _not_observed(sent: _Sent, timeout_s: float, last_state: str) -> CtlError:
 
 
 def _show_results(
-    session: Session, actions: Sequence[Action], results: Sequence[ActionReply], left_out: Sequence[LeftOut]
+    session: Session, actions: Sequence[Action], results: Sequence[ActionReply], *, skipped: Sequence[LeftOut]
 ) -> None:
     """Print the results, if there are any. `-o name` prints only the nodes at which the action succeeded."""
     if not results:
         return
-    not_done = [actions[0].reply(one.node, f"not done: {one.why}") for one in left_out]
-    if not_done:
-        rows = sorted((*results, *not_done), key=lambda row: row.node)
+    skipped_rows = [actions[0].reply(one.node, f"not done: {one.why}") for one in skipped]
+    if skipped_rows:
+        rows = sorted((*results, *skipped_rows), key=lambda row: row.node)
     else:
         rows = _in_order_of(actions, results)
     data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
     lines = []
+    served_nodes = []
     for row in rows:
-        text = f"node {row.node}: {printable(row.detail)}" if row in not_done else _result_line(row)
-        lines.append(session.output.prose(text))
-    names = [row.node for row in rows if row not in not_done]
+        if row in skipped_rows:
+            lines.append(session.output.prose(f"node {row.node}: {printable(row.detail)}"))
+        else:
+            lines.append(session.output.prose(_result_line(row)))
+            served_nodes.append(row.node)
     distinct_lines = list(dict.fromkeys(lines))
-    session.output.show_one_or_more("action", data, distinct_lines, names=names)
+    session.output.show_one_or_more("action", data, distinct_lines, names=served_nodes)
 
 
 def _in_order_of(actions: Sequence[Action], results: Sequence[ActionReply]) -> list[ActionReply]:
@@ -434,13 +457,17 @@ def _result_line(reply: ActionReply) -> str:
 def sentence(reply: ActionReply) -> str:
     """Return the result as text, and say so if nothing was changed."""
     effect = _effect_text(reply)
-    detail = printable(reply.detail)
-    # The node's own text already says if there was nothing to change, except for `allow_next_revert`.
-    is_detail_enough = bool(reply.detail) and reply.action != "allow_next_revert"
-    if effect is None and is_detail_enough:
-        return detail
-    action_name = reply.action.replace("_", " ")
-    text = effect or detail or f"{action_name} done"
+    if effect is not None:
+        return _marked_if_unchanged(effect, reply)
+    if not reply.detail:
+        action_name = reply.action.replace("_", " ")
+        return _marked_if_unchanged(f"{action_name} done", reply)
+    if reply.action == "allow_next_revert":
+        return _marked_if_unchanged(printable(reply.detail), reply)
+    return printable(reply.detail)  # for all other actions, the node's own text says if there was nothing to change
+
+
+def _marked_if_unchanged(text: str, reply: ActionReply) -> str:
     return text if reply.changed else f"{text} (nothing to change)"
 
 

@@ -20,35 +20,38 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
     """The entries that a purge deletes on one node.
 
     Attributes:
-        asked: The index that the operator named, or None for all entries that the snapshot covers.
+        typed_upto: The index that the operator named, or None for all entries that the snapshot covers.
         purged: The last entry that is already deleted.
         covered: The last entry of the snapshot.
         coverable: The last entry of a snapshot that the node could take now.
     """
 
-    asked: int | None
+    typed_upto: int | None
     purged: int
     covered: int
     coverable: int
 
     @property
-    def requested(self) -> int:
-        """The request as an index, which is at least 1."""
-        return max(self.covered, 1) if self.asked is None else self.asked
+    def wanted_upto(self) -> int:
+        """The last entry that the operator wants deleted.
+
+        The default is at least 1, so that a node without a snapshot does not count as already purged.
+        """
+        return max(self.covered, 1) if self.typed_upto is None else self.typed_upto
 
     @property
-    def last(self) -> int:
+    def reachable_upto(self) -> int:
         """The last entry that is gone after the purge."""
-        return max(self.purged, min(self.requested, self.covered))
+        return max(self.purged, min(self.wanted_upto, self.covered))
 
     @property
     def deletes_entries(self) -> bool:
-        return self.last > self.purged
+        return self.reachable_upto > self.purged
 
     @property
     def is_done(self) -> bool:
         """Whether all requested entries are already deleted."""
-        return self.requested <= self.purged
+        return self.wanted_upto <= self.purged
 
     @property
     def after_snapshot(self) -> Extent:
@@ -57,7 +60,7 @@ class Extent(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def gains_by_snapshot(self) -> bool:
-        return self.after_snapshot.last > self.last
+        return self.after_snapshot.reachable_upto > self.reachable_upto
 
 
 def purge_log(
@@ -78,6 +81,7 @@ def purge_log(
 
     Args:
         upto: The last entry to delete, or None for all entries that the snapshot covers.
+        strict: Whether the purge is refused if the snapshot ends before `upto`. Otherwise it stops at the snapshot's end.
         everywhere: Whether the command is for all nodes, so that its hints are for all nodes too.
         snapshots: Whether the node takes a snapshot first if its present snapshot ends too early.
         offers: Whether a person is asked to confirm the plan. The plan then offers a snapshot if the request
@@ -85,24 +89,27 @@ def purge_log(
     """
     status = reachable_status(observed, node)
     extent = _extent(status, upto)
-    first = None
-    if _takes_snapshot(extent, snapshots=snapshots, offers=offers):
-        first = snapshot(session, observed, node)
+    snapshot_action = None
+    if _takes_snapshot(extent, is_requested=snapshots, may_offer=offers):
+        snapshot_action = snapshot(session, observed, node)
+        # The rest of the plan is made for the state after that snapshot.
         status = replace(status, snapshot=status.applied)
         extent = extent.after_snapshot
 
-    findings = purge_rules(observed, status, extent.requested, strict=strict, everywhere=everywhere)
+    findings = purge_rules(observed, status, extent.wanted_upto, strict=strict, everywhere=everywhere)
     if not extent.is_done and status.is_started:
         findings += foreseen(session, observed, status)
 
     def send() -> ActionReply:
-        limit = extent.requested if first is None else extent.last  # a new snapshot may cover more than the plan names
-        reply = session.engine.purge_log(node, limit, strict=strict, expect=expectation(status), wait_s=wait_s(session))
-        return replace(reply, requested=reply.requested | {"upto": extent.requested}, detail=_result(reply, extent, limit))
+        # A new snapshot may cover more than the plan names, so the request then stops where the plan does.
+        sent_upto = extent.wanted_upto if snapshot_action is None else extent.reachable_upto
+        reply = session.engine.purge_log(node, sent_upto, strict=strict, expect=expectation(status), wait_s=wait_s(session))
+        as_wanted = reply.requested | {"upto": extent.wanted_upto}
+        return replace(reply, requested=as_wanted, detail=_result(reply, extent, sent_upto))
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
-        if now is None or index_of(now.purged) < extent.last:
+        if now is None or index_of(now.purged) < extent.reachable_upto:
             return None
         return "; ".join([f"purged up to {index_of(now.purged)}{_shortfall(extent)}", *_how_to_purge_more(extent)])
 
@@ -110,31 +117,32 @@ def purge_log(
         name="purge_log",
         what=f"purge the log of node {node} of cluster {observed.cluster} up to {_named_limit(extent, strict=strict)}",
         node=node,
-        requested=requests.PurgeLog(extent.requested, strict),
+        requested=requests.PurgeLog(extent.wanted_upto, strict),
         tier=Tier.MILD if extent.is_done else Tier.MODERATE,
         cluster=observed.cluster,
         send=send,
         seen=seen,
         findings=findings,
-        first=first,
+        first=snapshot_action,
         has_work=extent.deletes_entries,
-        steps=[*(first.steps if first else ()), *_steps(status, extent), *_how_to_purge_more(extent)],
+        steps=[*(snapshot_action.steps if snapshot_action else ()), *_steps(status, extent), *_how_to_purge_more(extent)],
     )
 
 
 def _extent(status: NodeStatus, upto: int | None) -> Extent:
     covered = index_of(status.snapshot)
     coverable = covered if status.stopped else index_of(status.applied)
-    return Extent(asked=upto, purged=index_of(status.purged), covered=covered, coverable=coverable)
+    return Extent(typed_upto=upto, purged=index_of(status.purged), covered=covered, coverable=coverable)
 
 
-def _takes_snapshot(extent: Extent, *, snapshots: bool, offers: bool) -> bool:
+def _takes_snapshot(extent: Extent, *, is_requested: bool, may_offer: bool) -> bool:
+    """Return whether the plan begins with a snapshot."""
     if not extent.gains_by_snapshot:
         return False
-    if snapshots:
+    if is_requested:
         return True
-    is_served_by_present_snapshot = extent.asked is None and extent.deletes_entries
-    return offers and not is_served_by_present_snapshot
+    is_served_by_present_snapshot = extent.typed_upto is None and extent.deletes_entries
+    return may_offer and not is_served_by_present_snapshot
 
 
 # -- wording ---------------------------------------------------------------------------------------
@@ -142,11 +150,12 @@ def _takes_snapshot(extent: Extent, *, snapshots: bool, offers: bool) -> bool:
 
 def _named_limit(extent: Extent, *, strict: bool) -> str:
     """Return the limit that the question or the refusal names."""
-    if extent.asked is None and not extent.covered:
+    if extent.typed_upto is None and not extent.covered:
         return "its snapshot"
-    if strict or extent.is_done or not extent.last:
-        return f"entry {extent.requested}"
-    return f"entry {extent.last}"
+    # Name the entry at which the purge really ends, unless the purge may not end early or has nothing to delete.
+    if strict or extent.is_done or extent.reachable_upto == 0:
+        return f"entry {extent.wanted_upto}"
+    return f"entry {extent.reachable_upto}"
 
 
 def _steps(status: NodeStatus, extent: Extent) -> list[str]:
@@ -154,7 +163,9 @@ def _steps(status: NodeStatus, extent: Extent) -> list[str]:
     if extent.is_done:
         return [f"node {node}: already purged up to {extent.purged}; only spare files of the log are deleted"]
     steps = [f"node {node}: {_deletion(extent)}"]
-    behind = [other for other, target in (status.replication or {}).items() if index_of(target.matching) < extent.last]
+    behind = [
+        other for other, target in (status.replication or {}).items() if index_of(target.matching) < extent.reachable_upto
+    ]
     if behind:
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
     return steps
@@ -164,28 +175,28 @@ def _deletion(extent: Extent) -> str:
     if not extent.deletes_entries:
         return f"no entry can be deleted{_shortfall(extent)}"
     first = extent.purged + 1
-    entries = f"entry {first}" if first == extent.last else f"entries {first} to {extent.last}"
+    entries = f"entry {first}" if first == extent.reachable_upto else f"entries {first} to {extent.reachable_upto}"
     remark = _shortfall(extent) or f" (its snapshot covers 1 to {extent.covered})"
     return f"delete {entries}{remark}"
 
 
 def _shortfall(extent: Extent) -> str:
     """Return a remark if the purge ends before the index that the operator named."""
-    if extent.asked is None or extent.asked <= extent.last:
+    if extent.typed_upto is None or extent.typed_upto <= extent.reachable_upto:
         return ""
-    return f" (you asked for {extent.asked}, but the snapshot ends at {extent.covered})"
+    return f" (you asked for {extent.typed_upto}, but the snapshot ends at {extent.covered})"
 
 
 def _how_to_purge_more(extent: Extent) -> list[str]:
-    return [f"add --snapshot to purge up to {extent.after_snapshot.last}"] if extent.gains_by_snapshot else []
+    return [f"add --snapshot to purge up to {extent.after_snapshot.reachable_upto}"] if extent.gains_by_snapshot else []
 
 
-def _result(reply: ActionReply, extent: Extent, limit: int) -> str:
-    """Return the node's report of a purge up to `limit`, with the facts that the report lacks."""
+def _result(reply: ActionReply, extent: Extent, sent_upto: int) -> str:
+    """Return the node's report of a purge up to `sent_upto`, with the facts that the report lacks."""
     if not reply.observed:
         return reply.detail
     detail = reply.detail
-    if limit < extent.requested:
+    if sent_upto < extent.wanted_upto:
         detail += _shortfall(extent)
     return "; ".join([detail, _freed(reply), *_how_to_purge_more(extent)])
 

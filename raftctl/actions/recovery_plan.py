@@ -42,16 +42,16 @@ def plan_recovery(
     reports = [_read(name).skipping_damaged(skips=skip_damaged) for name in names]
     choice = choose(reports, lost)
     session.check_name(choice.cluster)
-    signs = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_or_none)
-    findings = with_overrides(rules(choice, signs), session.flags.override)
+    signs_of_life = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_or_none)
+    findings = with_overrides(rules(choice, signs_of_life), session.flags.override)
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
 
-    written_file = None
-    if to is not None and error is None:
-        _write(path_of(to, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
-        written_file = None if session.flags.dry_run else to
+    destination = to if error is None else None
+    if destination is not None:
+        _write(path_of(destination, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
+    written_file = None if session.flags.dry_run else destination
 
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
@@ -59,7 +59,7 @@ def plan_recovery(
         "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
         "file": written_file,
-        "changed": to is not None and error is None,
+        "changed": destination is not None,
     }
     view = recovery_view(choice, written_file, is_refused=error is not None)
     session.output.show("recovery-plan", data, view, names=[plan.chosen])
@@ -88,8 +88,8 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
         members=tuple(
             Member(node, address.raft, address.management) for node, address in sorted(choice.configuration.nodes.items())
         ),
-        # The start of a removed node is left out, so that the node is told to stop if it still runs, and is not
-        # taken for a sign that the old majority is alive.
+        # A start is one boot of a node. That of a removed node is left out, so that the node is told to stop if it
+        # still runs, and is not taken for a sign that the old majority is alive.
         starts=tuple(start for start in _starts(choice.survivors) if not choice.was_removed(start.node_id)),
         skips_damaged=chosen.leaves_keys_out,
     )
@@ -100,7 +100,7 @@ def _entry(log_id: LogId) -> EntryId:
 
 
 def _starts(reports: Sequence[Report]) -> tuple[Start, ...]:
-    """Return the latest start of each incarnation of a node, as far as any survivor knows it. A start is one boot."""
+    """Return the latest start of each incarnation of a node, as far as any survivor knows it."""
     latest: dict[tuple[int, str], Start] = {}
     for report in reports:
         for start in _starts_known_to(report):

@@ -4,15 +4,19 @@ key's current revision.
 Backup and cluster are read side by side, once, in the order of the keys. The changes go to a
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
 
-The backup may have been made from the disk of a node that was lost in a recovery. `--after` then *replays* the
-writes that the cluster lacks, and `History` says how the disk's log relates to the cluster's. If that log ends at or
-before the last entry that the recovery kept, or in an earlier term, it has no committed write that the cluster lacks.
-After a restore without `--replace`, the logs cannot be compared. The disk's writes then need `--unconfirmed`, and its
-deletions are never repeated.
+A recovery keeps the log of the survivors, and so may lose writes that only a lost node had. If that node's disk is
+found, `--after` copies these writes from a backup of the disk. That is a *replay*. `History` says which of the disk's
+writes the cluster can trust:
 
-The cluster keeps no record of deleted keys, so a restore can bring back a key that a client has since deleted.
+- If the disk's log ends at or before the last entry that the recovery kept, or in an earlier term, it has no
+  committed write that the cluster lacks.
+- If the cluster was created by `backup restore` without `--replace`, its log cannot be compared with the disk's.
+  The disk's writes then need `--unconfirmed`, and its deletions are never repeated.
 
-A restore needs `--confirm` if it deletes keys, or if it selects all keys and overwrites any. It also
+The cluster keeps no record of deleted keys, so `backup restore-keys` can bring back a key that a client has
+since deleted.
+
+The command needs `--confirm` if it deletes keys, or if it selects all keys and overwrites any. It also
 needs `--confirm` to overwrite 100 or more keys that make up most of the backup.
 """
 
@@ -69,19 +73,36 @@ class Fate(enum.StrEnum):
     """What happens to a key that differs. Only the first three fates change the key.
 
     Attributes:
-        KEPT: A replay skips the key, because the cluster has a newer write of it.
+        CLUSTER_IS_NEWER: A replay skips the key, because the cluster has a newer write of it.
         UNCONFIRMED: The key is skipped, because its write or deletion may never have been committed.
         ABANDONED: The key is skipped, because the recovery discarded the entry that wrote it.
-        LEFT: The backup lacks the key, but no deletions were asked for.
+        NOT_DELETED: The backup lacks the key, but no deletions were asked for.
     """
 
     ADDED = "added"
     REPLACED = "replaced"
     DELETED = "deleted"
-    KEPT = "kept"
+    CLUSTER_IS_NEWER = "kept"
     UNCONFIRMED = "unconfirmed"
     ABANDONED = "abandoned"
-    LEFT = "left"
+    NOT_DELETED = "left"
+
+
+_WORDS_OF_RESTORE: Final = {
+    Fate.ADDED: "added",
+    Fate.REPLACED: "overwritten with an older value (--missing skips these)",
+    Fate.DELETED: "deleted",
+    Fate.CLUSTER_IS_NEWER: "skipped (changed since the backup)",
+    Fate.UNCONFIRMED: "skipped (may never have been committed; see --unconfirmed)",
+    Fate.ABANDONED: "skipped (written by entries that the recovery discarded)",
+    Fate.NOT_DELETED: "kept (not in the backup; see --delete-newer)",
+}
+"""What the plan says about the keys of each fate."""
+_WORDS_OF_REPLAY: Final = _WORDS_OF_RESTORE | {
+    Fate.ADDED: "added (never in the cluster, or deleted there)",
+    Fate.REPLACED: "overwritten with a newer value",
+    Fate.NOT_DELETED: "kept (deleted in the backup; see --deletions)",
+}
 
 
 class RestorePlan(Plan, frozen=True, kw_only=True):
@@ -98,42 +119,52 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
 def fate_of(change: Change, request: Request, history: History, last_index: int) -> Fate | None:
     """Return what happens to a key that differs, or None if the request does not cover the key.
 
-    `change.saved` is the key's revision in the backup, and `change.revision` is its revision in the cluster. Each is
-    None if that side lacks the key. `last_index` is the last log index of the backup.
+    `last_index` is the last log index of the backup.
     """
-    if request.missing and change.revision is not None:
+    is_in_cluster = change.revision is not None
+    if request.missing and is_in_cluster:
         return None
-    if change.saved is None:  # only the cluster has the key
-        return _fate_of_extra_key(change.revision or 0, request, history, last_index)
-    if request.after is not None:
-        replayed_after = max(request.after, history.applied)
-        if change.saved <= replayed_after:
+    backup_revision = change.saved
+    cluster_revision = change.revision or 0
+    if backup_revision is None:
+        return _fate_of_extra_key(cluster_revision, request, history, last_index)
+
+    if request.is_replay:
+        if backup_revision <= _replay_begins_after(request, history):
             return None
-        has_cluster_newer_write = (change.revision or 0) > history.newer
+        has_cluster_newer_write = cluster_revision > history.newer
         if has_cluster_newer_write:
-            return Fate.KEPT
-    if change.saved > history.possible:
+            return Fate.CLUSTER_IS_NEWER
+    was_discarded = backup_revision > history.possible
+    if was_discarded:
         return Fate.ABANDONED
-    if change.saved > history.confirmed and not request.unconfirmed:
+    is_known_committed = backup_revision <= history.confirmed
+    if not is_known_committed and not request.unconfirmed:
         return Fate.UNCONFIRMED
-    return Fate.ADDED if change.revision is None else Fate.REPLACED
+    return Fate.REPLACED if is_in_cluster else Fate.ADDED
 
 
-def _fate_of_extra_key(revision: int, request: Request, history: History, last_index: int) -> Fate | None:
-    """Return what happens to a key that the cluster has at `revision`, but the backup lacks."""
-    if request.after is not None:
-        # A replay takes the key for deleted only if the disk once had it: the key was written before the replayed part
-        # of the log, while the two logs were still the same.
-        replayed_after = max(request.after, history.applied)
-        disk_had_key = revision <= replayed_after and revision <= history.shared
-        if not disk_had_key:
-            return None
+def _fate_of_extra_key(cluster_revision: int, request: Request, history: History, last_index: int) -> Fate | None:
+    """Return what happens to a key that the cluster has, but the backup lacks."""
+    if not request.is_replay:
+        return Fate.DELETED if request.deletes else Fate.NOT_DELETED
+
+    # A replay takes the key for deleted only if the disk once had it.
+    precedes_replay = cluster_revision <= _replay_begins_after(request, history)
+    was_written_in_both_logs = cluster_revision <= history.shared
+    if not (precedes_replay and was_written_in_both_logs):
+        return None
     if not request.deletes:
-        return Fate.LEFT
-    if request.after is None or request.unconfirmed:
-        return Fate.DELETED
+        return Fate.NOT_DELETED
     # A deletion leaves no revision, so it counts as committed only if the disk's whole log does.
-    return Fate.DELETED if history.confirmed == last_index else Fate.UNCONFIRMED
+    is_known_committed = history.confirmed == last_index
+    return Fate.DELETED if is_known_committed or request.unconfirmed else Fate.UNCONFIRMED
+
+
+def _replay_begins_after(request: Request, history: History) -> int:
+    """Return the revision of `--after`, or a later one up to which the cluster is known to have had every write."""
+    assert request.after is not None, "only a replay has this revision"
+    return max(request.after, history.applied)
 
 
 class Planner:
@@ -167,7 +198,7 @@ class Planner:
             tier=effect.tier,
             has_work=bool(effect.written or effect.deleted),
             findings=self._findings(),
-            steps=[*self._changes_in_words(), *remarks],
+            steps=[*self._lines(Fate.ADDED, Fate.REPLACED, Fate.DELETED), *remarks],
             details=self._details(cluster, effect),
             changes=changes,
             keys=self._keys,
@@ -203,9 +234,10 @@ class Planner:
             "written": effect.written,
             "replaced": keys[Fate.REPLACED].count,
             "deleted": effect.deleted,
-            "newer_left": 0 if is_replay else keys[Fate.LEFT].count,
-            "deletions_left": keys[Fate.LEFT].count if is_replay else 0,
-            "skipped": [*keys[Fate.KEPT].names, *keys[Fate.UNCONFIRMED].names],
+            # Both fields count the keys that only the cluster has. Outside a replay, such keys are taken to be newer.
+            "newer_left": 0 if is_replay else keys[Fate.NOT_DELETED].count,
+            "deletions_left": keys[Fate.NOT_DELETED].count if is_replay else 0,
+            "skipped": [*keys[Fate.CLUSTER_IS_NEWER].names, *keys[Fate.UNCONFIRMED].names],
             "keys": {fate.value: {"count": of_fate.count, "names": of_fate.names} for fate, of_fate in keys.items()},
         }
 
@@ -240,31 +272,18 @@ class Planner:
             )
         ]
 
-    def _changes_in_words(self) -> list[str]:
-        is_replay = self._request.is_replay
-        added = "added (never in the cluster, or deleted there)" if is_replay else "added"
-        value = "a newer value" if is_replay else "an older value (--missing skips these)"
-        return self._lines({Fate.ADDED: added, Fate.REPLACED: f"overwritten with {value}", Fate.DELETED: "deleted"})
-
     def _remarks(self) -> list[Hint]:
-        is_replay = self._request.is_replay
         remarks: list[Hint] = [self._history.note] if self._history.note else []
         if not self._selected and not self._request.only:
             remarks.append(Advice("the backup has none of the selected keys", see("backup list", FILE)))
         if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
             remarks.append("keys below raftctl/ are never restored or deleted")
-        why_left = "deleted in the backup; see --deletions" if is_replay else "not in the backup; see --delete-newer"
-        return remarks + self._lines(
-            {
-                Fate.KEPT: "skipped (changed since the backup)",
-                Fate.UNCONFIRMED: "skipped (may never have been committed; see --unconfirmed)",
-                Fate.ABANDONED: "skipped (written by entries that the recovery discarded)",
-                Fate.LEFT: f"kept ({why_left})",
-            }
-        )
+        return remarks + self._lines(Fate.CLUSTER_IS_NEWER, Fate.UNCONFIRMED, Fate.ABANDONED, Fate.NOT_DELETED)
 
-    def _lines(self, words: Mapping[Fate, str]) -> list[str]:
-        return [self._keys[fate].line(what) for fate, what in words.items() if self._keys[fate].count]
+    def _lines(self, *fates: Fate) -> list[str]:
+        """Return a line for each of these fates that some key has."""
+        words = _WORDS_OF_REPLAY if self._request.is_replay else _WORDS_OF_RESTORE
+        return [self._keys[fate].line(words[fate]) for fate in fates if self._keys[fate].count]
 
     def _saved(self) -> Iterator[Row]:
         """Yield the chosen keys of the backup. Meanwhile count them, and note which of the named keys were found."""

@@ -3,6 +3,8 @@
 During an election, or while a disk stalls, the voters disagree about the leader or have not heard
 from each other. A refusal then would be true, but useless: the same command succeeds a moment later.
 A refusal for a node that is down is useful, and must come quickly.
+
+`Starting` is a similar wait, for nodes that were started a moment ago and do not answer yet.
 """
 
 from __future__ import annotations
@@ -60,7 +62,11 @@ class Starting:
         self._is_noted = False
 
     def again(self, for_what: str = "") -> bool:
-        """Wait a moment, and return whether to ask again. `for_what` ends a note about the wait, which is shown once."""
+        """Wait a moment, and return whether to ask again.
+
+        Args:
+            for_what: The end of a note about the wait, with its leading space, as in " for URL". The note is shown once.
+        """
         if self._limit.is_over or not self._session.deadline.again(every_s=0.5):
             return False
         if for_what and not self._is_noted:
@@ -80,7 +86,7 @@ def _may_settle(observed: Observation) -> bool:
 
 
 def _fails_only_briefly(session: Session, action: Action) -> bool:
-    """Return whether rules refuse an action despite `--override`, but only rules that a healthy cluster may fail."""
+    """Return whether rules refuse an action despite `--override`, and all of them are in `_BRIEFLY_FAILING_RULES`."""
     refusing = {finding.rule for finding in action.findings if finding.verdict.refuses} - {*session.flags.override}
     return bool(refusing) and refusing <= _BRIEFLY_FAILING_RULES
 

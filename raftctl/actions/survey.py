@@ -53,7 +53,9 @@ def _reasons_for_silence(
     for address in addresses:
         if host_and_port(address.management) in answered or (address.raft and address.raft in advertised):
             continue
-        why = str(answers.get(address.management, "it has no management address"))
+        why = "it has no management address"
+        if address.management in answers:
+            why = str(answers[address.management])  # the error of the request
         if address.management:
             reasons[address.management] = why
         if address.raft:

@@ -125,7 +125,8 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
     """Transfer leadership. If `to` is None, choose the best of the other voters that are up."""
     leader = leader_of(session, observed)
     if to is None:
-        others = observed.up_without(leader.node_id if leader is not None else 0)
+        leader_id = leader.node_id if leader is not None else 0  # no node has the id 0
+        others = observed.up_without(leader_id)
         if not others:
             raise no_successor(observed)
         to = best_successor(observed, others)
@@ -241,10 +242,10 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
 
 
 def _not_stopped_by(run: RunSummary | None, status: NodeStatus) -> Finding:
-    holder = run if run is not None and status.node_id in run.nodes and status.stopped else None
-    measured = "no run is using the node" if holder is None else printable(holder.text)
     wanted = "the engine was not stopped by a run"
-    return finding("no-lock", holder is None, measured, wanted, hint=see("doctor"), overridable=True)
+    if run is not None and status.node_id in run.nodes and status.stopped:
+        return finding("no-lock", False, printable(run.text), wanted, hint=see("doctor"), overridable=True)
+    return finding("no-lock", True, "no run is using the node", wanted, hint=see("doctor"), overridable=True)
 
 
 def leader_of(session: Session, observed: Observation) -> NodeStatus | None:

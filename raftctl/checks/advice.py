@@ -3,8 +3,8 @@ refusal passes `workable`.
 
 The table of commands names the rules of each command. Rules about the command's own node are left out,
 because the advice may say to repair that node first. Rules that need more than a poll are left out too.
-`recovery_advice` has the advice for a lost node or quorum, and `runs` withdraws advice that conflicts with
-the steps of a run.
+`checks/recovery_advice.py` has the advice for a lost node or quorum, and `checks/runs.py` withdraws advice that
+conflicts with the steps of a run.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
         if command is None:
             steps.append(Step(text))
             continue
-        is_prepared = any(earlier.command is None for earlier in steps)  # an earlier step is work for a person
-        refusing = _refusing(observed, command, run, is_prepared=is_prepared)
+        follows_manual_step = any(earlier.command is None for earlier in steps)
+        refusing = _refusing(observed, command, run, follows_manual_step=follows_manual_step)
         blocking = [rule for rule in refusing if not _may_advise_override(rule)]
         if blocking:
             later_steps = Advice(*advice.steps[position + 1 :]).with_commands(Command.by_hand)
@@ -63,17 +63,21 @@ def _with_overrides(command: Command, refusing: list[Finding]) -> Command:
     return command.by_hand().with_options(override=[one.rule for one in refusing])
 
 
-def _refusing(observed: Observation, command: Command, run: RunSummary | None, *, is_prepared: bool) -> list[Finding]:
+def _refusing(
+    observed: Observation, command: Command, run: RunSummary | None, *, follows_manual_step: bool
+) -> list[Finding]:
     """Return the rules that would refuse a command.
 
     Args:
-        is_prepared: A person acts on the command's node first, so what the node reports now is ignored.
+        follows_manual_step: A person acts on the command's node first, so what the node reports now is ignored.
     """
     row = COMMANDS.get(command.path)
     if row is None or isinstance(command, EngineCommand):  # not a command of raftctl
         return []
-    if command.takes_over_run or not observed.membership.configs:
-        return []
+    if command.takes_over_run:
+        return []  # it finishes a run, and the rules that the run itself broke do not refuse it
+    if not observed.membership.configs:
+        return []  # without a known membership, no rule can be checked
     if Needs.LOCK in row.needs and run is not None and run.running:
         return [finding("no-lock", False, run.text, "no other runbook is running")]
     findings: list[Finding] = []
@@ -81,26 +85,26 @@ def _refusing(observed: Observation, command: Command, run: RunSummary | None, *
         findings.append(has_leader(observed))
     if Needs.SETTLED in row.needs and not observed.is_etcd:
         findings.append(config_settled(observed, None))
-    if Needs.QUORUM in row.needs and not observed.is_etcd and not is_prepared:
+    if Needs.QUORUM in row.needs and not observed.is_etcd and not follows_manual_step:
         findings.append(voters_have_quorum(observed, observed.membership.voters))
     if Needs.DEFRAGMENT in row.needs:
         findings += defragment_rules(observed)
     if Needs.REJOIN in row.needs:
-        findings += _rules_of_rejoin(observed, command, is_prepared=is_prepared)
+        findings += _rules_of_rejoin(observed, command, follows_manual_step=follows_manual_step)
     return [one for one in findings if one.verdict.refuses and one.rule not in _OF_THE_NODE]
 
 
-def _rules_of_rejoin(observed: Observation, command: Command, *, is_prepared: bool) -> list[Finding]:
+def _rules_of_rejoin(observed: Observation, command: Command, *, follows_manual_step: bool) -> list[Finding]:
     """Return the rules of the procedure that the command would choose for its node."""
     node = next(iter(command.arguments), None)
     if not isinstance(node, int):  # the reader has to fill it in
         return []
     # What a follower reports now says nothing about its state after a person has worked on it.
-    after_preparation = observed.without(node) if is_prepared and not observed.leads(node) else observed
+    after_preparation = observed.without(node) if follows_manual_step and not observed.leads(node) else observed
     if observed.is_etcd:
         return rebuild_rules(after_preparation, node, {}, None)
     status = observed.status(node)
     keeps_vote = status is not None and not status.directory_gone and not has_lost_vote(observed, node)
     if keeps_vote and not command.options.get("blank"):
-        return rejoin_rules(after_preparation, node, None)
-    return blank_rules(after_preparation, node, None, starts=False)
+        return rejoin_rules(after_preparation, node, lock_holder=None)
+    return blank_rules(after_preparation, node, lock_holder=None, starts=False)

@@ -50,7 +50,10 @@ def _rank(observed: Observation, status: NodeStatus) -> int:
 
 
 def _no_source(observed: Observation, reasons: Mapping[int, str], failed: Mapping[int, str]) -> CtlError:
-    each = [f"node {node} {why}" if why else f"node {node} failed: {failed[node]}" for node, why in sorted(reasons.items())]
+    each = []
+    for node, why in sorted(reasons.items()):
+        problem = why or f"failed: {failed[node]}"
+        each.append(f"node {node} {problem}")
     hint = see("doctor")
     if any(status.is_damaged for status in observed.statuses):
         hint = Advice(hint, "to save the intact keys", Command("backup save", FILE, skip_damaged=True))

@@ -61,7 +61,11 @@ class Clock(msgspec.Struct, frozen=True):
     @property
     def skew_s(self) -> float:
         """The value of the range that is closest to zero."""
-        return self.ahead_min_s if self.ahead_min_s > 0 else min(self.ahead_max_s, 0.0)
+        if self.ahead_min_s > 0:  # the node's clock is certainly ahead
+            return self.ahead_min_s
+        if self.ahead_max_s <= 0:  # it is certainly not ahead
+            return self.ahead_max_s
+        return 0.0
 
 
 class LostTimer(msgspec.Struct, frozen=True):
@@ -87,35 +91,31 @@ class Leftovers(msgspec.Struct, frozen=True):
 
 
 class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that the rules examine.
-
-    Attributes:
-        before: The first of two polls that are a moment apart.
-        now: The second poll. Without time for a second poll it is the same as `before`.
-        has_two_polls: Whether the polls differ. If not, the rules that compare two polls are skipped.
-        exposed_token: The token file, if other users can read it.
-        ending_certificates: The certificates of raftctl that are due for renewal: name, file and expiry.
-        authorities: The CAs that raftctl trusts, if the context names them.
-        certificate_folder: The directory in which `raftctl cert` renews the cluster's certificates.
-        is_local: Whether `raftctl dev up` starts the nodes.
-        unfinished_runs: The unfinished runs on this cluster in the journals of this machine, with the
-            commands that finish them.
-    """
+    """Everything that the rules examine."""
 
     before: Observation
+    """The first of two polls that are a moment apart."""
     now: Observation
+    """The second poll. Without time for a second poll it is the same as `before`."""
     has_two_polls: bool = True
+    """Whether the polls differ. If not, the rules that compare two polls are skipped."""
     context: str | None = None
     endpoints: Sequence[str] = ()
     are_endpoints_typed: bool = False
     """Whether the endpoints come from an option or a variable, even if a context is named too."""
     clocks: Mapping[int, Clock] = {}
     exposed_token: Path | None = None
+    """The token file, if other users can read it."""
     ending_certificates: Sequence[tuple[str, Path, float]] = ()
+    """The certificates of raftctl that are due for renewal: name, file and expiry."""
     authorities: Sequence[Certificate] = ()
+    """The CAs that raftctl trusts, if the context names them."""
     certificate_folder: Path = Path(FOLDER)
+    """The directory in which `raftctl cert` renews the cluster's certificates."""
     version: str = ""
+    """The version of raftctl."""
     is_local: bool = False
+    """Whether `raftctl dev up` starts the nodes."""
     known_cluster: str = ""
     """The id of the cluster that the context has reached."""
     lost_cluster: str = ""
@@ -123,6 +123,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     living_cluster: Finding | None = None
     """Why `init` would refuse the empty nodes: a running cluster has them as members."""
     unfinished_runs: Mapping[str, Advice] = {}
+    """The unfinished runs on this cluster in the journals of this machine, with the commands that finish them."""
     half_restored: str | None = None
     """The latest of `unfinished_runs`, if that run is a restore of etcd that has begun to replace the members' data."""
     etcd: Vitals = msgspec.field(default_factory=Vitals)
@@ -146,6 +147,7 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """The owners that lost a credential, according to the audit logs."""
     leftovers: Leftovers = msgspec.field(default_factory=Leftovers)
     retired: Mapping[int, RetiredList] = {}
+    """The retired data that each node reports."""
     broken_links: Collection[tuple[int, int]] = ()
     """The pairs of voters that are up, of which the first cannot reach the second."""
 

@@ -62,7 +62,7 @@ def examine(facts: DoctorInput) -> Report:
 
 def _without_harmful_advice(facts: DoctorInput, diagnoses: list[Diagnosis]) -> list[Diagnosis]:
     """Return the findings, without the usual advice if the cluster is superseded or only half restored."""
-    if _is_given_up(facts):
+    if _is_superseded(facts):
         return [diagnosis for diagnosis in diagnoses if diagnosis.rule == "alarms"]
     restore_run = facts.half_restored
     if restore_run is not None and not facts.now.statuses:
@@ -93,7 +93,7 @@ def _half_restored(facts: DoctorInput, run: str) -> Diagnosis:
     return Diagnosis(Severity.BAD, evidence, facts.unfinished_runs[run], rule="unfinished-runs", about=run)
 
 
-def _is_given_up(facts: DoctorInput) -> bool:
+def _is_superseded(facts: DoctorInput) -> bool:
     """Return whether only nodes of a superseded cluster answer.
 
     Advice about the remaining nodes would then harm the cluster that has replaced the superseded cluster.
@@ -105,10 +105,10 @@ def _is_given_up(facts: DoctorInput) -> bool:
 def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
     """Return the exit code of `doctor`.
 
-    The code is 12 if the caller is not authorised, 4 if no node answers, 11 without a quorum, and 10 for
-    other problems. The code is 0 if there are no findings, or only remarks.
+    The code is `AUTH` if the caller is not authorised, `UNREACHABLE` if no node answers, `NO_QUORUM` without a
+    quorum, and `DEGRADED` for other problems. It is `DONE` if there are no findings, or only remarks.
     """
-    if facts.now.is_hidden_by_login:
+    if facts.now.is_hidden_by_login:  # etcd's login needs a leader
         return ExitCode.NO_QUORUM
     if not facts.now.statuses:
         codes = {node.error.code for node in facts.now.nodes if node.error is not None}

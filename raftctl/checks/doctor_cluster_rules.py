@@ -16,7 +16,7 @@ from raftctl.checks.member_rules import config_settled
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
     TO_GROW,
-    is_retired,
+    is_former_endpoint,
     to_add_again,
     to_begin,
     to_move,
@@ -40,8 +40,8 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     if not observed.membership.configs:
         if not observed.has_other_cluster:  # otherwise `one-cluster` says what to do
             yield _without_members(facts)
-    elif doubt := observed.doubt_of_lost_leader:
-        yield Diagnosis(Severity.WARN, doubt, FOR_SILENT_LEADER)
+    elif why_leader_may_exist := observed.doubt_of_lost_leader:
+        yield Diagnosis(Severity.WARN, why_leader_may_exist, FOR_SILENT_LEADER)
     else:
         yield _without_leader(observed)
 
@@ -49,17 +49,22 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _without_members(facts: DoctorInput) -> Diagnosis:
     """Return the finding for nodes of which none knows a membership."""
     observed = facts.now
-    living = facts.living_cluster
-    if not observed.is_uninitialised and living is None:
+    cluster_elsewhere = facts.living_cluster
+    if cluster_elsewhere is not None:
+        evidence = f"only empty nodes were polled; {cluster_elsewhere.measured}"
+    elif observed.is_uninitialised:
+        evidence = "the cluster is not initialised"
+    else:
         evidence = f"{_leaderless(observed)}, and no node that answers knows the members"
         return Diagnosis(Severity.BAD, evidence, "see the findings about the nodes")
-    evidence = "the cluster is not initialised" if living is None else f"only empty nodes were polled; {living.measured}"
-    fix = Advice(to_begin(facts))
+    return Diagnosis(Severity.BAD, evidence, _after_corrections(observed, Advice(to_begin(facts))))
+
+
+def _after_corrections(observed: Observation, fix: Advice) -> Advice:
+    """Return `fix`, preceded by the remedy for each address at which the wrong node answers."""
     misplaced = [report for report in observed.nodes if report.is_misplaced]
     corrections = [report.error.hint.under(report.management) for report in misplaced if report.error]
-    if corrections:
-        fix = Advice(*corrections, fix.under("then"))
-    return Diagnosis(Severity.BAD, evidence, fix)
+    return Advice(*corrections, fix.under("then")) if corrections else fix
 
 
 def _without_leader(observed: Observation) -> Diagnosis:
@@ -72,7 +77,7 @@ def _without_leader(observed: Observation) -> Diagnosis:
     # A voter that has moved can still ask for votes, but requests for its own vote go to its old address.
     # So a candidate is sure to win only if it does not need the vote of any other voter that has moved.
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
-    sure_winners = [node for node in possible_winners if node in _winners(observed, without={*moved} - {node})]
+    sure_winners = [node for node in possible_winners if _wins_without(observed, node, moved)]
     if sure_winners:
         evidence = f"{leaderless}; {node_list(sure_winners)} could win an election"
         return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure_winners[0]))
@@ -99,6 +104,12 @@ def _winners(observed: Observation, *, without: Collection[int]) -> list[int]:
     return [candidate.node for candidate in candidates(observed, without=without) if candidate.can_win]
 
 
+def _wins_without(observed: Observation, node: int, voters: Collection[int]) -> bool:
+    """Return whether a node could win an election without the votes of `voters`. Its own vote always counts."""
+    other_voters = {*voters} - {node}
+    return node in _winners(observed, without=other_voters)
+
+
 def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     leader = facts.now.leader
     for status in facts.now.statuses:
@@ -112,8 +123,8 @@ def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
     quorum = observed.quorum
-    if doubt := observed.doubt_of_lost_quorum:
-        yield Diagnosis(Severity.BAD, f"{_up(observed)}; {doubt}", to_restore_quorum(observed))
+    if why_quorum_may_exist := observed.doubt_of_lost_quorum:
+        yield Diagnosis(Severity.BAD, f"{_up(observed)}; {why_quorum_may_exist}", to_restore_quorum(observed))
     elif quorum.is_lost:
         evidence = f"{_up(observed)}, {quorum.needed} {by_count(quorum.needed, 'is', 'are')} needed: writes are impossible"
         yield Diagnosis(Severity.BAD, evidence, to_restore_quorum(observed))
@@ -132,7 +143,8 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     observed = facts.now
     quorum = observed.quorum
     has_no_voter_to_spare = quorum.reached and quorum.tolerance == 0
-    is_any_voter_in_doubt = quorum.unknown > 0 or quorum.heard > 0
+    heard_only_by_leader = quorum.heard
+    is_any_voter_in_doubt = quorum.unknown > 0 or heard_only_by_leader > 0
     if not has_no_voter_to_spare or is_any_voter_in_doubt:
         return
     if observed.absences:
@@ -149,9 +161,9 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _up(observed: Observation) -> str:
     """Return how many voters are up, and why some voters that answer do not count."""
     quorum = observed.quorum
-    parts = [f"node {node} {why}" for node, why in observed.absences.items() if why not in {Absence.SILENT, Absence.DOWN}]
-    why = f" ({listed(parts)})" if parts else ""
-    return f"{quorum.reachable} of {quorum.voters} voters {by_count(quorum.reachable, 'is', 'are')} up{why}"
+    parts = [f"node {node} {why}" for node, why in observed.absences.items() if why not in {Absence.SILENT, Absence.STOPPED}]
+    remark = f" ({listed(parts)})" if parts else ""
+    return f"{quorum.reachable} of {quorum.voters} voters {by_count(quorum.reachable, 'is', 'are')} up{remark}"
 
 
 def _bring_back(observed: Observation) -> str:
@@ -244,7 +256,7 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     if not facts.now.membership.nodes:
         return
-    retired = [node.management for node in facts.now.nodes if is_retired(facts.now, node)]
+    retired = [node.management for node in facts.now.nodes if is_former_endpoint(facts.now, node)]
     if facts.context is not None and not facts.are_endpoints_typed:
         yield from _outdated_context(facts, retired)
     elif retired:

@@ -1,5 +1,7 @@
 """Rules of `raftctl doctor` about single nodes, based on each node's status and on the leader's view of
 it.
+
+A command in a fix is *automatic* if `doctor --fix` may run it.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ from raftctl.checks.recovery_advice import (
     for_new_incarnation,
     for_older_copy,
     has_quorum_without,
-    is_retired,
+    is_former_endpoint,
     must_retire,
     to_begin,
     to_join,
@@ -40,7 +42,10 @@ from raftctl.text import human_bytes, human_ms, node_list
 
 ENTRIES_SINCE_SNAPSHOT_MAX: Final = 100_000
 """The limit is twenty times the engine's default. A restart applies all entries since the snapshot again."""
-LOG_ENTRIES_MAX: Final = 1_000_000
+PURGEABLE_ENTRIES_MAX: Final = 1_000_000
+"""The most log entries that a node may keep although a snapshot covers them."""
+_NO_NODE: Final = 0
+"""An id that no node has. It stands in for an unknown id."""
 _WAIT: Final = Command("health", wait=True)
 _OF_CERTIFICATES: Final = frozenset({"certificate_expires", "certificate_expired", "tls_not_required"})
 """Alarms whose cause the rules about TLS report."""
@@ -67,9 +72,16 @@ class _Fixes(NamedTuple):
     others: Advice
 
 
+class _Cause(NamedTuple):
+    """A reason why the leader cannot reach a node. `evidence` continues the sentence of the finding."""
+
+    evidence: str
+    fix: Hint | None
+
+
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
-        if node.error is None or node.is_misplaced or is_retired(facts.now, node):
+        if node.error is None or node.is_misplaced or is_former_endpoint(facts.now, node):
             continue
         evidence = node.error.detail if node.node_id is not None else f"{node.management}: {node.error.detail}"
         if node.is_unknown:
@@ -87,7 +99,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
     if not facts.now.is_etcd and (pod := pods.pod_at(node.management)):
         return _to_reach_pod(facts, node, pod)
-    if facts.now.answers_only_leader(node.node_id or 0):
+    if _answers_only_leader(facts, node):
         firewall = f"check the firewall between this machine and {node.management}"
         likely = Advice(f"the node is running and the leader reaches it, so {firewall}")
         return _Fixes(likely, others=_if_moved(facts, node))
@@ -103,13 +115,17 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
 
 
 def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> _Fixes:
-    if facts.now.answers_only_leader(node.node_id or 0):
+    if _answers_only_leader(facts, node):
         likely = Advice("the node is running and the leader reaches it, so check the network policies", pods.IF_NEW)
         return _Fixes(likely, others=Advice())
     others = Advice("if it has exited, read why", pod.kubectl("logs", pod.name, "--previous"), pods.IF_NEW)
     if facts.now.quorum.reached:
         others = Advice(others, f"if its volume is lost, follow {pods.REBUILD}")
     return _Fixes(likely=pod.to_start, others=others)
+
+
+def _answers_only_leader(facts: DoctorInput, node: NodeReport) -> bool:
+    return facts.now.answers_only_leader(node.node_id or _NO_NODE)
 
 
 def _to_check_link(facts: DoctorInput, sources: list[int], address: str) -> str:
@@ -232,26 +248,41 @@ def _other_raft_address(facts: DoctorInput, status: NodeStatus, listed_address: 
 def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_address: Address) -> Diagnosis:
     """Return the finding about a node that the leader cannot reach at `listed_address`.
 
-    The evidence names every cause that was found, and the fix is for the last of them.
+    The evidence names every cause that was found. The fix for a wrong address takes precedence over that for TLS.
     """
-    observed = facts.now
-    node = status.node_id
+    tls = _tls_failure(facts, leader, status.node_id)
+    address = _node_has_moved(facts, status, listed_address) or _node_missed_leaders_move(facts, leader, status)
+
     evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {listed_address.raft}"
-    fix: Hint = _to_check_link(facts, [leader.node_id], listed_address.raft)
-    if leader.tls is not None and node in leader.tls.failures:
-        failure = leader.tls.failures[node]
-        evidence += f": {failure.detail}"
-        fix = _after_failure(facts, node, failure)
-    known_to_node = status.membership.nodes.get(leader.node_id)  # the leader's address in the node's own membership
-    if observed.moved_from(node) is not None:
-        evidence += f"; the node advertises {status.advertised.raft}"
-        fix = _move_back(facts, listed_address, status)
-    elif known_to_node is not None and observed.listens_elsewhere(leader.node_id, known_to_node.raft):
-        # The node has missed that the leader has moved.
-        evidence += f"; the node accepts the leader only after reaching it at its old address, {known_to_node.raft}"
-        if observed.moved_from(leader.node_id) is None:
-            fix = to_tell(observed, node, leader)
-    return Diagnosis(Severity.BAD, evidence, fix, node=node)
+    evidence += "".join(cause.evidence for cause in (tls, address) if cause is not None)
+    fixes = [cause.fix for cause in (address, tls) if cause is not None and cause.fix is not None]
+    fix = fixes[0] if fixes else _to_check_link(facts, [leader.node_id], listed_address.raft)
+    return Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
+
+
+def _tls_failure(facts: DoctorInput, leader: NodeStatus, node: int) -> _Cause | None:
+    if leader.tls is None or node not in leader.tls.failures:
+        return None
+    failure = leader.tls.failures[node]
+    return _Cause(f": {failure.detail}", _after_failure(facts, node, failure))
+
+
+def _node_has_moved(facts: DoctorInput, status: NodeStatus, listed_address: Address) -> _Cause | None:
+    if facts.now.moved_from(status.node_id) is None:
+        return None
+    return _Cause(f"; the node advertises {status.advertised.raft}", _move_back(facts, listed_address, status))
+
+
+def _node_missed_leaders_move(facts: DoctorInput, leader: NodeStatus, status: NodeStatus) -> _Cause | None:
+    """Return the cause if the node's own membership has an outdated address of the leader."""
+    known_to_node = status.membership.nodes.get(leader.node_id)
+    if known_to_node is None or not facts.now.listens_elsewhere(leader.node_id, known_to_node.raft):
+        return None
+    evidence = f"; the node accepts the leader only after reaching it at its old address, {known_to_node.raft}"
+    if facts.now.moved_from(leader.node_id) is not None:
+        # The cluster's membership lacks the new address too. The finding about the leader has the fix for that.
+        return _Cause(evidence, fix=None)
+    return _Cause(evidence, to_tell(facts.now, status.node_id, leader))
 
 
 def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -288,7 +319,8 @@ def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.cannot_start:
             continue
-        if status.recovering is not None and not must_retire(facts.now, status):  # waiting does not help a fenced node
+        # Waiting does not help a node whose data must be set aside.
+        if status.recovering is not None and not must_retire(facts.now, status):
             evidence = f"is recovering up to {status.recovering.until} ({status.recovering.reason})"
             yield Diagnosis(Severity.WARN, evidence, _WAIT, node=status.node_id)
         elif facts.now.absence(status.node_id) is Absence.NOT_ADMITTED and not facts.now.is_new_incarnation(status):
@@ -324,7 +356,7 @@ def _replication_problems(facts: DoctorInput) -> Iterator[Diagnosis]:
             evidence = f"is receiving a snapshot, {done}"
             yield Diagnosis(Severity.INFO, evidence, Command("watch", node=node), node=node)
         elif _is_new_incarnation(facts, node):
-            continue  # the rule `life` reports the cause of its lost entries and of its lag
+            continue  # `_incarnation` reports the cause of its lost entries and of its lag
         elif target.state == Flow.REVERTED:
             evidence = "lost entries that it had acknowledged"
             yield Diagnosis(Severity.BAD, evidence, for_older_copy(facts.now, node), node=node)
@@ -379,7 +411,7 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
         snapshot_end = index_of(status.snapshot)
         purgeable = snapshot_end - index_of(status.purged)
-        if purgeable > LOG_ENTRIES_MAX:
+        if purgeable > PURGEABLE_ENTRIES_MAX:
             evidence = f"keeps {purgeable} log entries that a snapshot covers"
             fix = Command("purge-log", upto=snapshot_end, node=status.node_id)
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
@@ -388,33 +420,34 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node, target in facts.now.targets.items():
         if target.revert_armed:
-            fix = _whose_permission(facts, node)
+            fix = _to_end_permission(facts, node)
             evidence = f"has permission to rejoin once with less data than it acknowledged{permission_expiry(target)}"
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
-def _whose_permission(facts: DoctorInput, node: int) -> Hint:
+def _to_end_permission(facts: DoctorInput, node: int) -> Hint:
     """Return how to end a node's permission to rejoin with less data.
 
     An unfinished run, a rejoin on another machine or an operator may have granted the permission.
     """
-    for run, advice in facts.unfinished_runs.items():
-        if f"-rejoin-node-{node}-" in run:
-            return advice.under(f"run {run} granted it")
+    for run_id, advice in facts.unfinished_runs.items():
+        is_rejoin_of_node = f"-rejoin-node-{node}-" in run_id
+        if is_rejoin_of_node:
+            return advice.under(f"run {run_id} granted it")
     status = facts.now.status(node)
     if _is_new_incarnation(facts, node):
         return "no action is needed: the permission is used up when the leader next connects to the node"
     revoke = Command("trigger allow-next-revert", to=node, no_allow=True)
     if status is not None and status.recovering is not None:
         return Advice("the node is being rebuilt and needs the permission", "afterwards", revoke)
-    if _is_permission_forgotten(facts, node):
+    if _may_revoke_automatically(facts, node):
         revoke = revoke.automatic()
     return Advice("unless a rejoin is in progress on another machine", revoke)
 
 
-def _is_permission_forgotten(facts: DoctorInput, node: int) -> bool:
+def _may_revoke_automatically(facts: DoctorInput, node: int) -> bool:
     """Return whether `doctor --fix` may revoke a node's permission to rejoin with less data."""
-    if facts.run is not None:
+    if facts.run is not None:  # the cluster reports a run, which may need the permission
         return False
     if facts.now.is_up(node):
         return True
@@ -461,18 +494,19 @@ def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.free_bytes is None:
             continue
+        uses_checkpoints = status.snapshot_is_point
         needed = SPACE_RESERVE_BYTES
-        if not status.snapshot_is_point:
+        if not uses_checkpoints:
             needed += status.data_bytes or 0
         if status.free_bytes < needed:
-            consumer = "its log" if status.snapshot_is_point else "a snapshot"
+            consumer = "its log" if uses_checkpoints else "a snapshot"
             evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {consumer} needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
             yield Diagnosis(severity, evidence, _free_space_hint(status), node=status.node_id)
 
 
 def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report retired data, except data that a run may still need or that must be kept."""
+    """Report data that was set aside, except data that a run may still need or that must be kept."""
     if facts.unfinished_runs or facts.now.absences or any(status.run for status in facts.now.statuses):
         return
     for node, listing in facts.retired.items():
@@ -507,7 +541,8 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> bool:
     """Return whether another rule reports the cause of a node's alarm.
 
-    These rules are `engine`, `life`, `strangers`, `one-cluster`, `one-node-per-id` and the rules about TLS.
+    These rules are `engine`, `life` (see `_incarnation`), `strangers`, `one-cluster`, `one-node-per-id` and the rules
+    about TLS.
     """
     if alarm.code in _OF_CERTIFICATES:
         return status.tls is not None
@@ -516,18 +551,23 @@ def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> boo
     if alarm.code == "removed":
         return facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
     if alarm.code in _OF_INCARNATION:
-        return _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or 0)
+        return _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or _NO_NODE)
     return False
 
 
 def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
-    """Return the fix for an alarm: raftctl's own fix if there is one, otherwise the node's hint.
-
-    A command from a node's hint is automatic only if it equals the rebuild that raftctl itself would advise.
-    """
+    """Return the fix for an alarm: raftctl's own fix if there is one, otherwise the node's hint."""
     status = facts.now.status(node)
     if status is None:
         return _with_automatic_rebuild(alarm.advice, node, alarm)
+    own_fix = _own_fix(facts, node, status, alarm)
+    if own_fix is not None:
+        return own_fix
+    return _with_automatic_rebuild(_fitted_to_pod(alarm.advice, status), node, alarm)
+
+
+def _own_fix(facts: DoctorInput, node: int, status: NodeStatus, alarm: Alarm) -> Advice | None:
+    """Return the advice that replaces the hint of an alarm, or None if the hint is good enough."""
     can_be_admitted = has_quorum_without(facts.now, node)
     has_older_copy = alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status)
     if has_older_copy and can_be_admitted:
@@ -537,18 +577,24 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
         inspect = site.fit(EngineCommand("inspect", config="node.toml"))
         others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
-    if not site.pod:
-        return _with_automatic_rebuild(alarm.advice, node, alarm)
-    if _has_damaged_vote(alarm) and can_be_admitted:
+    if site.pod and _has_damaged_vote(alarm) and can_be_admitted:
         return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
-    in_pod = alarm.advice.with_commands(lambda command: site.fit(command) if isinstance(command, EngineCommand) else command)
-    return _with_automatic_rebuild(in_pod, node, alarm)
+    return None
+
+
+def _fitted_to_pod(advice: Advice, status: NodeStatus) -> Advice:
+    """Return the advice with its `raft-engine` commands adapted to the node's pod, if the node runs in one."""
+    site = site_of(status)
+    if not site.pod:
+        return advice
+    return advice.with_commands(lambda command: site.fit(command) if isinstance(command, EngineCommand) else command)
 
 
 def _with_automatic_rebuild(advice: Advice, node: int, alarm: Alarm) -> Advice:
     """Return the advice, in which `doctor --fix` may run `rejoin-node` if the alarm reports damaged data.
 
-    If the vote is damaged, a person must empty the node's directory first.
+    No other command of a node's hint becomes automatic. If the vote is damaged, a person must empty the node's
+    directory first.
     """
     if alarm.code not in {"state_damaged", "state_unreadable", "cannot_start"} or _has_damaged_vote(alarm):
         return advice

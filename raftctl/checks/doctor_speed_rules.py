@@ -25,7 +25,7 @@ SYNCS_PER_TIMEOUT: Final = 3
 """A voter may have to finish one sync, and store the new term in another, before it stores its vote."""
 _HEADROOM: Final = 1.2
 """With this margin, the advised timeout is still enough at the next measurement."""
-_STEP_MS: Final = 100
+_ROUND_UP_TO_MS: Final = 100
 
 
 def _slow_disk(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -44,7 +44,8 @@ def _slow_disk(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Advice:
     """Return what helps until a leader has a faster disk: a faster leader, or else timeouts that suit the disks."""
     voter_syncs_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
-    fast_voters = [node for node in _voters_keeping_up(facts.now) if voter_syncs_ms.get(node, math.inf) < SYNC_MS_SLOW]
+    measured_voters = [node for node in _voters_keeping_up(facts.now) if node in voter_syncs_ms]
+    fast_voters = [node for node in measured_voters if voter_syncs_ms[node] < SYNC_MS_SLOW]
     successors = [node for node in fast_voters if node not in facts.now.drained]
     if successors:
         fastest = min(successors, key=lambda node: voter_syncs_ms[node])
@@ -57,6 +58,7 @@ def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Adv
 
 def _slow_link(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report timeouts that are too short for the farthest voter. The shortest round trip is used, because load adds to the others."""
+    # A round trip that was not measured counts as zero, so that it causes no finding.
     trips_ms = {node: facts.now.targets[node].round_trip_min_ms or 0.0 for node in _voters_keeping_up(facts.now)}
     if not trips_ms:
         return
@@ -94,8 +96,12 @@ def _timeout_ms(facts: DoctorInput) -> float:
 
 
 def _longer_timeouts(facts: DoctorInput, needed_ms: float) -> Advice:
-    """Return the settings to change. The heartbeat interval stays, because nodes that have not restarted yet rely on it."""
-    shortest_ms = math.ceil(needed_ms * _HEADROOM / _STEP_MS) * _STEP_MS
+    """Return the settings to change. The heartbeat interval stays, because nodes that have not restarted yet rely on it.
+
+    Lease reads must pause until all nodes have restarted, because a lease assumes that no voter has a shorter
+    election timeout than the leader.
+    """
+    shortest_ms = math.ceil(needed_ms * _HEADROOM / _ROUND_UP_TO_MS) * _ROUND_UP_TO_MS
     values = f"election_timeout_min_ms = {shortest_ms} and election_timeout_max_ms = {2 * shortest_ms}"
     if facts.now.is_in_pods:
         return Advice(f"while no client uses lease reads, set {values} under settings.raft ({pods.SETTINGS})")

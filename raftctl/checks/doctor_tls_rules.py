@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from shlex import quote
 from typing import Any, Final
 
@@ -27,7 +26,7 @@ from raftctl.text import expiry, listed, node_list
 _ELSEWHERE: Final = "raftctl did not issue the certificate, so renew it with the tool that did"
 
 
-def _own_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
+def _certificates_of_this_machine(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the certificates that raftctl itself uses."""
     for what, path, ends_at in facts.ending_certificates:
         yield expiring(f"{what} of this machine", ends_at, how_to_renew(path))
@@ -41,7 +40,7 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from _ending_authorities(facts)
     for node, certificate in sorted(known_certificates(facts).items()):
         if _is_due(certificate):
-            yield _ending("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
+            yield _expiring_certificate("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
     yield from _undelivered_certificates(facts)
 
 
@@ -52,7 +51,9 @@ def _undelivered_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     for status, tls in _with_tls(facts):
         node = status.node_id
-        latest_not_before, key_file = facts.latest_certificates.get(node, ("", Path()))
+        if node not in facts.latest_certificates:
+            continue
+        latest_not_before, key_file = facts.latest_certificates[node]
         has_newer_certificate = latest_not_before > tls.certificate.not_before
         if has_newer_certificate and not _is_due(tls.certificate):
             files = key_file.with_suffix(".crt"), key_file
@@ -67,7 +68,7 @@ def _ending_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
     for intermediate in filter(_is_due, intermediates):
         nodes = node_list([status.node_id for status, tls in secure if intermediate in tls.intermediates])
         fix = Advice(_ELSEWHERE, "then replace it in the file that tls.cert names")
-        yield _ending(f"the intermediate certificate {intermediate.subject} of {nodes}", intermediate, fix)
+        yield _expiring_certificate(f"the intermediate certificate {intermediate.subject} of {nodes}", intermediate, fix)
 
 
 def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -80,25 +81,30 @@ def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
         if authority not in made_by_raftctl:
             reissue = "if the CA has a new name or key, issue new certificates for the nodes"
             fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
-            yield _ending(f"the CA {authority.subject}", authority, fix)
+            yield _expiring_certificate(f"the CA {authority.subject}", authority, fix)
         elif not _has_lasting(made_by_raftctl):
             deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
             renew = Advice(_renewal_command(facts, "ca"), deliver)
-            yield _ending(f"the CA {authority.subject}", authority, renew)
+            yield _expiring_certificate(f"the CA {authority.subject}", authority, renew)
         else:
             yield from _late_for_successor(facts, authority)
 
 
 def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
-    """Report the nodes that still depend on an expiring CA of `raftctl cert`, although that CA has a successor."""
+    """Report the nodes that still depend on an expiring CA of `raftctl cert`, although that CA has a successor.
+
+    These are the first two steps of `_ca_rotation`, which have become urgent.
+    """
     secure = _with_tls(facts)
     lacking = [status.node_id for status, tls in secure if not _has_lasting(tls.own_authorities)]
     for node in lacking:
-        yield _ending("the newest CA that it trusts", authority, _to_deliver_authorities(facts, node), node)
+        yield _expiring_certificate("the newest CA that it trusts", authority, _to_deliver_authorities(facts, node), node)
     if lacking:
         return  # every node must trust the successor before any node gets a certificate from it
     for node in [status.node_id for status, tls in secure if _authority_in_use(tls) == authority]:
-        yield _ending(f"the CA of its certificate, {authority.subject},", authority, _renew_and_deliver(facts, node), node)
+        yield _expiring_certificate(
+            f"the CA of its certificate, {authority.subject},", authority, _renew_and_deliver(facts, node), node
+        )
 
 
 def lasting_authorities(observed: Observation) -> set[str]:
@@ -116,7 +122,7 @@ def _authority_in_use(tls: Tls) -> Certificate | None:
     return max(with_issuers_name or tls.authorities, key=lambda authority: authority.not_after, default=None)
 
 
-def _ending(what: str, certificate: Certificate, fix: Hint, node: int | None = None) -> Diagnosis:
+def _expiring_certificate(what: str, certificate: Certificate, fix: Hint, node: int | None = None) -> Diagnosis:
     return expiring(what, seconds(certificate.not_after), fix, node)
 
 
@@ -151,8 +157,8 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
 def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) -> Hint:
     """Return how to renew the certificate of a node."""
     authorities = [one for _status, tls in _with_tls(facts) for one in tls.authorities]
-    made_here = {one.subject for _status, tls in _with_tls(facts) for one in tls.own_authorities}
-    if authorities and certificate.issuer not in made_here:
+    made_by_raftctl = {one.subject for _status, tls in _with_tls(facts) for one in tls.own_authorities}
+    if authorities and certificate.issuer not in made_by_raftctl:
         return Advice(_ELSEWHERE, "then replace the files that tls.cert and tls.key name")
     return _renew_and_deliver(facts, node)
 
@@ -224,10 +230,11 @@ def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
-def _authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
+def _ca_rotation(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the next step from one CA of `raftctl cert` to its successor. These findings are only remarks.
 
     First every node must trust the newest CA. Then each gets a certificate from it. Last, the earlier CAs are dropped.
+    Once the old CA is due for renewal, `_late_for_successor` reports the first two steps as warnings.
     """
     by_subject = _generations(facts)
     if len(by_subject) < 2:
@@ -275,6 +282,7 @@ def _generations(facts: DoctorInput) -> dict[str, Certificate]:
     if not of_nodes:
         return {}
     newest_of_nodes = max(authority.not_before for authority in of_nodes.values())
+    # A CA of `raftctl cert` has the cluster's domain as its only name.
     cluster_names = {(tls.domain,) for _status, tls in secure}
     of_this_cluster = [authority for authority in facts.authorities if authority.names in cluster_names]
     newer = {authority.subject: authority for authority in of_this_cluster if authority.not_before > newest_of_nodes}
@@ -295,9 +303,9 @@ def _with_tls(facts: DoctorInput) -> list[tuple[NodeStatus, Tls]]:
 
 
 RULES: Final[Mapping[str, Rule]] = {
-    "own-certificates": _own_certificates,
+    "own-certificates": _certificates_of_this_machine,
     "certificates": _certificates,
     "tls-links": _transition,
     "tls-addresses": _addresses,
-    "authorities": _authorities,
+    "authorities": _ca_rotation,
 }

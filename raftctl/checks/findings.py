@@ -138,7 +138,8 @@ def _hints(failed: Sequence[Finding]) -> Hint:
     not_overridable = [item for item in failed if not item.overridable]
     if not_overridable:  # only these get a hint, because an override of the others would not help
         return _joined_hints(not_overridable)
-    if advice := _joined_hints(failed):
+    advice = _joined_hints(failed)
+    if advice.steps:
         return advice
     overrides = dict.fromkeys(f"--override {item.rule}" for item in failed)
     return f"to continue anyway, add {' '.join(overrides)}"

@@ -2,6 +2,8 @@
 
 The result includes the failure tolerance. The module does no I/O: its input is an observation.
 
+These rules apply to that observation and to the verdict:
+
 - `health` counts a node that does not answer raftctl towards the quorum if it has answered the leader
   within half an election timeout.
 - While the leader is stalled, `health` and `doctor` exit with code 11. Leaders before 0.5.0 and etcd do
@@ -126,26 +128,31 @@ def _quorum(observed: Observation) -> Check:
     if not quorum.reached and quorum.takes_writes:
         measured += f"; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
         return Check("quorum", Condition.DEGRADED, measured)
-    if not quorum.reached and not quorum.is_lost:
+    depends_on_unpolled_voters = not quorum.reached and not quorum.is_lost
+    if depends_on_unpolled_voters:
         return Check("quorum", Condition.DEGRADED, f"{measured}; {quorum.unknown} not polled in time")
     if doubt := observed.doubt_of_lost_quorum:
         return Check("quorum", Condition.NO_QUORUM, f"{measured}; {doubt}", is_unknown=True)
     return Check("quorum", Condition.OK if quorum.reached else Condition.NO_QUORUM, measured)
 
 
-def _members(observed: Observation) -> Check:
-    """Check that every member is up."""
+def _absences(observed: Observation) -> list[str]:
+    """Describe each member that is not up, and each endpoint that fails the check of the members."""
     unidentified = [report for report in observed.nodes if report.node_id is None]
     # An endpoint whose node id is unknown fails the check only if it is misplaced, or if the members are unknown too.
     failing_endpoints = [report for report in unidentified if report.is_misplaced or not observed.knows_members]
     absent = [f"node {node_id} {_member_absence(observed, node_id, why)}" for node_id, why in observed.absences.items()]
-    absent += [f"{report.management} {_endpoint_absence(report)}" for report in failing_endpoints]
-    if absent:
+    return absent + [f"{report.management} {_endpoint_absence(report)}" for report in failing_endpoints]
+
+
+def _members(observed: Observation) -> Check:
+    """Check that every member is up."""
+    if absent := _absences(observed):
         return _check("members", False, f"{listed(absent)}; {_outlook(observed)}")
     if not observed.quorum.voters and not observed.is_uninitialised:
         return _check("members", False, "no node that answers knows the members")
     measured = f"all up, {_outlook(observed)}"
-    if silent := [report.management for report in unidentified]:
+    if silent := [report.management for report in observed.nodes if report.node_id is None]:
         measured += f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership"
     return _check("members", True, measured)
 

@@ -4,7 +4,7 @@ other run.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from raft_engine.common.limits import LAG_MAX
@@ -16,7 +16,7 @@ from raftctl.checks.recovery_advice import (
     IF_LOST,
     for_older_copy,
     has_lost_vote,
-    is_older_copy,
+    lacks_acknowledged_entries,
     must_retire,
     no_leader,
     to_restore_quorum,
@@ -35,32 +35,55 @@ class _Health(NamedTuple):
     is_well: bool
 
 
+class _Claim(NamedTuple):
+    """Who leads which term, according to one voter. `leader` is 0 if the voter knows no leader."""
+
+    leader: int
+    term: int
+
+
 def one_leader(observed: Observation) -> Finding:
     """Check that the voters agree on the leader and the term.
 
     Nodes that are stopped, failed, blank or excluded from the quorum are ignored.
     """
     leader = observed.leader
-    voters = observed.membership.voters
-    running = [status for status in observed.statuses if status.node_id in voters and observed.runs(status.node_id)]
-    asked = [status for status in running if not status.takes_no_part]
-    reported = sorted({(status.leader or 0, status.term) for status in asked})
-    agree = leader is not None and reported == [(leader.node_id, leader.term)]
-    cut_off = [status.node_id for status in asked if observed.absence(status.node_id) is Absence.UNREACHED]
-
-    measured = _who_leads(len(asked), reported)
-    if leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum:
-        measured, _hint = no_leader(observed)  # the rules about the voters say how to bring them back
-    elif cut_off and not agree:
-        measured += f"; the leader cannot reach {node_list(cut_off)}"
+    voters = _voters_taking_part(observed)
+    agree = leader is not None and _claims_of(voters) == [_Claim(leader.node_id, leader.term)]
+    measured = _who_leads(voters) if agree else _describe_disagreement(observed, voters)
     hint = Advice("if this persists", Command("doctor")) if observed.quorum.reached else ""
     return finding("one-leader", agree, measured, "all report the same leader and term", hint=hint)
 
 
-def _who_leads(voters: int, reported: Iterable[tuple[int, int]]) -> str:
-    """Return what so many voters report. `reported` has pairs of a leader and a term, with 0 for no leader."""
-    who = "1 voter reports" if voters == 1 else f"{voters} voters report"
-    claims = [f"node {leader} leads term {term}" if leader else f"no node leads term {term}" for leader, term in reported]
+def _voters_taking_part(observed: Observation) -> list[NodeStatus]:
+    voters = observed.membership.voters
+    running = [status for status in observed.statuses if status.node_id in voters and observed.runs(status.node_id)]
+    return [status for status in running if not status.takes_no_part]
+
+
+def _claims_of(voters: Sequence[NodeStatus]) -> list[_Claim]:
+    """Return the distinct claims of the voters, sorted."""
+    return sorted({_Claim(status.leader or 0, status.term) for status in voters})
+
+
+def _describe_disagreement(observed: Observation, voters: Sequence[NodeStatus]) -> str:
+    """Return why the voters have no common leader, or only what they report if no cause is known."""
+    is_quorum_certainly_lost = observed.leader is None and observed.quorum.is_lost and not observed.doubt_of_lost_quorum
+    if is_quorum_certainly_lost:
+        message, _hint = no_leader(observed)  # the rules about the voters say how to bring them back
+        return message
+    cut_off = [status.node_id for status in voters if observed.absence(status.node_id) is Absence.UNREACHED]
+    if cut_off:
+        return f"{_who_leads(voters)}; the leader cannot reach {node_list(cut_off)}"
+    return _who_leads(voters)
+
+
+def _who_leads(voters: Sequence[NodeStatus]) -> str:
+    """Return a text such as `3 voters report: node 1 leads term 7`."""
+    who = "1 voter reports" if len(voters) == 1 else f"{len(voters)} voters report"
+    claims = [
+        f"node {leader} leads term {term}" if leader else f"no node leads term {term}" for leader, term in _claims_of(voters)
+    ]
     return f"{who}: {listed(claims)}"
 
 
@@ -125,12 +148,21 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> _Health:
 def no_other_recovering(observed: Observation, target: int, *, may_be_blank: bool = False) -> Finding:
     """Check that no member other than `target` is recovering or blank.
 
-    With `may_be_blank`, other members may wait with an empty data directory or an older copy. Such members
-    count as down.
+    Args:
+        may_be_blank: Other members may await their admission, with an empty data directory or an older copy.
+            Such members count as down.
     """
-    waiting = [status.node_id for status in observed.statuses if _awaits_admission(observed, status)]
-    excused = {target, *waiting} if may_be_blank else {target}
-    problems: list[str] = []
+    awaiting_admission = [status.node_id for status in observed.statuses if _awaits_admission(observed, status)]
+    excused = {target, *awaiting_admission} if may_be_blank else {target}
+    problems = _recoveries_reported_by_members(observed, excused) + _reverts_reported_by_leader(observed, target, excused)
+    threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
+    hint = see("doctor") if problems else ""
+    return finding("no-other-recovering", not problems, ", ".join(problems) or "none", threshold, hint=hint)
+
+
+def _recoveries_reported_by_members(observed: Observation, excused: Collection[int]) -> list[str]:
+    """Return a phrase for each member that says that it is recovering or has not started."""
+    problems = []
     for status in observed.statuses:
         if status.node_id in excused or status.node_id not in observed.membership.members:
             continue  # a blank node outside the cluster does not matter
@@ -138,19 +170,26 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
             problems.append(f"node {status.node_id} is recovering")
         if not status.is_started:
             problems.append(f"node {status.node_id} is {status.bootstrap_state}")
+    return problems
+
+
+def _reverts_reported_by_leader(observed: Observation, target: int, excused: Collection[int]) -> list[str]:
+    """Return a phrase for each member that has lost entries, or has permission to rejoin with less data.
+
+    Only the target may have that permission. Being `excused` covers only the lost entries.
+    """
+    problems = []
     for node_id, replication in observed.targets.items():
         if node_id != target and replication.revert_armed:
             problems.append(f"node {node_id} is allowed to rejoin with less data")
         if node_id not in excused and replication.state == Flow.REVERTED:
             problems.append(f"node {node_id} has lost entries")
-    threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
-    hint = see("doctor") if problems else ""
-    return finding("no-other-recovering", not problems, ", ".join(problems) or "none", threshold, hint=hint)
+    return problems
 
 
 def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
     is_fenced = observed.absence(status.node_id) is Absence.FENCED
-    return observed.is_new_incarnation(status) or (is_fenced and is_older_copy(observed, status))
+    return observed.is_new_incarnation(status) or (is_fenced and lacks_acknowledged_entries(observed, status))
 
 
 def snapshot_or_log(observed: Observation, target: int) -> Finding:
@@ -182,17 +221,23 @@ def _has_no_gap(leader: NodeStatus) -> Finding:
     return finding("snapshot-or-log", holds, measured, "a log from entry 1, or a snapshot up to the start of the log")
 
 
+class _SignOfRun(NamedTuple):
+    """An observation which suggests that another run is in progress, and what to do about it."""
+
+    text: str
+    hint: Hint
+
+
 def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, *, retires: bool = False) -> Finding:
     """Check that no other run is in progress.
 
     Args:
-        retires: The runbook sets outdated data aside. A node with such data is fenced, so it never ends
-            its recovery by itself, and that recovery is no sign of another run.
+        retires: The caller's runbook retires the target's data, which means that it sets outdated data aside.
     """
     possible_signs = [
-        lock_holder,
+        None if lock_holder is None else _SignOfRun(lock_holder.text, lock_holder.hint),
         _unused_permission(observed, target),
-        _ongoing_recovery(observed, target, retires=retires),
+        _ongoing_recovery(observed, target, run_retires_data=retires),
     ]
     signs = [sign for sign in possible_signs if sign is not None]
     measured = ", ".join(sign.text for sign in signs) or "no run is in progress"
@@ -201,27 +246,30 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, 
     return finding("no-lock", not signs, measured, threshold, hint=first_hint, overridable=True)
 
 
-def _unused_permission(observed: Observation, target: int) -> LockHolder | None:
+def _unused_permission(observed: Observation, target: int) -> _SignOfRun | None:
     """Return the target's permission to rejoin with less data as a sign of another run, or None if it has none."""
     replication = observed.replication(target)
     if replication is None or not replication.revert_armed:
         return None
     text = f"node {target} already has permission to rejoin with less data{permission_expiry(replication)}"
     revoke = Command("trigger allow-next-revert", to=target, no_allow=True)
-    return LockHolder(text, Advice("unless another rejoin is in progress", revoke))
+    return _SignOfRun(text, Advice("unless another rejoin is in progress", revoke))
 
 
-def _ongoing_recovery(observed: Observation, target: int, *, retires: bool) -> LockHolder | None:
-    """Return the target's recovery as a sign of another run, or None if it is no such sign. See `no_lock` for `retires`."""
+def _ongoing_recovery(observed: Observation, target: int, *, run_retires_data: bool) -> _SignOfRun | None:
+    """Return the target's recovery as a sign of another run, or None if it is no such sign."""
     status = observed.status(target)
     if status is None or status.cannot_start or status.recovering is None:
         return None
     text = f"node {target} is recovering up to {status.recovering.until}"
-    is_fenced = must_retire(observed, status)
-    if is_fenced:
-        return None if retires else LockHolder(text, for_older_copy(observed, target))
-    start_over = "to start over, add --override no-lock"
-    return LockHolder(text, Advice("to wait for the node to recover by itself", Command("health", wait=True), start_over))
+    if not must_retire(observed, status):
+        start_over = "to start over, add --override no-lock"
+        hint = Advice("to wait for the node to recover by itself", Command("health", wait=True), start_over)
+        return _SignOfRun(text, hint)
+    # The target has outdated data, and its recovery never ends until that data is retired.
+    if run_retires_data:
+        return None
+    return _SignOfRun(text, for_older_copy(observed, target))
 
 
 def permission_expiry(target: Replication) -> str:

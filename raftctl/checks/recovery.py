@@ -74,7 +74,7 @@ class _Identity(msgspec.Struct, frozen=True, kw_only=True):
     known_starts: tuple[KnownStart, ...] = ()
 
 
-class _Run(msgspec.Struct, frozen=True):
+class _LeaderSpan(msgspec.Struct, frozen=True):
     """Consecutive entries of one leader."""
 
     first_index: int
@@ -90,7 +90,7 @@ class _Log(msgspec.Struct, frozen=True, kw_only=True):
     purged: LogId | None = None
     last: LogId | None = None
     is_complete: bool = True
-    runs: tuple[_Run, ...] = ()
+    runs: tuple[_LeaderSpan, ...] = ()
     memberships: tuple[Configuration, ...] = ()
 
 
@@ -171,7 +171,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_state(self) -> bool:
-        """Whether the directory has a readable state with the effect of the purged entries."""
+        """Whether the state machine can be loaded, and then continued from the log."""
         return bool(self._states)
 
     def skipping_damaged(self, *, skips: bool = True) -> Report:
@@ -185,8 +185,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return self.has_state and not reaches_last_anyway
 
     @property
-    def has_whole_log(self) -> bool:
-        """Whether the directory has its vote, and a log that ends with the last entry that the node acknowledged."""
+    def has_vote_and_log(self) -> bool:
+        """Whether the vote and every acknowledged entry of the log survive. The state machine may have lost entries."""
         if self.hard_state is None or self.hard_state.recovery is not None or self.identity.excluded:
             return False
         if self.log is not None and not self.log.is_complete:
@@ -196,9 +196,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return all(problem.part == "state_machine" for problem in losses)
 
     @property
-    def keeps_promises(self) -> bool:
-        """Whether the directory holds everything that the node acknowledged."""
-        return self.has_whole_log and all(problem.kind != "lost_entries" for problem in self.problems)
+    def is_sound(self) -> bool:
+        """Whether the node could count towards a quorum as it is: the state machine has lost no entries either."""
+        return self.has_vote_and_log and all(problem.kind != "lost_entries" for problem in self.problems)
 
     @property
     def last(self) -> LogId:
@@ -238,6 +238,7 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         committed: The last entry that any survivor knows to be committed.
         level_until: When the chosen log was last up to date, or None if that is unknown.
         loses_nothing: Whether the chosen log certainly has every acknowledged write.
+        forks: For each survivor whose log differs from the chosen log, the first index at which it does.
     """
 
     cluster: str
@@ -250,22 +251,21 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
     level_until: str | None
     loses_nothing: bool
     forks: Mapping[int, int]
-    """For each survivor, the first index at which its log differs from the chosen log."""
 
     @property
-    def sound(self) -> dict[int, str]:
+    def sound_incarnations(self) -> dict[int, str]:
         """The incarnation of each survivor that holds everything that it acknowledged."""
-        return {report.node_id: report.identity.incarnation for report in self.survivors if report.keeps_promises}
+        return {report.node_id: report.identity.incarnation for report in self.survivors if report.is_sound}
 
     @property
     def sound_voters(self) -> list[int]:
         """The voters that could be started as they are."""
         members = self.configuration.members
-        return [node for node in self.configuration.voters if self.sound.get(node) == members[node]]
+        return [node for node in self.configuration.voters if self.sound_incarnations.get(node) == members[node]]
 
     def was_removed(self, node: int) -> bool:
         """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
-        if not all(report.has_whole_log for report in self.survivors):  # a lost entry may have added the node
+        if not all(report.has_vote_and_log for report in self.survivors):  # a lost entry may have added the node
             return False
         configurations = [configuration for report in self.survivors for configuration in report.configurations]
         committed_ids = [configuration.order for configuration in configurations if configuration.order <= self.committed]
@@ -312,26 +312,34 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         survivors=tuple(sorted(reports, key=lambda report: report.node_id)),
         lost=dict(lost),
         committed=committed,
-        level_until=_level_until(chosen, reports),
+        level_until=_last_up_to_date_at(chosen, reports),
         loses_nothing=all(_holds_one_of_each_quorum(config, covered_survivors) for config in configuration.configs),
         forks={node: fork for node, fork in forks.items() if fork is not None},
     )
 
 
 def _newest_log(reports: Sequence[Report], committed: LogId) -> Report:
-    """Return the survivor to continue from: if possible, one with a readable state and every committed entry.
+    """Return the survivor to continue from: if possible, one with a readable state and every committed entry."""
+    readable = [report for report in reports if report.has_state]
+    candidates = readable or reports
+    complete = [report for report in candidates if _reaches(report, committed)]
+    return max(complete or candidates, key=_preference)
 
-    Among those, the newest log wins. Of equal logs, one that leaves no keys out wins, and then the lowest node id.
+
+def _reaches(report: Report, committed: LogId) -> bool:
+    """Return whether a survivor's data goes as far as the committed entry.
+
+    Log ids are ordered by term first, so a newer id can still have a lower index.
     """
-    with_state = [report for report in reports if report.has_state] or reports
-    with_committed = [report for report in with_state if report.last >= committed and report.last.index >= committed.index]
-    return max(
-        with_committed or with_state,
-        key=lambda report: (report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id),
-    )
+    return report.last >= committed and report.last.index >= committed.index
 
 
-def _level_until(chosen: Report, reports: Sequence[Report]) -> str | None:
+def _preference(report: Report) -> tuple[int, int, bool, int]:
+    """Return the sort key of a survivor. The newest log wins, then one that leaves no keys out, then the lowest node id."""
+    return report.last.term, report.last.index, not report.leaves_keys_out, -report.node_id
+
+
+def _last_up_to_date_at(chosen: Report, reports: Sequence[Report]) -> str | None:
     """Return the last time at which the chosen log is known to have been up to date, or None.
 
     The contact of any survivor counts, provided that the chosen log is as new as the leader's log was then.
@@ -347,7 +355,7 @@ def _covered_by(chosen: Report, reports: Sequence[Report]) -> dict[int, str]:
     """
     if not chosen.has_state:
         return {}
-    covered = [report for report in reports if report.has_whole_log and report.last <= chosen.last]
+    covered = [report for report in reports if report.has_vote_and_log and report.last <= chosen.last]
     return {report.node_id: report.identity.incarnation for report in covered}
 
 
@@ -372,6 +380,7 @@ def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
 
 def _newest_configuration(reports: Sequence[Report]) -> Configuration:
     configurations = [configuration for report in reports for configuration in report.configurations]
+    # In a tie, more sets of voters win, so that an empty configuration never hides the initial one.
     return max(configurations, key=lambda one: (one.order, len(one.configs)))
 
 
@@ -440,7 +449,7 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
 
 def _majority_lost(choice: Choice) -> Finding:
     configs = choice.configuration.configs
-    sound = choice.sound
+    sound = choice.sound_incarnations
     has_quorum = bool(configs) and all(_count_survivors(config, sound) >= majority(len(config)) for config in configs)
     counts = []
     for config in configs:

@@ -51,17 +51,30 @@ def to_restore_all(observed: Observation) -> str:
     return f"restore a backup ({where})"
 
 
-def is_older_copy(observed: Observation, status: NodeStatus) -> bool:
+def lacks_acknowledged_entries(observed: Observation, status: NodeStatus) -> bool:
     """Whether a node has lost entries that it acknowledged, and so may have lost its vote too.
 
+    The evidence is the node's own alarm (`NodeStatus.is_older_copy`), or what the leader has seen.
     A node that raftctl has wiped lacks such entries as well, but does not count, because the wipe keeps the vote.
     """
     if observed.is_new_incarnation(status):
         return False
-    replication = observed.replication(status.node_id)
-    leader_saw_loss = replication is not None and replication.state == Flow.REVERTED
+    if status.is_older_copy:
+        return True
     may_be_wiped = status.recovering is not None
-    return status.is_older_copy or (leader_saw_loss and not may_be_wiped)
+    return _leader_saw_revert(observed, status.node_id) and not may_be_wiped
+
+
+def _leader_saw_revert(observed: Observation, node: int) -> bool:
+    """Return whether the leader has seen a node's log lose entries that the node had acknowledged."""
+    replication = observed.replication(node)
+    return replication is not None and replication.state == Flow.REVERTED
+
+
+def _is_revert_permitted(observed: Observation, node: int) -> bool:
+    """Return whether the leader has the permission, from `allow-next-revert`, to accept such a loss."""
+    replication = observed.replication(node)
+    return replication is not None and replication.revert_armed
 
 
 def must_retire(observed: Observation, status: NodeStatus) -> bool:
@@ -75,11 +88,8 @@ def must_retire(observed: Observation, status: NodeStatus) -> bool:
     if observed.is_new_incarnation(status):
         # An incarnation that the membership does not name is either blank or an earlier one. Only the latter has a log.
         return status.is_started and status.last_log is not None
-    replication = observed.replication(status.node_id)
-    if replication is None or replication.state != Flow.REVERTED:
-        return False
-    # The leader has seen the node lose entries, which only `allow-next-revert` permits.
-    return not replication.revert_armed
+    # The data may stay if the loss is permitted. Otherwise it must go, even if the node is recovering from a wipe.
+    return _leader_saw_revert(observed, status.node_id) and not _is_revert_permitted(observed, status.node_id)
 
 
 def has_lost_vote(observed: Observation, node: int) -> bool:
@@ -90,7 +100,7 @@ def has_lost_vote(observed: Observation, node: int) -> bool:
     return observed.is_new_incarnation(status) or must_retire(observed, status)
 
 
-def is_retired(observed: Observation, node: NodeReport) -> bool:
+def is_former_endpoint(observed: Observation, node: NodeReport) -> bool:
     """Whether an endpoint is unreachable and is not a member's address.
 
     That is certain only if every member answers. Otherwise the endpoint may be another name of a silent member.
@@ -204,7 +214,7 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     if node not in observed.membership.voters or status is None:
         return Advice(emptied, "then", readmit)
     # A recovering node without the alarm `older_copy` may have been wiped by hand, and then still has its vote. A
-    # person must decide in that case.
+    # person must decide in that case, so the command is not marked as `automatic`, which `doctor --fix` would run.
     has_certainly_lost_vote = status.recovering is None or status.is_older_copy
     return Advice(readmit.automatic() if has_certainly_lost_vote else readmit)
 
@@ -220,10 +230,10 @@ def for_new_incarnation(observed: Observation, node: int) -> Advice:
         return _to_return_with_data_or_empty(observed, node, back, emptied)
     if has_quorum_without(observed, node):
         return Advice(to_readmit(observed.membership, node).automatic())
-    return Advice(_to_bring_data_back(observed, [node]), _NO_QUORUM)
+    return Advice(_to_restore_directory(observed, [node]), _NO_QUORUM)
 
 
-def _to_bring_data_back(observed: Observation, nodes: list[int]) -> str:
+def _to_restore_directory(observed: Observation, nodes: list[int]) -> str:
     """Return how one of these nodes gets its old data directory again."""
     which = " or ".join(map(str, nodes))
     if observed.is_in_pods:
@@ -310,7 +320,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
         without: A voter that is not expected to come back.
     """
     others = [node for node in observed.membership.voters if node != without]
-    down = [node for node in others if observed.absence(node) not in {None, Absence.UNKNOWN}]
+    down = [node for node in others if _is_known_down(observed, node)]
     silent = [node for node in down if observed.status(node) is None]
     leader_hears_all = bool(silent) and all(map(observed.answers_only_leader, silent))
     if observed.doubt_of_lost_quorum or leader_hears_all:
@@ -322,6 +332,11 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     return _to_restore_engine_quorum(observed, down, silent)
 
 
+def _is_known_down(observed: Observation, node: int) -> bool:
+    absence = observed.absence(node)
+    return absence is not None and absence != Absence.UNKNOWN
+
+
 def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: list[int]) -> Advice:
     """Return how to bring back the voters of a raft_engine cluster, beginning with those that may have their data.
 
@@ -331,28 +346,35 @@ def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: li
     """
     without_data = [node for node in down if _answers_without_data(observed, node)]
     with_data = [status for status in observed.statuses if status.node_id in down and status.node_id not in without_data]
-    advice = _to_bring_back(observed, silent, with_data)
+    reactivate = _to_reactivate_voters(observed, silent, with_data)
     if observed.quorum.reached:
+        # The caller needs more voters than are up, for example to take one away. The quorum can admit empty nodes.
         rejoins = [Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in without_data]
-        return Advice(advice, *rejoins)
-    if without_data:
-        advice = _with_lost_data(observed, advice, without_data)
-    if observed.quorum.heard:  # a voter that is silent to raftctl still answers the leader, so a recovery is premature
-        return advice
-    if not silent and not without_data:  # every voter that is down still has its data
-        return advice
-    return Advice(advice, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
+        return Advice(reactivate, *rejoins)
+    repair = _with_lost_data(observed, reactivate, without_data) if without_data else reactivate
+    if not _may_need_recovery(observed, silent, without_data):
+        return repair
+    return Advice(repair, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
+
+
+def _may_need_recovery(observed: Observation, silent: list[int], without_data: list[int]) -> bool:
+    """Return whether data may be destroyed, so that a recovery is worth suggesting.
+
+    A recovery is premature as long as a voter that is silent to raftctl still answers the leader.
+    """
+    leader_hears_silent_voter = observed.quorum.heard > 0
+    return not leader_hears_silent_voter and bool(silent or without_data)
 
 
 def _with_lost_data(observed: Observation, easier: Advice, without_data: list[int]) -> Advice:
     """Return the `easier` ways to a quorum, if there are any, and then the way that needs a lost data directory."""
-    restore = _to_bring_data_back(observed, without_data)
+    restore = _to_restore_directory(observed, without_data)
     if easier:
         restore = f"only if that gives no quorum, {restore}"
     return Advice(easier, restore, "once there is a quorum, the other nodes can rejoin with empty directories")
 
 
-def _to_bring_back(observed: Observation, silent: list[int], answering: list[NodeStatus]) -> Advice:
+def _to_reactivate_voters(observed: Observation, silent: list[int], answering: list[NodeStatus]) -> Advice:
     """Return how to bring back the voters that may still have their data, the quickest way first."""
     stopped = [_to_count_again(observed, status) for status in answering if status.stopped]
     running = [_to_count_again(observed, status) for status in answering if not status.stopped]
@@ -397,7 +419,7 @@ def _answers_without_data(observed: Observation, node: int) -> bool:
     status = observed.status(node)
     if status is None:
         return False
-    return status.directory_gone or observed.is_new_incarnation(status) or is_older_copy(observed, status)
+    return status.directory_gone or observed.is_new_incarnation(status) or lacks_acknowledged_entries(observed, status)
 
 
 def to_begin(facts: DoctorInput) -> Hint:

@@ -29,7 +29,7 @@ from raftctl.checks.recovery_advice import (
     for_older_copy,
     for_silent_node,
     has_quorum_without,
-    is_older_copy,
+    lacks_acknowledged_entries,
     must_retire,
     to_add_again,
 )
@@ -42,6 +42,8 @@ from raftctl.text import listed, node_list
 
 _SAME_NODE: Final = "reachable, expected incarnation, no acknowledged entry missing"
 _BLANK_VOTER: Final = "a voter with a new, empty data directory"
+_NO_NODE: Final = 0
+"""An id that no node has. With it as the target, `no_lock` checks only the lock."""
 _SPACE_LATER: Final = finding("space", True, "unknown until the node starts", "enough space for the data", overridable=True)
 
 
@@ -72,7 +74,7 @@ def rules_to_start(observed: Observation, target: int, lock_holder: LockHolder |
     """Return the rules for starting a node in order to rebuild it: those that can be checked while the node is down."""
     needing_the_node = {"identity", "space", "no-lock"}
     rules = [one for one in rejoin_rules(observed, target, None) if one.rule not in needing_the_node]
-    lock_only = no_lock(observed, 0, lock_holder)  # no node has the id 0, so only the lock is checked
+    lock_only = no_lock(observed, _NO_NODE, lock_holder)
     return [*rules, _SPACE_LATER, lock_only]
 
 
@@ -109,7 +111,7 @@ def _identity(observed: Observation, target: int) -> Finding:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
         return finding("identity", False, text, _SAME_NODE, hint=for_missing_directory(observed, target))
     is_earlier_incarnation = observed.is_new_incarnation(status) and must_retire(observed, status)
-    if is_older_copy(observed, status) or is_earlier_incarnation:
+    if lacks_acknowledged_entries(observed, status) or is_earlier_incarnation:
         text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
         return finding("identity", False, text, _SAME_NODE, hint=for_older_copy(observed, target))
     if not status.is_started or status.incarnation not in incarnations:
@@ -118,8 +120,8 @@ def _identity(observed: Observation, target: int) -> Finding:
     if (status.cluster, status.cluster_id) != (observed.cluster, observed.cluster_id):
         return finding("identity", False, measured, _SAME_NODE)
     if status.has_alarm("disk_stalled"):  # a disk that is merely slow can still be rebuilt
-        measured = f"the disk of node {target} is stalled, and a rebuild fails while it hangs"
-        return warning("identity", measured, "repair the disk first; the node then returns by itself")
+        text = f"the disk of node {target} is stalled, and a rebuild fails while it hangs"
+        return warning("identity", text, "repair the disk first; the node then returns by itself")
     return finding("identity", True, measured, _SAME_NODE)
 
 
@@ -191,10 +193,12 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     threshold = f"a quorum without node {target}"
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
-    # A plan can foresee that writes stop only with a number of voters at which a healthy cluster may lose its quorum.
-    # With any other number, the voters have changed since the plan, whose consent then no longer applies.
+    # A plan can announce that writes stop in two cases: with fewer than three voters, and with an even number, for
+    # which `_holders_without_target` accepts one voter less than a quorum. With any other number, the voters have
+    # changed since the plan, and its consent has lapsed.
     voter_count = len(observed.membership.voters)
-    has_consent = planned and (voter_count < 3 or voter_count % 2 == 0)
+    plan_can_stop_writes = voter_count < 3 or voter_count % 2 == 0
+    has_consent = planned and plan_can_stop_writes
     holds = _is_spare(observed, target) or has_consent or not _may_count_for_quorum(observed, target)
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
@@ -245,10 +249,13 @@ def blank_rules(
         retires: The runbook sets an older copy of the directory aside, so the directory need not be empty
             yet.
         is_asked: The operator has said that the directory is lost, so signs of data elsewhere are only a warning.
+        discards: The run deletes the node's old data.
     """
+    # A target that is not up, such as a fenced one, knows no leader. That must not count as a disagreement.
+    asked_about_leader = observed if observed.is_up(target) else observed.without(target)
     return [
-        _blank_target(observed, target, starts=starts, retires=retires, is_asked=is_asked),
-        one_leader(observed if observed.is_up(target) else observed.without(target)),  # a fenced node knows no leader
+        _blank_target(observed, target, starts_node=starts, sets_copy_aside=retires, loss_is_confirmed=is_asked),
+        one_leader(asked_about_leader),
         config_settled(observed, target),
         others_healthy(observed, target),
         no_other_recovering(observed, target, may_be_blank=True),
@@ -259,67 +266,81 @@ def blank_rules(
     ]
 
 
-def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool, is_asked: bool) -> Finding:
+def _blank_target(
+    observed: Observation, target: int, *, starts_node: bool, sets_copy_aside: bool, loss_is_confirmed: bool
+) -> Finding:
     """Check that the node's data directory is new and empty, or is an older copy that the run sets aside."""
     status = observed.status(target)
     if status is None:
-        return _silent_blank_target(observed, target, starts=starts)
+        return _silent_blank_target(observed, target, starts_node=starts_node)
+    if must_retire(observed, status):
+        return _older_copy_target(observed, status, sets_copy_aside=sets_copy_aside, loss_is_confirmed=loss_is_confirmed)
+    measured = _directory_text(observed, status)
+    if observed.is_new_incarnation(status):
+        return _admissible(observed, status, measured, loss_is_confirmed=loss_is_confirmed)
+    return _keeps_its_data(observed, status, measured)
 
-    expected = _abbreviated(observed.membership.incarnations.get(target, ()))
-    measured = f"incarnation {status.incarnation[:8]}, {status.bootstrap_state}; expected: {expected}"
-    is_new_incarnation = observed.is_new_incarnation(status)
-    if not must_retire(observed, status):
-        return _admissible(observed, status, measured, will_be_empty=is_new_incarnation, is_asked=is_asked)
 
+def _directory_text(observed: Observation, status: NodeStatus) -> str:
+    expected = _abbreviated(observed.membership.incarnations.get(status.node_id, ()))
+    return f"incarnation {status.incarnation[:8]}, {status.bootstrap_state}; expected: {expected}"
+
+
+def _older_copy_target(
+    observed: Observation, status: NodeStatus, *, sets_copy_aside: bool, loss_is_confirmed: bool
+) -> Finding:
+    """Check a node whose directory must be set aside before the node can be admitted."""
+    target = status.node_id
+    directory = _directory_text(observed, status)
     # The leader cannot be replicating to an incarnation that is not a member, so a second process has the target's id.
-    if is_new_incarnation and observed.has_caught_up(target, lag_max=math.inf):
-        measured += f"; the leader replicates to another process as node {target}"
-        return _not_blank(measured, "stop the process that has the old data directory")
-    measured += "; the directory is an older copy"
+    if observed.is_new_incarnation(status) and observed.has_caught_up(target, lag_max=math.inf):
+        measured = f"{directory}; the leader replicates to another process as node {target}"
+        return _refused_target(measured, "stop the process that has the old data directory")
+    measured = f"{directory}; the directory is an older copy"
     if not has_quorum_without(observed, target):
-        return _not_blank(measured, for_older_copy(observed, target))
-    if retires:
-        measured += ", and is moved aside first"
-    return _admissible(observed, status, measured, will_be_empty=retires, is_asked=is_asked)
+        return _refused_target(measured, for_older_copy(observed, target))
+    if not sets_copy_aside:
+        return _keeps_its_data(observed, status, measured)
+    return _admissible(observed, status, f"{measured}, and is moved aside first", loss_is_confirmed=loss_is_confirmed)
 
 
-def _admissible(observed: Observation, status: NodeStatus, measured: str, *, will_be_empty: bool, is_asked: bool) -> Finding:
-    """Check that a node is a voter of this cluster that will be empty when it is admitted, and has no data elsewhere."""
+def _keeps_its_data(observed: Observation, status: NodeStatus, measured: str) -> Finding:
+    """Return the refusal of a node whose directory would not be empty when it is admitted."""
     target = status.node_id
     if target not in observed.membership.voters:
-        allow = Advice("a learner has no vote to lose", Command("trigger allow-next-revert", to=target))
-        return _not_blank(measured, allow if will_be_empty else "")
-    if not will_be_empty:
-        return _not_blank(measured, _advice_for_known_incarnation(observed, status))
+        return _refused_target(measured)
+    if status.directory_gone:
+        return _refused_target(measured, for_missing_directory(observed, target))
+    if must_retire(observed, status):
+        return _refused_target(measured, for_older_copy(observed, target))
+    return _refused_target(measured, Advice("the node has its data, so leave out --blank", Command("rejoin-node", target)))
+
+
+def _admissible(observed: Observation, status: NodeStatus, measured: str, *, loss_is_confirmed: bool) -> Finding:
+    """Check that a node whose directory will be empty is a voter of this cluster, and has no data elsewhere."""
+    target = status.node_id
+    if target not in observed.membership.voters:
+        return _refused_target(
+            measured, Advice("a learner has no vote to lose", Command("trigger allow-next-revert", to=target))
+        )
     if status.cluster != observed.cluster:
-        return _not_blank(measured)
+        return _refused_target(measured)
     if (alarm := status.data_elsewhere) is not None:
         hint = for_new_incarnation(observed, target)
         refusal = finding("blank-target", False, alarm.detail, "no sign of the node's data elsewhere", hint=hint)
-        return refusal.as_warning() if is_asked else refusal
+        return refusal.as_warning() if loss_is_confirmed else refusal
     return finding("blank-target", True, measured, _BLANK_VOTER)
 
 
-def _not_blank(measured: str, hint: Hint = "") -> Finding:
+def _refused_target(measured: str, hint: Hint = "") -> Finding:
     return finding("blank-target", False, measured, _BLANK_VOTER, hint=hint)
 
 
-def _silent_blank_target(observed: Observation, target: int, *, starts: bool) -> Finding:
+def _silent_blank_target(observed: Observation, target: int, *, starts_node: bool) -> Finding:
     report = observed.report(target)
     if report is not None and report.is_misplaced and report.error is not None:
-        return _not_blank(f"node {target} {report.silence}", report.error.hint)
+        return _refused_target(f"node {target} {report.silence}", report.error.hint)
     measured = f"node {target} does not answer"
-    if not starts:
-        return _not_blank(measured, for_silent_node(observed, target))
+    if not starts_node:
+        return _refused_target(measured, for_silent_node(observed, target))
     return finding("blank-target", target in observed.membership.voters, f"{measured}; it is started first", _BLANK_VOTER)
-
-
-def _advice_for_known_incarnation(observed: Observation, status: NodeStatus) -> Advice:
-    """Return what to do about a node that still has its incarnation, and so needs no
-    re-admission.
-    """
-    if status.directory_gone:
-        return for_missing_directory(observed, status.node_id)
-    if must_retire(observed, status):
-        return for_older_copy(observed, status.node_id)
-    return Advice("the node has its data, so leave out --blank", Command("rejoin-node", status.node_id))

@@ -31,14 +31,19 @@ def member_rules(
     """
     cluster_names = sorted({printable(status.cluster) for status in statuses.values()})
     with_other_data = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
-    has_new_cluster_begun = any(status.cluster_id == cluster_id for status in statuses.values())
-    if has_new_cluster_begun:
-        join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
-        emptying = Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in with_other_data))
-    else:
+    emptying = _to_join_new_cluster(with_other_data, statuses, cluster_id)
+    if emptying is None:
         first_member = next(iter(members), None)
         emptying = _to_restore_over_data(site_among([*statuses.values()], first_member), cluster_names, file)
     return [_right_nodes(members, statuses), _all_empty(with_other_data, emptying), _same_cluster(cluster_names)]
+
+
+def _to_join_new_cluster(nodes: Sequence[int], statuses: Mapping[int, NodeStatus], cluster_id: str) -> Advice | None:
+    """Return how nodes with other data join the new cluster, or None if no node has begun that cluster."""
+    if not any(status.cluster_id == cluster_id for status in statuses.values()):
+        return None
+    join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
+    return Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in nodes))
 
 
 def _right_nodes(members: Mapping[int, Address], statuses: Mapping[int, NodeStatus]) -> Finding:
@@ -64,13 +69,13 @@ def _same_cluster(cluster_names: Sequence[str]) -> Finding:
     return finding("same-cluster", len(cluster_names) == 1, measured, "all nodes have the same cluster name", hint=hint)
 
 
-def _to_restore_over_data(first: Site, cluster_names: Sequence[str], file: Path) -> Advice:
-    """Return the two ways to use a backup although the nodes have data. `first` is the site of the first member."""
+def _to_restore_over_data(first_site: Site, cluster_names: Sequence[str], file: Path) -> Advice:
+    """Return the two ways to use a backup although the nodes have data. `first_site` is that of the first member."""
     keys = Advice("to restore keys into a running cluster", Command("backup restore-keys", file, all=True, dry_run=True))
     anew = EngineCommand("new-cluster", config="node.toml", from_=file)
-    if first.deployment.is_service:  # its user cannot read the operator's files
+    if first_site.deployment.is_service:  # its user cannot read the operator's files
         anew = anew.with_options(from_="-", confirm=cluster_names[0]).reading(str(file))
-    return Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", first.fit(anew))
+    return Advice(keys, "to start a new cluster, stop all nodes, then run on the first machine", first_site.fit(anew))
 
 
 def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: int) -> Finding:
@@ -91,7 +96,9 @@ def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: 
 
 
 def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:
-    """Return the rule that an empty node is not merely a member that has lost its disk.
+    """Return the rule that no running cluster has a member at these addresses.
+
+    An empty node could otherwise be a member that has merely lost its disk.
 
     Args:
         signs: What runs at the other addresses of the clusters that the members may belong to.

@@ -28,8 +28,10 @@ _CLUSTER_RULES_THAT_STEPS_BREAK: Final = frozenset(
     {"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"}
 )
 """Rules of `doctor` about the whole cluster that the steps of a run break for a while."""
-_FINISHED_ALONE: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
+_UNATTENDED_COMMANDS: Final = frozenset({"rejoin-node", "rolling-restart", "drain"})
 """The commands whose interrupted runs `doctor --fix` may finish without a person."""
+_UNATTENDED_OPTIONS: Final = frozenset({"blank", "only", "driver"})
+"""The options that such a run may have."""
 _RULE: Final = "unfinished-runs"
 _LOCK_S_MAX: Final = TTL_S + 2 * CLOCK_SKEW_S
 """The longest time that a lock can have left.
@@ -89,14 +91,14 @@ def _option_value(given: list[str]) -> object:
 
 
 def finishes_alone(command: Command) -> bool:
-    """Return whether `doctor --fix` may finish a run of this command.
+    """Return whether `doctor --fix` may finish a run of this command without a person.
 
     Such a command changes no members, restores nothing, runs no runbook file, and asks no person.
     """
     given = {name for name, value in command.options.items() if value}
-    has_only_plain_options = given <= {"blank", "only", "driver"}
+    has_only_plain_options = given <= _UNATTENDED_OPTIONS
     needs_person = command.options.get("driver") in ("manual", "kubeadm")
-    return command.path in _FINISHED_ALONE and has_only_plain_options and not needs_person
+    return command.path in _UNATTENDED_COMMANDS and has_only_plain_options and not needs_person
 
 
 def run_line(run: RunSummary, observed: Observation) -> str:
@@ -132,7 +134,9 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
         by_hand = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
         return [_in_progress(run, run_line(run, facts.now), facts.lock_left_s), *by_hand]
     interrupted = _interrupted(facts, run, caused_by_run)
-    return [*others, interrupted] if _needs_quorum_first(facts, run) else [interrupted, *others]
+    if _needs_quorum_first(facts, run):
+        return [*others, interrupted]  # the quorum must be repaired first, so the other findings come first
+    return [interrupted, *others]
 
 
 def _is_about(run: RunSummary, one: Diagnosis) -> bool:
@@ -145,12 +149,13 @@ def _is_interrupted(facts: DoctorInput, run: RunSummary) -> bool:
 
 
 def _needs_quorum_first(facts: DoctorInput, run: RunSummary) -> bool:
-    """Return whether the run cannot be finished yet.
-
-    Without its journal and without a quorum, a run can be taken over only if the run alone caused the loss of the quorum.
-    """
+    """Return whether the quorum must be repaired before the run can be finished."""
     has_journal = bool(facts.unfinished_runs.get(run.id))
-    return not has_journal and facts.now.quorum.is_lost and not _only_its_nodes_are_absent(facts.now, run)
+    if has_journal or not facts.now.quorum.is_lost:
+        return False
+    # The run has to be taken over. Without a quorum, that is possible only if the run itself explains the loss.
+    run_explains_loss = _only_its_nodes_are_absent(facts.now, run)
+    return not run_explains_loss
 
 
 def _interrupted(facts: DoctorInput, run: RunSummary, caused_by_run: Sequence[Diagnosis]) -> Diagnosis:
@@ -178,7 +183,8 @@ def _to_finish(facts: DoctorInput, run: RunSummary, silent: Sequence[int], *, is
         return finish.under("once there is a quorum")
     if silent:
         return Advice(finish, _to_start_first(facts.now, silent))
-    if from_journal or is_harmful or facts.now.is_etcd:
+    may_suggest_abandoning = not (from_journal or is_harmful or facts.now.is_etcd)
+    if not may_suggest_abandoning:
         return finish
     return Advice(finish, "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode()))
 

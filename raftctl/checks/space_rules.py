@@ -27,7 +27,7 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False) 
     """Check the disks of both ends of a rebuild. With `discards`, the target's old database counts as free."""
     leader = observed.leader
     status = observed.status(target)
-    if leader is None:
+    if leader is None:  # the size of the data comes from the leader's status, so only the reserve can be required
         return _judge_target(status, SPACE_RESERVE_BYTES, old_bytes=0, discards=discards)
     needed = _needed(leader, status)
     if shortage := _shortage_of_leader(observed, leader, target, needed.on_leader):
@@ -95,12 +95,8 @@ def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, dis
         measured = f"{human_bytes(free)} free without the old data"
     if free >= needed:
         return _space(True, measured, needed)
-    missing = needed - free
-    hint = _to_free(target.node_id, missing)
-    is_worth_discarding = 10 * old_bytes >= missing  # it frees at least a tenth of what is missing
-    if is_worth_discarding and not discards:
-        hint = Advice(hint, _to_discard(target.node_id, missing - old_bytes))
-    return _space(False, measured, needed, hint)
+    discardable_bytes = 0 if discards else old_bytes  # with `discards`, they count as free already
+    return _space(False, measured, needed, _hint_for_target(target.node_id, needed - free, discardable_bytes))
 
 
 # -- wording ---------------------------------------------------------------------------------------
@@ -108,6 +104,14 @@ def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, dis
 
 def _space(holds: bool, measured: str, needed: int, hint: Hint = "") -> Finding:
     return finding("space", holds, measured, f"at least {human_bytes(needed)}", hint=hint, overridable=True)
+
+
+def _hint_for_target(node: int, missing: int, discardable_bytes: int) -> Advice:
+    """Advise to free space. Also offer to discard the old data if that frees at least a tenth of what is missing."""
+    hint = _to_free(node, missing)
+    if 10 * discardable_bytes >= missing:
+        return Advice(hint, _to_discard(node, missing - discardable_bytes))
+    return hint
 
 
 def _to_free(node: int, missing: int) -> Advice:

@@ -1,4 +1,7 @@
-"""The rules before a single change: transfer, election, purge, permission to revert."""
+"""The rules before a single change: transfer, election, purge, permission to revert.
+
+The module also words what a start or restart means for a drained node.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,8 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
 
     def order(node: int) -> tuple[object, ...]:
         status = observed.status(node)
-        is_ready = observed.replication(node) is None or not observed.why_behind(node, LAG_MAX)
+        is_lag_unknown = observed.replication(node) is None  # as for every node while there is no leader
+        is_ready = is_lag_unknown or not observed.why_behind(node, LAG_MAX)
         fitness = status.fitness if status is not None else 0
         return rank(node, is_ready, fitness, lag=observed.lag(node) or 0)
 
@@ -132,7 +136,7 @@ def _target_reachable(observed: Observation, to: int) -> Finding:
     why_not_up = _why_not_up(observed, to)
     measured = why_not_up or f"node {to} answers"
     required = f"node {to} answers, its engine is running, and the leader reaches it"
-    wait = _WAIT if why_catching_up(observed, to) else ""
+    wait = _WAIT if _is_catching_up(observed, to) else ""
     hint = Advice(wait, see("doctor"), f"voters that are up: {listed(observed.up_without(to))}")
 
     replication = observed.replication(to)
@@ -165,7 +169,11 @@ def _why_not_up(observed: Observation, node_id: int) -> str | None:
 
 
 def elect_rules(observed: Observation, node: int, *, waits: bool = False) -> list[Finding]:
-    """Return the rules that say whether this node may campaign. If the command `waits`, the node may still be recovering."""
+    """Return the rules that say whether this node may campaign.
+
+    Args:
+        waits: Whether the command waits until the node has caught up. The node may then still be recovering.
+    """
     status = observed.status(node)
     findings = [_target_voter(observed, node)]
     if status is not None and not waits:
@@ -187,7 +195,7 @@ def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
     refused, because the command waits for it.
     """
     node = status.node_id
-    waits = bool(why_catching_up(observed, node))
+    waits = _is_catching_up(observed, node)
     findings = [*elect_rules(observed, node, waits=waits), *_damage_warning(observed, node)]
     if waits or node not in observed.membership.voters:
         return findings
@@ -213,16 +221,25 @@ def lacks_committed_entries(observed: Observation, node: int) -> bool:
 def why_catching_up(observed: Observation, node: int) -> str:
     """Return a sentence if a node cannot take over from the leader yet, but needs only time. Otherwise return ""."""
     replication = observed.replication(node)
-    absence = observed.absence(node)
-    if replication is None or observed.has_stalled_leader or not observed.runs(node):
-        return ""
-    if absence is Absence.FENCED or replication.state == Flow.UNREACHABLE:
+    if replication is None or _needs_more_than_time(observed, node, replication):
         return ""
     if replication.state == Flow.SNAPSHOT:
         return f"node {node} is {replication.condition}"
     if behind := observed.why_behind(node, LAG_MAX):
         return behind
+    absence = observed.absence(node)  # the node has caught up, but may still be recovering or not admitted
     return f"node {node} {absence}" if absence else ""
+
+
+def _is_catching_up(observed: Observation, node: int) -> bool:
+    return bool(why_catching_up(observed, node))
+
+
+def _needs_more_than_time(observed: Observation, node: int, replication: Replication) -> bool:
+    """Return whether waiting cannot help: the leader is stalled, or the node does not run, is fenced or is cut off."""
+    if observed.has_stalled_leader or not observed.runs(node):
+        return True
+    return observed.absence(node) is Absence.FENCED or replication.state == Flow.UNREACHABLE
 
 
 def how_to_elect(observed: Observation, node: int) -> Advice:
@@ -249,14 +266,25 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
     """Return why a node is certain to refuse a trigger. `pre_vote` is true for an election with a
     pre-vote.
     """
-    node = status.node_id
-    leader = observed.leader
+    if refusals := _engine_refusals(observed, status):
+        return refusals
+    return _pre_vote_refusals(observed, status.node_id) if pre_vote else []
+
+
+def _engine_refusals(observed: Observation, status: NodeStatus) -> list[Finding]:
+    """Return why a node refuses every trigger: its engine does not run, or it belongs to no cluster yet."""
     if not _engine_runs(status):
-        measured = f"the engine of node {node} is not running"
+        measured = f"the engine of node {status.node_id} is not running"
         return [finding("target-runs", False, measured, "a running engine", hint=see("doctor"))]
     if not status.is_started:
-        return [_lacks_data(observed, status)]
-    if not pre_vote or leader is None or leader.node_id == node:
+        return [_no_data_finding(observed, status)]
+    return []
+
+
+def _pre_vote_refusals(observed: Observation, node: int) -> list[Finding]:
+    """Return a refusal if a quorum follows another leader, and so would deny the node its pre-vote."""
+    leader = observed.leader
+    if leader is None or leader.node_id == node:
         return []
     followers = {one.node_id for one in observed.statuses if one.leader == leader.node_id}
     following_voters = followers.intersection(observed.membership.voters)
@@ -268,14 +296,9 @@ def foreseen_refusals(observed: Observation, status: NodeStatus, *, pre_vote: bo
 
 def snapshot_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
     """Return why a node is certain to refuse a snapshot."""
-    if refusals := foreseen_refusals(observed, status, pre_vote=False):
+    if refusals := _engine_refusals(observed, status):
         return refusals
-    return [] if index_of(status.applied) else [_lacks_data(observed, status)]
-
-
-def _lacks_data(observed: Observation, status: NodeStatus) -> Finding:
-    measured, hint = without_data(observed, status)
-    return finding("target-runs", False, measured, "a node with data", hint=hint)
+    return [] if index_of(status.applied) else [_no_data_finding(observed, status)]
 
 
 def quorum_warning(observed: Observation) -> list[Finding]:
@@ -308,10 +331,11 @@ def why_unfit(observed: Observation, report: NodeReport) -> str:
         return "has a stalled disk"
     if status.restoring is not None:
         return "is installing a snapshot"
-    return "" if index_of(status.applied) else _no_data(observed, status)
+    return "" if index_of(status.applied) else _why_no_data(observed, status)
 
 
-def _no_data(observed: Observation, status: NodeStatus) -> str:
+def _why_no_data(observed: Observation, status: NodeStatus) -> str:
+    """Return why a running node has applied no entry, as the text that follows its name."""
     replication = observed.replication(status.node_id)
     if replication is not None and replication.state == Flow.SNAPSHOT:
         return f"is {replication.condition}"
@@ -326,12 +350,17 @@ def without_data(observed: Observation, status: NodeStatus) -> tuple[str, Advice
     hint = see("doctor")
     if observed.is_new_incarnation(status):
         hint = for_new_incarnation(observed, node)
-    elif why_catching_up(observed, node):
+    elif _is_catching_up(observed, node):
         hint = _WAIT
     elif observed.leader is None:
         _why, to_get_leader = no_leader(observed)
         hint = Advice(to_get_leader)
-    return f"node {node} {_no_data(observed, status)}", hint
+    return f"node {node} {_why_no_data(observed, status)}", hint
+
+
+def _no_data_finding(observed: Observation, status: NodeStatus) -> Finding:
+    measured, hint = without_data(observed, status)
+    return finding("target-runs", False, measured, "a node with data", hint=hint)
 
 
 def purge_rules(
@@ -419,7 +448,7 @@ def _target_not_leader(observed: Observation, to: int) -> Finding:
 def _quorum_without(observed: Observation, to: int) -> list[Finding]:
     """Warn if emptying a voter would end the quorum, because only a quorum of the other voters can admit it again."""
     heard_by_leader = [node for node in observed.membership.voters if observed.answers_only_leader(node)]
-    other_voters = count(observed, without=[to], joining=heard_by_leader)
+    other_voters = count(observed, without=[to], joining=heard_by_leader)  # `joining` voters are assumed to be up
     if observed.leader is None or to not in observed.membership.voters or other_voters.up >= other_voters.needed:
         return []
     measured = f"do not empty node {to}: that would end the quorum, and an empty node cannot rejoin without one"
@@ -427,12 +456,18 @@ def _quorum_without(observed: Observation, to: int) -> list[Finding]:
 
 
 def _few_reverts(observed: Observation, to: int) -> Finding:
-    """Check that a further permission leaves a quorum of voters that have none. A first permission always passes."""
+    """Check that a further permission leaves a quorum of voters that have none.
+
+    A first permission always passes, and so does one for a learner.
+    """
     voters = observed.membership.voters
     permitted = {node for node, replication in observed.targets.items() if replication.revert_armed}
     others_permitted = [node for node in voters if node != to and node in permitted]
     without_permission = len(voters) - len(others_permitted) - 1  # `to` is about to get it
-    holds = not others_permitted or to not in voters or without_permission >= majority(len(voters))
+    is_first_permission = not others_permitted
+    is_voter = to in voters
+    leaves_quorum = without_permission >= majority(len(voters))
+    holds = is_first_permission or leaves_quorum or not is_voter
     measured = f"other voters that may rejoin with less data: {listed(others_permitted)}"
     revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others_permitted]
     hint = Advice("wait until they are back, or revoke their permission", *revoke)

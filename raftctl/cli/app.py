@@ -16,7 +16,7 @@ from raftctl.cli.other_tools import EQUIVALENTS, our_spelling
 from raftctl.cli.reference import reference
 from raftctl.command_table import COMMANDS, panel_of, subcommands
 from raftctl.commands.invocation import Invocation
-from raftctl.commands.options import NODE_OPTION, argument, flags_only, with_session
+from raftctl.commands.options import NODE_OPTION, argument, as_root_callback, with_session
 from raftctl.config.settings import Flags
 from raftctl.errors import usage
 
@@ -27,6 +27,12 @@ _SETTINGS: Final = {"help_option_names": ["-h", "--help"], "max_content_width": 
 
 class LazyGroup(Group):
     """A group whose commands are placeholders with a summary until they are called."""
+
+    # Typer constructs the group, so `declare` sets these two.
+    _default: str
+    """The subcommand that is meant if none is typed, if there is one."""
+    _unloaded: dict[str, str]
+    """The path of each command that is still a placeholder, by its name."""
 
     def declare(self, path: str) -> None:
         """Add a placeholder for each command of the group at `path`."""
@@ -62,11 +68,17 @@ class LazyGroup(Group):
         if self._default and self._lacks_subcommand(ctx, args) and not ctx.resilient_parsing:
             args = [self._default, *args]
         if any(NODE_OPTION in one.opts for one in self.params):
-            _options, rest, _order = self.make_parser(ctx).parse_args(list(args))  # `rest` follows the options
+            rest = self._words_after_options(ctx, args)
             if rest and not self._means_command(our_spelling(rest[0])):
                 leading_options = args[: -len(rest)]
                 args = [*leading_options, NODE_OPTION, *rest]
         return super().parse_args(ctx, args)
+
+    def _words_after_options(self, ctx: Any, args: list[str]) -> list[str]:
+        """Return the arguments that follow the group's own options. Only a trial parse shows where those end."""
+        rest: list[str]
+        _options, rest, _order = self.make_parser(ctx).parse_args(list(args))
+        return rest
 
     def _lacks_subcommand(self, ctx: Any, args: list[str]) -> bool:
         """Return whether the default subcommand was left out.
@@ -88,7 +100,7 @@ class LazyGroup(Group):
 
 def root() -> LazyGroup:
     """Return the program as a command."""
-    return _group("", flags_only(_callback))
+    return _group("", as_root_callback(_callback))
 
 
 def whole_tree() -> LazyGroup:
@@ -142,10 +154,10 @@ def _typer(**settings: Any) -> typer.Typer:
 
 def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None:
     """Operate a Raft cluster."""
-    run: Invocation = typer_context.find_root().obj
-    run.begin(flags)
+    invocation: Invocation = typer_context.find_root().obj
+    invocation.begin(flags)
     if version:
-        run.call("version", _function_of("version"), {})
+        invocation.call("version", _function_of("version"), {})
         raise typer.Exit
     if typer_context.invoked_subcommand is None:
         typer.echo(typer_context.get_help())

@@ -8,7 +8,7 @@ The *path* of a command is its words without `raftctl`, such as `member add`. Th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final
 
 from typer.core import TyperCommand, TyperGroup, TyperOption
@@ -139,7 +139,7 @@ class Group(TyperGroup):
         return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        _write_commands(self, ctx, formatter, Listed.WITH_SUMMARY)
+        _write_commands(self, ctx, formatter, _summarised(ctx))
         if _path(ctx):
             _write_parameters(self, ctx, formatter)
 
@@ -147,46 +147,74 @@ class Group(TyperGroup):
         _write_footer(ctx, formatter)
 
 
-def _write_commands(group: Any, ctx: Any, formatter: Any, *ways: Listed) -> None:
+def _summarised(ctx: Any) -> set[Listed]:
+    """Return the kinds of commands that the help of a group shows with a summary."""
+    if help_describes_etcd(ctx):
+        return {Listed.WITH_SUMMARY, Listed.ON_ETCD}
+    return {Listed.WITH_SUMMARY}
+
+
+def _write_commands(group: Any, ctx: Any, formatter: Any, summarised: Collection[Listed]) -> None:
     """Write the commands of a group by panel.
 
-    Commands that are listed in one of `ways` get a summary. The remaining commands of `Listed.BY_NAME` follow each
-    panel in one line.
+    Args:
+        summarised: The kinds of commands that get a summary. If `Listed.BY_NAME` is not among them, the names of
+            those commands follow each panel in one line.
     """
-    is_etcd = is_for_etcd(ctx)
-    paths = _listed(ctx, *ways, Listed.ON_ETCD) if is_etcd else _listed(ctx, *ways)
-    width = max(map(len, paths), default=0)
+    is_etcd = help_describes_etcd(ctx)
+    with_summary = _commands_of_kinds(ctx, summarised)
+    names_only = [name for name in _commands_of_kinds(ctx, {Listed.BY_NAME}) if name not in with_summary]
+    name_width = max(map(len, with_summary), default=0)
     formatter.write_paragraph()
-    for panel in (*PANELS, None):
+    for panel in (*PANELS, None):  # None is for the commands that have no panel
         rows = [
-            (name.ljust(width), _short_help(path, group.get_command(ctx, name), is_etcd=is_etcd))
-            for name, path in paths.items()
+            (name.ljust(name_width), _short_help(path, group.get_command(ctx, name), is_etcd=is_etcd))
+            for name, path in with_summary.items()
             if panel_of(path) == panel
         ]
-        if rows:
-            formatter.write_heading(panel or "Commands")
-            with formatter.indentation():
-                formatter.write_dl(rows)
-        names_only = [name for name in _listed(ctx, Listed.BY_NAME) if panel_of(name) == panel and name not in paths]
-        if names_only:
-            label = "  also: "
-            formatter.write(folded(label + ", ".join(names_only), formatter.width, " " * len(label)) + "\n")
+        _write_summaries(formatter, panel or "Commands", rows)
+        _write_names(formatter, [name for name in names_only if panel_of(name) == panel])
+
+
+def _write_summaries(formatter: Any, heading: str, rows: Rows) -> None:
+    if rows:
+        formatter.write_heading(heading)
+        with formatter.indentation():
+            formatter.write_dl(rows)
+
+
+def _write_names(formatter: Any, names: Sequence[str]) -> None:
+    if names:
+        label = "  also: "
+        formatter.write(folded(label + ", ".join(names), formatter.width, " " * len(label)) + "\n")
 
 
 def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[Any]:
-    """Return the completions that the help would list: without aliases, and without what the engine does not have."""
+    """Return those of Typer's completions that the cluster's engine has, narrowed to what the help would list."""
     path = _path(ctx)
-    unavailable = _of_other_engine(command, path, is_etcd=_is_etcd_chosen(ctx))
+    unavailable = _of_other_engine(command, path, is_etcd=_cluster_is_etcd(ctx))
     available = [item for item in items if item.value not in unavailable]
     if incomplete in {"-", "--"} and path:
-        # The common options would bury a command's own options, so they are offered only once a letter is typed.
-        own_options = _spellings(one for one in command.params if not _is_common(one))
-        return [item for item in available if item.value in own_options] or available
+        return _prefer_own_options(command, available)
+    return _prefer_listed_commands(path, available)
+
+
+def _prefer_own_options(command: Any, completions: list[Any]) -> list[Any]:
+    """Drop the common options, which would bury the command's own. If the command has none, keep all."""
+    own_options = _spellings(one for one in command.params if not _is_common(one))
+    return [item for item in completions if item.value in own_options] or completions
+
+
+def _prefer_listed_commands(path: str, completions: list[Any]) -> list[Any]:
+    """Drop the commands that the help never lists, because another command does the same.
+
+    If only such commands match, keep the groups among them, so that their subcommands can still be completed.
+    """
     unlisted = {_name(one) for one in subcommands(path) if COMMANDS[one].listed is Listed.NEVER}
-    if listed := [item for item in available if item.value not in unlisted]:
+    listed = [item for item in completions if item.value not in unlisted]
+    if listed:
         return listed
-    # Only unlisted commands fit. Of these, the ones that have subcommands are offered, such as `snapshot`.
-    return [item for item in available if subcommands(item.value)]
+    return [item for item in completions if subcommands(item.value)]
 
 
 def _of_other_engine(command: Any, path: str, *, is_etcd: bool) -> set[str]:
@@ -212,25 +240,25 @@ def _path(ctx: Any) -> str:
     return str(ctx.command_path).partition(" ")[2]
 
 
-def _listed(ctx: Any, *ways: Listed) -> dict[str, str]:
-    """Return the path of each command of a group that is listed in one of `ways`, by the command's name."""
-    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in ways]
-    if is_for_etcd(ctx):
+def _commands_of_kinds(ctx: Any, kinds: Collection[Listed]) -> dict[str, str]:
+    """Return the paths of a group's commands of these kinds, by name. The help for etcd has only those that work there."""
+    paths = [one for one in subcommands(_path(ctx)) if COMMANDS[one].listed in kinds]
+    if help_describes_etcd(ctx):
         paths = [one for one in paths if works_on_etcd(one)]
     return {_name(one): one for one in paths}
 
 
-def is_for_etcd(ctx: Any) -> bool:
+def help_describes_etcd(ctx: Any) -> bool:
     """Whether the help describes etcd. It does if etcd was chosen, unless the command starts nodes of its own."""
     # Without an invocation, the documentation is being generated, and that describes raft_engine.
     if not isinstance(ctx.find_root().obj, Invocation):
         return False
     if has_own_nodes(_path(ctx)):
         return False
-    return _is_etcd_chosen(ctx)
+    return _cluster_is_etcd(ctx)
 
 
-def _is_etcd_chosen(ctx: Any) -> bool:
+def _cluster_is_etcd(ctx: Any) -> bool:
     """Whether the command line, or the current context, is for an etcd cluster."""
     words = ctx.meta.get(_COMMAND_LINE_KEY, ())
     engine = _values_of(("--engine",), words)
@@ -247,9 +275,9 @@ def _is_etcd_chosen(ctx: Any) -> bool:
 
 
 def _etcd_variant(ctx: Any) -> Works:
-    """Return the parts of a command's help that differ on etcd. For raft_engine the result is empty."""
+    """Return the command's entry for etcd, whose texts replace parts of the help. For raft_engine the entry is empty."""
     path = _path(ctx)
-    if not path or not is_for_etcd(ctx):
+    if not path or not help_describes_etcd(ctx):
         return Works()
     return COMMANDS[path].etcd or Works()
 
@@ -265,7 +293,7 @@ def _write_etcd_text(ctx: Any, formatter: Any) -> bool:
     """Write the description of a command on etcd, and return whether the command has a separate description for etcd."""
     path = _path(ctx)
     text = _etcd_variant(ctx).text
-    if is_for_etcd(ctx) and not works_on_etcd(path):
+    if help_describes_etcd(ctx) and not works_on_etcd(path):
         text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
     if text:
         formatter.write_paragraph()
@@ -295,7 +323,7 @@ def _write_parameters(command: Any, ctx: Any, formatter: Any) -> None:
     arguments: Rows = []
     options: Rows = []
     variant = _etcd_variant(ctx)
-    unsupported = unsupported_options(_path(ctx), on_etcd=is_for_etcd(ctx))
+    unsupported = unsupported_options(_path(ctx), on_etcd=help_describes_etcd(ctx))
     for parameter in command.get_params(ctx):
         record = parameter.get_help_record(ctx)
         if record is None or parameter.name in unsupported or not _is_specific_to(command, parameter):
@@ -336,15 +364,16 @@ def _write_section(formatter: Any, title: str, rows: Rows) -> None:
 
 def _write_footer(ctx: Any, formatter: Any) -> None:
     path = _path(ctx)
-    example = example_of(path, on_etcd=is_for_etcd(ctx))
+    example = example_of(path, on_etcd=help_describes_etcd(ctx))
     lines = [f"Example: {example}"] if example else []
     if path:
+        # `explain COMMAND` has a copy of the row of COMMAND, so its `uses` are those of the command that it explains.
         if example and not path.startswith("explain "):
             lines += _further_uses(path)
         lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
     else:
         lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")
-        if is_for_etcd(ctx):
+        if help_describes_etcd(ctx):
             lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
     # The program's own help fills the screen, so only a footer of one line leaves room for an empty line.
     has_room_for_empty_line = bool(path) or len(lines) == 1
@@ -365,7 +394,7 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
     if topic == "json":
         return _JSON_PAGE
     if topic == "commands":
-        _write_commands(root, ctx, formatter, Listed.WITH_SUMMARY, Listed.BY_NAME)
+        _write_commands(root, ctx, formatter, {Listed.BY_NAME, *_summarised(ctx)})
     elif topic == "options":
         formatter.write("Every command accepts these options, before or after its name.\n")
         records = [one.get_help_record(ctx) for one in root.get_params(ctx) if _is_common(one)]

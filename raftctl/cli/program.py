@@ -16,7 +16,7 @@ from raftctl import signals
 from raftctl.advice import Advice, see
 from raftctl.cli import completion
 from raftctl.cli.app import root
-from raftctl.cli.help import is_for_etcd
+from raftctl.cli.help import help_describes_etcd
 from raftctl.cli.other_tools import EQUIVALENTS
 from raftctl.command_table import COMMANDS, PREFERRED, instead_on_etcd, subcommands
 from raftctl.commands.invocation import Invocation
@@ -102,9 +102,9 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     wants_json = not _JSON_WORDS.isdisjoint(arguments)
     if wants_json:
         current.begin(Flags(output=OutputFormat.JSON))  # the line is invalid, but asks for JSON
-    typed = _command_in(arguments)
+    guessed_command = _command_in(arguments)
     if context is None:
-        return _show_usage(current, message, _see_help(typed), arguments)
+        return _show_usage(current, message, _see_help(guessed_command), arguments)
     # Typer reports a group without a subcommand as an error whose message is the group's help.
     if message == context.get_help():
         if not wants_json:
@@ -112,15 +112,20 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
             return ExitCode.USAGE
         message = f"{context.command_path}: a command is missing"
     # If the command does not work on etcd at all, say that instead of correcting its options.
-    if typed and COMMANDS[typed].instead and is_for_etcd(context):
-        refusal = CtlError("not_supported", f"{typed} does not work on etcd", hint=instead_on_etcd(typed))
-        current.session.output.error(refusal)
-        return refusal.exit_code
-    path = context.command_path.partition(" ")[2]  # without the name of the program
-    equivalent = _equivalent(path, message)
+    if guessed_command and COMMANDS[guessed_command].instead and help_describes_etcd(context):
+        return _refuse_on_etcd(current, guessed_command)
+    parsed_command = context.command_path.partition(" ")[2]  # without the name of the program
+    equivalent = _equivalent(parsed_command, message)
     if equivalent is not None:  # drop Typer's guess, which goes by spelling and may name the opposite
         return _show_usage(current, _GUESS.sub("", message), equivalent, arguments)
-    return _show_usage(current, message, _see_help(path), arguments)
+    return _show_usage(current, message, _see_help(parsed_command), arguments)
+
+
+def _refuse_on_etcd(current: Invocation, command: str) -> int:
+    """Print that a command does not work on etcd, and return the exit code."""
+    refusal = CtlError("not_supported", f"{command} does not work on etcd", hint=instead_on_etcd(command))
+    current.session.output.error(refusal)
+    return refusal.exit_code
 
 
 def _show_usage(current: Invocation, message: str, hint: Advice, arguments: Sequence[str]) -> int:
@@ -154,5 +159,6 @@ def _with_user_masked(message: str, arguments: Sequence[str]) -> str:
     """
     for before, word in zip(("", *arguments), arguments, strict=False):
         if before == "--user" or word.startswith("--user="):
+            # The parser may print the word quoted, with escapes, or bare.
             message = message.replace(repr(word), repr(masked(word))).replace(word, masked(word))
     return message

@@ -32,21 +32,22 @@ def _lines(root: Any, context: Any, exit_codes: Iterable[str]) -> Iterator[str]:
                 continue
             if name == "trigger":
                 yield from [f"### {name}", "", "In the following commands, you can omit the word `trigger`.", ""]
-            if name == "explain":
+                yield from _tree(name, command, context)
+            elif name == "explain":
                 yield from _explain(command)
             else:
                 yield from _tree(name, command, context)
 
 
-def _tree(name: str, command: Any, context: Any, of_group: Container[tuple[str, str]] = ()) -> Iterator[str]:
+def _tree(name: str, command: Any, context: Any, already_listed: Container[tuple[str, str]] = ()) -> Iterator[str]:
     """Yield the reference of a command, or of a group. An option that all commands of the group have is listed once.
 
-    `of_group` has the options that the enclosing group has already listed.
+    `already_listed` has the options that the enclosing group has already listed.
     """
     is_mere_group = not COMMANDS[name].function
     is_alias = name in PREFERRED  # it is described under its preferred name
     if not is_mere_group and not is_alias:
-        yield from _command(name, command, context, of_group)
+        yield from _command(name, command, context, already_listed)
     subcommands = getattr(command, "commands", {})
     shared = _shared_options(subcommands.values(), context)
     if shared:
@@ -102,9 +103,9 @@ def _former_names() -> Iterator[str]:
     yield ""
 
 
-def _command(name: str, command: Any, context: Any, of_group: Container[tuple[str, str]]) -> Iterator[str]:
+def _command(name: str, command: Any, context: Any, already_listed: Container[tuple[str, str]]) -> Iterator[str]:
     yield from [f"### {name}", "", command.help.strip(), ""]
-    options = [record for record in help_records(command, context, "option") if record not in of_group]
+    options = [record for record in help_records(command, context, "option") if record not in already_listed]
     if timeout := own_timeout(command):
         options.append(("--timeout TIME", timeout))
     yield from _bullets([*help_records(command, context, "argument"), *options])
@@ -131,7 +132,7 @@ def without_notation(record: tuple[str, str]) -> tuple[str, str]:
 
 
 def help_records(command: Any, context: Any, kind: str, panel: str | None = None) -> list[tuple[str, str]]:
-    """Return the name and the help of each `argument` or `option` in a panel."""
+    """Return the name and the help of each `argument` or `option` in a panel. None means the default panel."""
     records = []
     for parameter in command.get_params(context):
         is_in_panel = getattr(parameter, "rich_help_panel", None) == panel

@@ -50,11 +50,12 @@ def send_to_node(
     named = {**(headers or {}), "x-raft-node": str(node)}
     for _ in range(TRIES_MAX):
         reply = http.send(method, url, body=body, headers=named, wait_s=wait_s, within_s=within_s)
-        answering = reply.headers.get("x-raft-node", str(node))
+        answering = reply.headers.get("x-raft-node", str(node))  # a reply without the header counts as the right node's
         is_refused = reply.status == 409 and code_of(reply) == "other_node"
-        if answering == str(node) and not is_refused:
+        is_from_node = answering == str(node) and not is_refused
+        if is_from_node:
             return reply
-        if method != "GET" and reply.status < 300:
+        if method != "GET" and reply.status < 300:  # only a node before 0.3 carries out a request that names another
             message = f"{method} {url} was meant for node {node}, but node {answering} has carried it out"
             raise CtlError("needs_attention", message, hint=Advice(see("status"), f"then {_HINT}"))
         if method != "GET" and reply.status >= 500:
@@ -89,11 +90,8 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
     Raises:
         CtlError: `other_node` if the address leads to several nodes.
     """
-    search = Search(http, f"{url}/v1/status", 1, is_balancer=is_balancer)
-    # The search is run only to see whether a second node answers.
-    while not search.is_balancer and search.next(str(node)) is not None:
-        pass
-    if search.is_balancer:
+    search = Search(http, f"{url}/v1/status", 1, first_node=node, is_balancer=is_balancer)
+    if search.finds_second_node():
         message = f"{url} leads to several nodes, and a node older than 0.3 might carry out the change that is meant for node {node}"
         raise CtlError("other_node", message, unchanged=True, hint=_HINT)
 
@@ -103,28 +101,37 @@ class Search:
 
     Args:
         nodes: How many nodes are expected behind the URL. More nodes get more tries.
+        first_node: The node that answered at the URL before the search.
         is_balancer: Whether the URL is known to be a balancer. The attribute becomes true once two nodes have answered.
     """
 
-    def __init__(self, http: Http, url: str, nodes: int, *, is_balancer: bool) -> None:
+    def __init__(self, http: Http, url: str, nodes: int, *, first_node: int, is_balancer: bool) -> None:
         self.is_balancer = is_balancer
         self.tries = 0
         self._http = http
         self._url = url
         self._nodes = nodes
+        self._first = str(first_node)
         self._met: set[str] = set()
-        self._time = Deadline(max(http.full_timeout_s, 0.001))
+        self._deadline = Deadline(max(http.full_timeout_s, 0.001))
 
-    def next(self, first: str) -> Reply | CtlError | None:
-        """Return another reply, or None when the search should end. `first` is the node that answered before the search."""
-        if self._time.is_over or self.tries >= self._tries_max():
+    def finds_second_node(self) -> bool:
+        """Search until the URL is known to be a balancer, or the search ends. Return whether it is one."""
+        while not self.is_balancer:
+            if self.next() is None:
+                return False
+        return True
+
+    def next(self) -> Reply | CtlError | None:
+        """Return another reply, or None when the search should end."""
+        if self._deadline.is_over or self.tries >= self._tries_max():
             return None
         self.tries += 1
         try:
             reply = self._http.send("GET", self._url, headers={"connection": "close"}, within_s=self._http.poll_timeout_s)
         except CtlError as error:
             return error
-        self._met |= {first, reply.headers.get("x-raft-node", first)}
+        self._met |= {self._first, reply.headers.get("x-raft-node", self._first)}
         self.is_balancer |= len(self._met) > 1
         return reply
 

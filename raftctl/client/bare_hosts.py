@@ -80,7 +80,7 @@ def _port_of(at_web: Reply | None, at_usual: Reply | None) -> _Port | None:
         return _Port.WEB
     if at_web is None and at_usual is None:
         return None
-    return _Port.USUAL
+    return _Port.USUAL  # also if only some other web server answers: the host is up, and its node may be stopped
 
 
 def _is_of_node(reply: Reply | None) -> bool:

@@ -82,7 +82,7 @@ class HttpClusterClient:
         return self._progress.observe(lambda: self._nodes.observe(full_timeout_for=full_timeout_for))
 
     def stay_with_cluster(self) -> None:
-        """Refuse the cluster's successor from now on, because a plan relies on this cluster's revisions."""
+        """Do not follow the nodes into a new cluster, as after a recovery, because a plan relies on this one's revisions."""
         self._nodes.identity.is_final = True
 
     # -- reads -------------------------------------------------------------------------------------
@@ -174,7 +174,7 @@ class HttpClusterClient:
         return self._act(node, "/v1/trigger/elect", {"pre_vote": pre_vote}, expect, wait_s)
 
     def heartbeat(self, *, wait_s: float) -> models.ActionReply:
-        return self._act(None, "/v1/trigger/heartbeat", {}, None, wait_s)
+        return self._act_on_leader("/v1/trigger/heartbeat", {}, None, wait_s)
 
     def snapshot(self, node: int, *, wait_s: float) -> models.ActionReply:
         return self._act(node, "/v1/trigger/snapshot", {}, None, wait_s)
@@ -183,30 +183,30 @@ class HttpClusterClient:
         return self._act(node, "/v1/trigger/purge-log", {"upto": upto, "strict": strict}, expect, wait_s)
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
-        return self._act(None, "/v1/trigger/transfer-leader", {"to": to}, expect, wait_s)
+        return self._act_on_leader("/v1/trigger/transfer-leader", {"to": to}, expect, wait_s)
 
     def allow_next_revert(self, to: int, *, allow: bool, ttl_s: float, expect: Expect | None) -> models.ActionReply:
         body = {"to": to, "allow": allow, "ttl_ms": round(ttl_s * 1000)}
-        return self._act(None, "/v1/trigger/allow-next-revert", body, expect, 0.0)
+        return self._act_on_leader("/v1/trigger/allow-next-revert", body, expect, 0.0)
 
     # -- members -----------------------------------------------------------------------------------
 
     def add_learner(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
         """Add a learner. Return when the learner has caught up, or after `wait_s`."""
         body = {"id": node, "raft": address.raft, "management": address.management}
-        return self._act(None, "/v1/membership/learners", body, expect, wait_s)
+        return self._act_on_leader("/v1/membership/learners", body, expect, wait_s)
 
     def set_address(self, node: int, address: Address, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
         body = {"id": node, "raft": address.raft, "management": address.management}
-        return self._act(None, "/v1/membership/addresses", body, expect, wait_s)
+        return self._act_on_leader("/v1/membership/addresses", body, expect, wait_s)
 
     def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> models.ActionReply:
         body = {"voters": list(voters), "retain": retain}
-        return self._act(None, "/v1/membership/voters", body, expect, wait_s)
+        return self._act_on_leader("/v1/membership/voters", body, expect, wait_s)
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
         path = f"/v1/membership/{node}?wait={_duration(wait_s)}"
-        return self._call(None, "DELETE", path, models.ActionReply, _expectation(expect), wait_s=wait_s)
+        return self._call_leader("DELETE", path, models.ActionReply, _expectation(expect), wait_s=wait_s)
 
     # -- changes -----------------------------------------------------------------------------------
 
@@ -220,7 +220,7 @@ class HttpClusterClient:
         return decoded(self._send(None, url, "POST", path, body, wait_s), models.ActionReply, url)
 
     def abort_init(self, node: int) -> models.ActionReply:
-        """Have `node` discard its preparation, and that of the members that were prepared with it."""
+        """Undo an unfinished `init` on `node`, and on the members that were prepared for the same `init`."""
         return self._call(node, "POST", "/v1/init", models.ActionReply, {"abort": True})
 
     def set_runtime_config(self, node: int, flags: Mapping[str, bool], *, wait_s: float) -> models.ActionReply:
@@ -232,7 +232,7 @@ class HttpClusterClient:
         if digest:
             body["digest"] = True
         path = f"/v1/barrier?wait={_duration(wait_s)}"
-        return self._call(None, "POST", path, models.BarrierReply, body | _expectation(expect), wait_s=wait_s)
+        return self._call_leader("POST", path, models.BarrierReply, body | _expectation(expect), wait_s=wait_s)
 
     def append_entry(self, *, wait_s: float) -> None:
         self.barrier([], digest=False, expect=None, wait_s=wait_s)
@@ -260,7 +260,7 @@ class HttpClusterClient:
         """
         body = {"confirm_node": node, "confirm_cluster": cluster, "recover_until": recover_until, "reason": reason}
         if expect_run is not None:
-            body["expect_life"] = expect_run
+            body["expect_life"] = expect_run  # the HTTP API calls a run of the engine a life
         return self._call(node, "POST", "/v1/node/wipe", models.WipeReply, body, wait_s=_DISK_WAIT_S)
 
     def restore(self, node: int, *, cluster: str, retired: str) -> models.RestoreReply:
@@ -335,11 +335,15 @@ class HttpClusterClient:
     def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> models.WriteReply:
         headers = {"content-type": "application/octet-stream", "idempotency-key": request_id}
         headers |= _condition(revision, create=create)
-        return decoded(self._try_nodes("PUT", f"/v1/kv/{_escaped(key)}", value, headers), models.WriteReply, "the leader")
+        return decoded(
+            self._send_with_one_retry("PUT", f"/v1/kv/{_escaped(key)}", value, headers), models.WriteReply, "the leader"
+        )
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:
         headers = {"idempotency-key": request_id} | _condition(revision, create=False)
-        return decoded(self._try_nodes("DELETE", f"/v1/kv/{_escaped(key)}", None, headers), models.WriteReply, "the leader")
+        return decoded(
+            self._send_with_one_retry("DELETE", f"/v1/kv/{_escaped(key)}", None, headers), models.WriteReply, "the leader"
+        )
 
     def kv_write_all(self, operations: Sequence[Mapping[str, object]], *, request_id: str) -> models.WriteReply:
         """Carry out all operations atomically, in one log entry.
@@ -350,15 +354,15 @@ class HttpClusterClient:
         """
         headers = {**_JSON, "idempotency-key": request_id}
         body = msgspec.json.encode({"ops": operations})
-        return decoded(self._try_nodes("POST", "/v1/kv", body, headers), models.WriteReply, "the leader")
+        return decoded(self._send_with_one_retry("POST", "/v1/kv", body, headers), models.WriteReply, "the leader")
 
     def kv_delete_prefix(self, prefix: bytes, *, after: bytes, upto_revision: int) -> models.Deletion:
         """Let the leader delete the next keys with a prefix, unless their revision is higher than `upto_revision`."""
         query = urlencode({"prefix": prefix, "after": after, "upto_revision": upto_revision})
-        return decoded(self._try_nodes("DELETE", f"/v1/kv?{query}"), models.Deletion, "the leader")
+        return decoded(self._send_with_one_retry("DELETE", f"/v1/kv?{query}"), models.Deletion, "the leader")
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
-        reply = self._try_nodes("GET", f"/v1/kv/{_escaped(key)}?consistency={consistency}")
+        reply = self._send_with_one_retry("GET", f"/v1/kv/{_escaped(key)}?consistency={consistency}")
         require_success(reply, "the node")
         revision = reply.headers.get("etag", "0").removeprefix("W/").strip('"')  # the tag is `"N"` or `W/"N"`
         return models.Value(reply.body, int(revision or 0))
@@ -367,43 +371,52 @@ class HttpClusterClient:
         """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys` or `count`."""
         path = f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
         if self._asks_for_packed:
-            reply = self._try_nodes("GET", f"{path}&limit={limit}&packed={content}")
+            reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed={content}")
             is_format_unknown = reply.status == 400 and code_of(reply) == "unknown_parameter"
             if not is_format_unknown:
                 return key_page(reply)
             self._asks_for_packed = False
-        return key_page(self._try_nodes("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
+        return key_page(self._send_with_one_retry("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
 
-    def _try_nodes(
+    def _send_with_one_retry(
         self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> Reply:
         """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
 
         The first try can miss the node in three ways:
 
-        - The node was too slow for its probe. The second try gives it the full timeout.
-        - A balancer chose another node. The second try names the leader.
         - The nodes have begun a new cluster. The second try is for that cluster.
+        - A balancer chose another node. The second try names the leader.
+        - The node was too slow for its probe. The second try gives it the full timeout.
+
+        In the first two cases, a poll between the tries finds the cluster or the leader.
 
         The second try is safe, because no node has carried out the request: each node has either refused it
         or was not reached.
         """
         self._nodes.learn_cluster()
-        silent_before = set(self._nodes.known.unanswered)
+        silent_before = set(self._nodes.history.unanswered)
         cluster_id = self._nodes.identity.id
         try:
-            reply = self._try_each(method, path, body, headers)
-            is_refused = reply.status == 421 or cannot_serve(reply)
-            balancer_may_have_missed = is_refused and self._nodes.may_hide_nodes()
-            if not balancer_may_have_missed:
+            reply = self._send_to_first_able_node(method, path, body, headers)
+            if self._is_final_reply(reply):
                 return reply
         except CtlError as error:
-            if not self._is_worth_second_try(error, cluster_id, silent_before):
+            is_prepared = self._prepare_second_try(error, cluster_id, silent_before)
+            if not is_prepared:
                 raise
-        return self._try_each(method, path, body, headers)
+        return self._send_to_first_able_node(method, path, body, headers)
 
-    def _is_worth_second_try(self, error: CtlError, cluster_id: str, silent_before: set[str]) -> bool:
-        """Return whether a request that no node has served may succeed now. This may poll the nodes.
+    def _is_final_reply(self, reply: Reply) -> bool:
+        """Return whether a second try would not help. After a refusal, this may poll the nodes to look for a balancer."""
+        is_refused = reply.status == 421 or cannot_serve(reply)
+        if not is_refused:
+            return True
+        may_be_behind_balancer = self._nodes.poll_for_balancer()
+        return not may_be_behind_balancer
+
+    def _prepare_second_try(self, error: CtlError, cluster_id: str, silent_before: set[str]) -> bool:
+        """Poll the nodes if that may help a request that no node has served. Return whether it may succeed now.
 
         Args:
             cluster_id: The cluster that the first try was for.
@@ -412,13 +425,17 @@ class HttpClusterClient:
         nodes = self._nodes
         if error.code not in {"other_cluster", "unreachable"}:
             return False
-        if error.code == "other_cluster" or nodes.identity.has_refused:
+        has_met_other_cluster = error.code == "other_cluster" or nodes.identity.has_refused
+        if has_met_other_cluster:
             nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
             return nodes.identity.id != cluster_id
-        may_be_slow = nodes.may_wait and bool(nodes.known.unanswered - silent_before)
-        return nodes.may_hide_nodes() or may_be_slow
+        may_be_slow = nodes.may_wait and bool(nodes.history.unanswered - silent_before)
+        may_be_behind_balancer = nodes.poll_for_balancer()  # this also finds the leader for the second try
+        return may_be_behind_balancer or may_be_slow
 
-    def _try_each(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None) -> Reply:
+    def _send_to_first_able_node(
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
+    ) -> Reply:
         """Send a request to the first endpoint or member that can serve it, and follow one redirect to the leader.
 
         A node that is unreachable, knows no leader or does not participate has done nothing, so the next node
@@ -429,8 +446,9 @@ class HttpClusterClient:
         refuses like any other node. All other reads stay with the endpoints that the operator chose.
         """
         urls = self._candidates(needs_leader=_needs_leader(method, path))
-        selector = EndpointSelector(urls, self._nodes.known, self._probe)
-        is_unprobed_change = method != "GET" and len(urls) == 1  # a single endpoint is not probed
+        selector = EndpointSelector(urls, self._nodes.history, self._probe)
+        # The probe checks a node's cluster. A single endpoint gets no probe, so it is checked here before a change.
+        is_unprobed_change = method != "GET" and len(urls) == 1
         refusal_to_report: Reply | None = None
         while (url := selector.next()) is not None:
             if is_unprobed_change:
@@ -444,10 +462,10 @@ class HttpClusterClient:
                 continue
             if reply.status == 421:
                 leader_url = self._nodes.leader_of(reply, url)
-                selector.reach(leader_url)
+                selector.reach(leader_url)  # raises if the leader is known to be silent, or fails its probe
                 return self._send_and_record(method, leader_url, path, body, headers)
             if _is_unconfirmed_read(method, reply):
-                self._nodes.known.move_to_end(url)
+                self._nodes.history.move_to_end(url)
                 refusal_to_report = reply
             elif cannot_serve(reply):
                 refusal_to_report = _more_informative(refusal_to_report, reply)
@@ -468,9 +486,9 @@ class HttpClusterClient:
     def _candidates(self, *, needs_leader: bool) -> list[str]:
         """Return the URLs to try: the endpoints, then the members. With `needs_leader`, the leader comes first."""
         nodes = self._nodes
-        urls = [url for url in dict.fromkeys([*nodes.known.order, *nodes.urls.values()]) if url not in nodes.strangers]
+        urls = [url for url in dict.fromkeys([*nodes.history.order, *nodes.urls.values()]) if url not in nodes.strangers]
         if needs_leader:
-            urls.sort(key=lambda url: url != nodes.known.leader)
+            urls.sort(key=lambda url: url != nodes.history.leader)
         return urls
 
     def _send_and_record(
@@ -482,18 +500,18 @@ class HttpClusterClient:
         try:
             reply = send(method, url + path, body=body, headers=headers)
         except CtlError:
-            self._nodes.known.note(url, is_silent=True)
+            self._nodes.history.note(url, is_silent=True)
             raise
         if _needs_leader(method, path):
             has_failed = reply.status == 421 or reply.status >= 500 or cannot_serve(reply)
-            self._nodes.known.leader = None if has_failed else url
+            self._nodes.history.leader = None if has_failed else url
         return require_endpoint(require_explanation(reply, method, url), method, url, path)
 
     def _probe(self, url: str) -> CtlError | None:
         """Return why a node cannot be used, or None if it can. A node that did not answer before gets the
         full request timeout.
         """
-        within_s = self._http.full_timeout_s if url in self._nodes.known.unanswered else self._http.poll_timeout_s
+        within_s = self._http.full_timeout_s if url in self._nodes.history.unanswered else self._http.poll_timeout_s
         reply = self._nodes.get(url + "/livez", within_s=within_s)
         if isinstance(reply, CtlError):
             return reply
@@ -502,16 +520,22 @@ class HttpClusterClient:
     # -- one request -------------------------------------------------------------------------------
 
     def _act(
-        self, node: int | None, path: str, body: Mapping[str, object], expect: Expect | None, wait_s: float
+        self, node: int, path: str, body: Mapping[str, object], expect: Expect | None, wait_s: float
     ) -> models.ActionReply:
-        """Send a change to `node`, or to the leader if `node` is None."""
-        if wait_s > 0:
-            path = f"{path}?wait={_duration(wait_s)}"
-        return self._call(node, "POST", path, models.ActionReply, {**body, **_expectation(expect)}, wait_s=wait_s)
+        """Send a change to `node`."""
+        full_body = {**body, **_expectation(expect)}
+        return self._call(node, "POST", _with_wait(path, wait_s), models.ActionReply, full_body, wait_s=wait_s)
+
+    def _act_on_leader(
+        self, path: str, body: Mapping[str, object], expect: Expect | None, wait_s: float
+    ) -> models.ActionReply:
+        """Send a change to the leader."""
+        full_body = {**body, **_expectation(expect)}
+        return self._call_leader("POST", _with_wait(path, wait_s), models.ActionReply, full_body, wait_s=wait_s)
 
     def _call(
         self,
-        node: int | None,
+        node: int,
         method: str,
         path: str,
         kind: type[T],
@@ -519,11 +543,15 @@ class HttpClusterClient:
         *,
         wait_s: float = 0.0,
     ) -> T:
-        """Return the decoded reply of `node`. If `node` is None, ask the leader, and follow one redirect."""
+        """Return the decoded reply of `node`."""
+        url = self._nodes.url_of(node) if method == "GET" else self._nodes.url_to_change(node)
+        return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
+
+    def _call_leader(
+        self, method: str, path: str, kind: type[T], body: Mapping[str, object] | None = None, *, wait_s: float = 0.0
+    ) -> T:
+        """Return the decoded reply of the leader. One redirect is followed."""
         nodes = self._nodes
-        if node is not None:
-            url = nodes.url_of(node) if method == "GET" else nodes.url_to_change(node)
-            return decoded(self._send(node, url, method, path, body, wait_s), kind, url)
         # Both `url_of` and `leader_of` may learn of another leader, so each request looks the leader up again.
         url = nodes.url_of(nodes.leader())
         reply = self._send(nodes.leader(), url, method, path, body, wait_s)
@@ -563,11 +591,12 @@ def _no_answer(errors: Sequence[CtlError]) -> CtlError:
     """Return the one error to report for a request that no node has answered, given the error of each URL."""
     if len(errors) == 1:
         return errors[0]
-    if all(isinstance(error, NoTimeLeftError) or error.code == "other_cluster" for error in errors):
-        return errors[0]  # no node was silent
-    for error in errors:
-        if isinstance(error, NoTimeLeftError):
-            return error  # the node that had no time may be healthy, so "no node answers" would be wrong
+    without_time = [error for error in errors if isinstance(error, NoTimeLeftError)]
+    of_silent_nodes = [error for error in errors if not isinstance(error, NoTimeLeftError) and error.code != "other_cluster"]
+    if not of_silent_nodes:
+        return errors[0]
+    if without_time:
+        return without_time[0]  # that node may be healthy, so "no node answers" would be wrong
     return no_node_answers([(error.message, error.hint) for error in errors], check_with=Command("status"))
 
 
@@ -577,6 +606,10 @@ def _unix_time(date: str) -> float | None:
         return float(calendar.timegm(time.strptime(date, "%a, %d %b %Y %H:%M:%S GMT")))
     except ValueError:
         return None
+
+
+def _with_wait(path: str, wait_s: float) -> str:
+    return f"{path}?wait={_duration(wait_s)}" if wait_s > 0 else path
 
 
 def _expectation(expect: Expect | None) -> dict[str, object]:

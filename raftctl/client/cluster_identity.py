@@ -63,7 +63,12 @@ class ClusterIdentity:
         self.is_final = self._is_named
         """Whether not even a successor may take the place of the cluster."""
         self.has_refused = False
-        """Whether a node of another cluster has answered. That cluster may be the successor of the expected cluster."""
+        """Whether `refusal` has rejected a node of another cluster, which may be the successor of the expected cluster."""
+
+    @property
+    def _is_divided(self) -> bool:
+        """Whether no cluster has a majority of the endpoints. `id` is then provisional, and is not remembered."""
+        return bool(self._division)
 
     def must_be_learned(self, endpoints: int) -> bool:
         """Return whether the cluster's id must be determined before a request is sent.
@@ -80,7 +85,7 @@ class ClusterIdentity:
 
         Args:
             statuses: The status at each URL.
-            is_sure: Whether to remember the cluster beyond this process.
+            is_sure: Whether the statuses are reliable enough to remember the cluster beyond this process.
         """
         formed = formed_and_valid(statuses)
         if not formed or self.is_final:
@@ -91,7 +96,7 @@ class ClusterIdentity:
             if not may_choose:
                 return
             self._choose_by_majority(formed)
-        if not self._division:
+        if not self._is_divided:
             of_this_cluster = {url: status for url, status in formed.items() if status.cluster_id == self.id}
             self._remember(of_this_cluster, is_sure=is_sure)
 
@@ -191,7 +196,7 @@ class ClusterIdentity:
         Raises:
             CtlError: The endpoints belong to several clusters, and nothing says which cluster to use.
         """
-        if self._division:
+        if self._is_divided:
             message = f"the endpoints belong to different clusters: {self._division}; nothing was sent"
             raise CtlError("other_cluster", message, hint="name endpoints of one cluster only: -e URL, or in the context")
 

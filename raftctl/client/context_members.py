@@ -28,11 +28,11 @@ def follow_members(context: str, before: Mapping[str, str], after: Mapping[str, 
     from raftctl.config.editing import change_context  # noqa: PLC0415 (loads tomlkit)
 
     entry = read_config().contexts.get(context)
-    if entry is not None and after and _following(entry, before, after) != entry:
-        change_context(context, lambda current: _following(current, before, after))
+    if entry is not None and after and _with_new_addresses(entry, before, after) != entry:
+        change_context(context, lambda current: _with_new_addresses(current, before, after))
 
 
-def context_with(settings: Settings) -> str | None:
+def context_with_credentials(settings: Settings) -> str | None:
     """Return a context that has credentials and one of the `--endpoint` URLs, if the command was given no credentials."""
     flags = settings.flags
     if not flags.endpoint or flags.context or flags.cert or flags.token_file:
@@ -46,15 +46,15 @@ def context_with(settings: Settings) -> str | None:
     return None
 
 
-def _following(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, str]) -> ContextEntry:
+def _with_new_addresses(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, str]) -> ContextEntry:
     """Return the context with the members' new addresses in place of the addresses that they had before a change.
 
-    Other endpoints stay, such as a balancer. A context that names no member directly gets no member
-    addresses.
+    An *endpoint* is an item of the context, and may hold several URLs. URLs are compared by their *address*, which
+    is the host and the port. Other endpoints stay, such as a balancer. A context that names no member directly gets
+    no member addresses.
     """
     old_addresses = _addresses(old.values())
     new_addresses = _addresses(new.values())
-    # One endpoint of a context may hold several URLs.
     addresses_of = {endpoint: _addresses(urls_in(endpoint)) for endpoint in entry.endpoints}
     in_context = {address for addresses in addresses_of.values() for address in addresses}
     if in_context.isdisjoint(old_addresses | new_addresses):
@@ -63,8 +63,8 @@ def _following(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, st
     kept = [endpoint for endpoint, addresses in addresses_of.items() if not addresses.issubset(given_up)]
     changed_urls = [url for node, url in new.items() if url != old.get(node)]
     added = [url for url in changed_urls if url and host_and_port(url) not in in_context]
-    endpoints = kept + added
-    return msgspec.structs.replace(entry, endpoints=tuple(endpoints or new.values()))
+    endpoints = [*kept, *added] or [*new.values()]  # never leave a context without endpoints
+    return msgspec.structs.replace(entry, endpoints=tuple(endpoints))
 
 
 def _addresses(urls: Iterable[str]) -> set[tuple[str, int] | None]:

@@ -13,7 +13,7 @@ So `Discovery.observe` polls in rounds:
 2. Replies of another cluster become errors, and members that only such a reply named are dropped
    (`_of_one_cluster`). If that changes the expected cluster, the poll starts again.
 3. If no member answers at its own URL, the endpoints may be balancers. Each endpoint is asked repeatedly
-   until it has led to every member (`_through_balancers`).
+   until it has led to every member (`_add_answers_behind_balancers`).
 4. If the leader that the other nodes name does not answer, those nodes are asked again, because an election
    may have ended meanwhile.
 5. The leader and the nodes that the command acts on get the full timeout. Only for these nodes can a slow
@@ -54,6 +54,23 @@ Answer = tuple[NodeStatus, Mapping[str, object]] | tuple[CtlError, None]
 _STATUS: Final = "/v1/status"
 
 
+class _Poll(msgspec.Struct):
+    """A poll whose members are known. Rounds 4 and 5 change only `answers`.
+
+    Attributes:
+        answers: The answer of each URL.
+        balancer_by_home: For each member that was found behind a balancer, the endpoint that led to it.
+        members: The members of the latest membership.
+        missing_id_by_home: The members that had not answered by the end of round 3. If one answers later, its
+            entry is ignored.
+    """
+
+    answers: dict[str, Answer]
+    balancer_by_home: Mapping[str, str]
+    members: Mapping[int, Address]
+    missing_id_by_home: Mapping[str, int]
+
+
 class Discovery:
     """The URLs of the nodes, and the leader, according to the last poll. Not thread-safe."""
 
@@ -63,26 +80,26 @@ class Discovery:
         http.cluster = identity.id
         self.strangers: dict[str, CtlError] = {}
         """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
-        self.endpoints = [http.as_asked(endpoint.rstrip("/")) for endpoint in endpoints]
+        self.endpoints = [http.with_scheme_in_use(endpoint.rstrip("/")) for endpoint in endpoints]
         self._trusted_addresses = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
         """The hosts and ports of the endpoints and the members. A redirect is followed only to these."""
         self.urls: dict[int, str] = {}
-        self._homes: dict[int, str] = {}
+        self._home_by_id: dict[int, str] = {}
         """The members' own URLs. `urls` may instead list a node under an endpoint that led to the node."""
         self._is_at: dict[tuple[int, str], bool] = {}
         """Whether a node has answered at a URL, for each pair that was tried."""
         self.balancers: set[str] = set()
         """Endpoints at which several nodes have answered."""
         self._closed: dict[str, CtlError] = {}
-        """The error at each member URL that does not answer although the member answers through a balancer.
+        """The error of each status URL at a silent home whose member answers through a balancer.
 
-        These URLs are not polled again.
+        `get` returns this error without sending a request.
         """
         self._leader: int | None = None
         self._has_polled = False
         self._has_old_nodes = False
         """Whether any node is too old to refuse a request that is addressed to another node."""
-        self.known = EndpointHistory(self.endpoints)
+        self.history = EndpointHistory(self.endpoints)
         """Which endpoints answer, for requests that any node can serve."""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
@@ -97,34 +114,13 @@ class Discovery:
 
         earlier_id = self.identity.id
         answers = self._of_one_cluster(answers)
-        # The members of the wrong cluster may have been polled, if another cluster was expected or has answered.
-        has_cluster_changed = self.identity.id != earlier_id
-        if has_cluster_changed and (earlier_id or self.strangers):
+        if self._may_have_polled_other_cluster(earlier_id):
             return self.observe(full_timeout_for=full_timeout_for)
 
-        via = self._through_balancers(answers)
-        members = _members(answers.values())
-        self._trust_addresses_of(members)
-        homes = _ids_by_url(members)
-        answering_ids = _answering_ids(answers.values())
-        missing = {url: node for url, node in homes.items() if node not in answering_ids}
-        # A member that has answered at another URL need not answer at its own.
-        optional_homes = [url for url in homes if url not in missing and url not in self.endpoints]
-        answers = _without_silent(answers, among=optional_homes)
-
-        if self._http.has_time and _silent_leader(answers, members) is not None:
-            answers = self._of_one_cluster(answers | self._ask_again(answers, via))  # by now another node may lead
-
-        if self.may_wait:
-            slow = self._worth_waiting_for(answers, members, missing, full_timeout_for)
-            answers |= self._ask_all(slow, self._http.full_timeout_s)
-
-        answers = self._of_one_cluster(answers)
-        reports = _reports(answers, missing, members, via)
-        observed = Observation(nodes=tuple(reports), balancers=tuple(sorted(self.balancers)))
-        self._remember(observed)
-        self._note_who_answers(answers, via)
-        return observed
+        poll = self._locate_members(answers)
+        self._ask_again_if_leader_is_silent(poll)
+        self._wait_for_slow_nodes(poll, full_timeout_for)
+        return self._conclude(poll)
 
     def _ask_until_any_answers(self, *, is_thorough: bool) -> dict[str, Answer]:
         """Poll with the short timeout, and then with the full one if no node answers. A thorough poll skips the first."""
@@ -135,72 +131,107 @@ class Discovery:
             return self._ask_each(self._http.full_timeout_s)
         return answers
 
-    def _ask_again(self, answers: Mapping[str, Answer], via: Container[str]) -> dict[str, Answer]:
-        """Return new answers of the nodes that have answered directly.
+    def _may_have_polled_other_cluster(self, earlier_id: str) -> bool:
+        """Return whether round 1 may have asked the members of another cluster than the one that is now expected."""
+        if self.identity.id == earlier_id:
+            return False
+        is_first_contact_with_one_cluster = not earlier_id and not self.strangers
+        return not is_first_contact_with_one_cluster
+
+    def _locate_members(self, answers: dict[str, Answer]) -> _Poll:
+        """Search behind balancers (round 3), which adds to `answers`. Then work out which members are missing."""
+        self._add_answer_that_names_leader(answers)
+        balancer_by_home = self._add_answers_behind_balancers(answers)
+        members = _members(answers.values())
+        self._trust_addresses_of(members)
+
+        id_by_home = _ids_by_url(members)
+        answering_ids = _answering_ids(answers.values())
+        missing_id_by_home = {home: node for home, node in id_by_home.items() if node not in answering_ids}
+        # A member that has answered at another URL need not answer at its own.
+        optional_homes = [home for home in id_by_home if home not in missing_id_by_home and home not in self.endpoints]
+        return _Poll(_without_silent(answers, among=optional_homes), balancer_by_home, members, missing_id_by_home)
+
+    def _ask_again_if_leader_is_silent(self, poll: _Poll) -> None:
+        """Renew the answers of the nodes that have answered directly, because another node may lead by now (round 4).
 
         The reply of a different node behind a balancer is left out, because it would replace the first node's reply.
         """
-        direct = [url for url, answer in answers.items() if not _is_silent(answer) and url not in via]
+        if not self._http.has_time or _silent_leader(poll.answers, poll.members) is None:
+            return
+        direct = [url for url, answer in poll.answers.items() if not _is_silent(answer) and url not in poll.balancer_by_home]
         again = self._ask_all(direct, self._http.poll_timeout_s)
-        return {url: answer for url, answer in again.items() if not _are_of_different_nodes(answers[url], answer)}
+        renewed = {url: answer for url, answer in again.items() if not _are_of_different_nodes(poll.answers[url], answer)}
+        poll.answers = self._of_one_cluster(poll.answers | renewed)
 
-    def _worth_waiting_for(
-        self,
-        answers: Mapping[str, Answer],
-        members: Mapping[int, Address],
-        missing: Mapping[str, int],
-        full_timeout_for: Container[int],
-    ) -> list[str]:
-        """Return the silent URLs that still get the full timeout. `missing` has the id of each silent member by URL."""
-        leader_url = _silent_leader(answers, members)
-        silent = [url for url, answer in answers.items() if _is_silent(answer)]
-        if full_timeout_for is ALL_NODES:  # the endpoints have had the full timeout already
+    def _wait_for_slow_nodes(self, poll: _Poll, full_timeout_for: Container[int]) -> None:
+        """Ask the leader and the nodes in `full_timeout_for` with the full timeout, if they are silent (round 5)."""
+        if not self.may_wait:
+            return
+        leader_url = _silent_leader(poll.answers, poll.members)
+        silent = [url for url, answer in poll.answers.items() if _is_silent(answer)]
+        if full_timeout_for is ALL_NODES:  # the endpoints have had the full timeout in round 1
             silent = [url for url in silent if url not in self.endpoints]
-        return [url for url in silent if url == leader_url or missing.get(url, 0) in full_timeout_for]
+        # A URL without a known node id counts as node 0, which `ALL_NODES` includes.
+        slow = [url for url in silent if url == leader_url or poll.missing_id_by_home.get(url, 0) in full_timeout_for]
+        poll.answers |= self._ask_all(slow, self._http.full_timeout_s)
 
-    def _note_who_answers(self, answers: Mapping[str, Answer], via: Container[str]) -> None:
+    def _conclude(self, poll: _Poll) -> Observation:
+        """Return the result of a poll, and keep what later requests need of it."""
+        answers = self._of_one_cluster(poll.answers)  # a slow node may have turned out to be a stranger
+        reports = _reports(answers, poll.missing_id_by_home, poll.members, poll.balancer_by_home)
+        observed = Observation(nodes=tuple(reports), balancers=tuple(sorted(self.balancers)))
+        self._remember(observed)
         for url, answer in answers.items():
             status, _raw = answer
-            if not isinstance(status, NoTimeLeftError) and url not in via:
-                self.known.note(url, is_silent=_is_silent(answer))
+            if not isinstance(status, NoTimeLeftError) and url not in poll.balancer_by_home:
+                self.history.note(url, is_silent=_is_silent(answer))
+        return observed
 
-    def _through_balancers(self, answers: dict[str, Answer]) -> dict[str, str]:
+    def _add_answers_behind_balancers(self, answers: dict[str, Answer]) -> dict[str, str]:
         """Search behind the endpoints for members, if no member answers at its own URL.
 
         Each answer that is found is stored in `answers` under the member's own URL. The result maps that URL
         to the endpoint that led to the member.
         """
-        self._ask_for_informed_node(answers)
         statuses = _statuses(answers)
         if not statuses:
             self._closed.clear()
             return {}
-        homes = _ids_by_url(_members(answers.values()))
-        if any(url in homes for url in statuses):
+        id_by_home = _ids_by_url(_members(answers.values()))
+        if any(url in id_by_home for url in statuses):
             return {}
 
         answering_ids = _answering_ids(answers.values())
         silent = {url for url, answer in answers.items() if _is_silent(answer)}
-        missing = {node: url for url, node in homes.items() if node not in answering_ids and url in silent}
-        via: dict[str, str] = {}
+        missing_home_by_id = {
+            node: home for home, node in id_by_home.items() if node not in answering_ids and home in silent
+        }
+        balancer_by_home: dict[str, str] = {}
         for endpoint, first in statuses.items():
-            search = Search(self._http, endpoint + _STATUS, len(homes), is_balancer=endpoint in self.balancers)
-            for node, answer in self._find_members(search, endpoint, first, wanted=missing).items():
-                home = missing.pop(node)
+            search = Search(
+                self._http,
+                endpoint + _STATUS,
+                len(id_by_home),
+                first_node=first.node_id,
+                is_balancer=endpoint in self.balancers,
+            )
+            for node, answer in self._find_members(search, endpoint, first, wanted=missing_home_by_id).items():
+                home = missing_home_by_id.pop(node)
                 self._closed[home + _STATUS] = _error_of(answers[home])
                 answers[home] = answer
-                via[home] = endpoint
+                balancer_by_home[home] = endpoint
             if search.is_balancer:
                 self.balancers.add(endpoint)
-                for home in missing.values():
+                for home in missing_home_by_id.values():
                     answers[home] = _not_found_behind(endpoint, search.tries, answers[home])
-        return via
+        return balancer_by_home
 
     def _find_members(self, search: Search, endpoint: str, first: NodeStatus, wanted: Iterable[int]) -> dict[int, Answer]:
         """Return the answer of each wanted member that the endpoint leads to. `first` is the endpoint's first answer."""
         still_wanted = set(wanted)
         found: dict[int, Answer] = {}
-        while still_wanted and (reply := search.next(str(first.node_id))) is not None:
+        while still_wanted and (reply := search.next()) is not None:
             answer = self._answer(reply, endpoint)
             status, _raw = answer
             if isinstance(status, NodeStatus) and status.cluster == first.cluster and status.node_id in still_wanted:
@@ -208,7 +239,7 @@ class Discovery:
                 found[status.node_id] = answer
         return found
 
-    def _ask_for_informed_node(self, answers: dict[str, Answer]) -> None:
+    def _add_answer_that_names_leader(self, answers: dict[str, Answer]) -> None:
         """If no node that answered knows a leader, search behind the endpoints for a node that knows one.
 
         A balancer may also lead to blank and removed nodes, which do not know the members. A better answer
@@ -220,13 +251,20 @@ class Discovery:
         for endpoint, first in statuses.items():
             may_be_balancer = endpoint in self.endpoints and not _names_address(first, endpoint)
             if may_be_balancer:
-                self._search_for_informed_node(endpoint, first, answers)
+                self._search_for_node_that_knows_leader(endpoint, first, answers)
 
-    def _search_for_informed_node(self, endpoint: str, first: NodeStatus, answers: dict[str, Answer]) -> None:
-        """Search behind one endpoint, whose first answer was `first`, and store what is found in `answers`."""
-        search = Search(self._http, endpoint + _STATUS, nodes=1, is_balancer=endpoint in self.balancers)
+    def _search_for_node_that_knows_leader(self, endpoint: str, first: NodeStatus, answers: dict[str, Answer]) -> None:
+        """Ask an endpoint again until it leads to a node that knows a leader. `first` is its first answer.
+
+        `answers` keeps the endpoint's answer with the newest membership. So a node with an older membership does
+        not end the search, even if it names a leader.
+        """
+        # The number of nodes behind the endpoint is unknown. `Search` allows more tries as it meets more nodes.
+        search = Search(
+            self._http, endpoint + _STATUS, nodes=1, first_node=first.node_id, is_balancer=endpoint in self.balancers
+        )
         best = first
-        while not _knows_leader(best) and (reply := search.next(str(first.node_id))) is not None:
+        while not _knows_leader(best) and (reply := search.next()) is not None:
             answer = self._answer(reply, endpoint)
             status, _raw = answer
             if isinstance(status, CtlError) or status.cluster != best.cluster:
@@ -236,21 +274,26 @@ class Discovery:
                 answers[endpoint] = answer
         if search.is_balancer:
             self.balancers.add(endpoint)
-        if search.tries:
-            homes = _ids_by_url(best.membership.nodes)
-            unasked = [url for url, node in homes.items() if url not in answers and node != best.node_id]
-            answers |= self._ask_all(unasked, self._http.poll_timeout_s)
+        has_asked_again = search.tries > 0
+        if has_asked_again:
+            answers |= self._ask_members_named_by(best, already_asked=answers)
 
-    def may_hide_nodes(self) -> bool:
+    def _ask_members_named_by(self, status: NodeStatus, *, already_asked: Container[str]) -> dict[str, Answer]:
+        """Return the answers of the other members in a node's membership, at the homes that were not asked yet."""
+        id_by_home = _ids_by_url(status.membership.nodes)
+        unasked = [home for home, node in id_by_home.items() if home not in already_asked and node != status.node_id]
+        return self._ask_all(unasked, self._http.poll_timeout_s)
+
+    def poll_for_balancer(self) -> bool:
         """Return whether an endpoint that answers is not a member's own URL, and so may be a balancer.
 
         This polls the nodes again, unless an earlier poll has found no balancer or no time is left.
         """
         has_no_balancer = self._has_polled and not self.balancers
-        if has_no_balancer or not self.known.answered or not self._http.has_time:
+        if has_no_balancer or not self.history.answered or not self._http.has_time:
             return False
         self.observe()
-        return bool(self._homes) and any(url not in self._homes.values() for url in self.known.answered)
+        return bool(self._home_by_id) and any(url not in self._home_by_id.values() for url in self.history.answered)
 
     def leader_behind(self, url: str) -> int | None:
         """Return the leader, if `url` is a balancer."""
@@ -295,11 +338,11 @@ class Discovery:
     def _note_who_was_quick(self, statuses: Mapping[str, NodeStatus]) -> None:
         for url in self.endpoints:
             if url in statuses:
-                self.known.note(url, is_silent=False)
+                self.history.note(url, is_silent=False)
             elif statuses:
-                self.known.move_to_end(url)  # it was not awaited, so it may only be slower
+                self.history.move_to_end(url)  # it was not awaited, so it may only be slower
             else:
-                self.known.note(url, is_silent=True)
+                self.history.note(url, is_silent=True)
 
     def _ask_until_majority(self) -> tuple[dict[str, NodeStatus], bool]:
         """Return the statuses of the quickest endpoints, and whether most endpoints have reported the same cluster."""
@@ -374,18 +417,21 @@ class Discovery:
         """Return the endpoints, and the home of each member that has not answered anywhere so far."""
         own_answers = _reject_foreign(answers, self.identity.meant).values()
         answering_ids = _answering_ids(own_answers)
-        homes: Mapping[str, int] = _ids_by_url(_members(own_answers))
-        if answering_ids and not homes:
+        id_by_home: Mapping[str, int] = _ids_by_url(_members(own_answers))
+        if answering_ids and not id_by_home:
             # Nodes that know no members may have lost their disks, so try the members that were known earlier.
-            homes = self.identity.former_members
-        return [*self.endpoints, *_homes_of_others(homes, answering_ids)]
+            id_by_home = self.identity.former_members
+        return [*self.endpoints, *_homes_of_unheard_members(id_by_home, answering_ids)]
 
     def _urls_to_report(self, answers: Mapping[str, Answer]) -> set[str]:
-        """Return the endpoints and the members' homes, except a home without a status whose member has answered elsewhere."""
+        """Return the URLs that get a row.
+
+        These are each endpoint, each home that gave a status, and the home of each member that answered nowhere.
+        """
         own_answers = _reject_foreign(answers, self.identity.meant).values()
-        homes = _ids_by_url(_members(own_answers))
-        homes_with_status = homes.keys() & _statuses(answers).keys()
-        return {*self.endpoints, *homes_with_status, *_homes_of_others(homes, _answering_ids(own_answers))}
+        id_by_home = _ids_by_url(_members(own_answers))
+        homes_with_status = id_by_home.keys() & _statuses(answers).keys()
+        return {*self.endpoints, *homes_with_status, *_homes_of_unheard_members(id_by_home, _answering_ids(own_answers))}
 
     @property
     def may_wait(self) -> bool:
@@ -420,13 +466,13 @@ class Discovery:
             status = converted(raw, NodeStatus, url)
         except CtlError as error:
             return error, None
-        return self._as_asked(status), raw
+        return self._with_schemes_in_use(status), raw
 
-    def _as_asked(self, status: NodeStatus) -> NodeStatus:
+    def _with_schemes_in_use(self, status: NodeStatus) -> NodeStatus:
         """Return the status with `https` in its management URLs, if this client always uses TLS."""
 
         def address(one: Address) -> Address:
-            return msgspec.structs.replace(one, management=self._http.as_asked(one.management))
+            return msgspec.structs.replace(one, management=self._http.with_scheme_in_use(one.management))
 
         if not self._http.tls.always:
             return status
@@ -439,14 +485,14 @@ class Discovery:
         self.urls = {
             node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
         }
-        self._homes = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
+        self._home_by_id = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
         # If only balancers lead to the members, a silent member will return behind them too.
         answering_urls = {node.management for node in observed.nodes if node.status}
         if answering_urls and answering_urls <= self.balancers:
             any_balancer = min(answering_urls)
-            self.urls |= {node: any_balancer for node in self._homes if observed.status(node) is None}
+            self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
         self._leader = observed.leader_id
-        self.known.leader = self.urls.get(self._leader or 0)
+        self.history.leader = self.urls.get(self._leader or 0)
         self._has_polled = True
         self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
@@ -474,7 +520,7 @@ class Discovery:
             self._trust_addresses_of(_members(answers.values()))
         if not self._is_trusted(leader.management):
             self.observe()
-        url = self.urls.get(leader.id, self._http.as_asked(leader.management or ""))
+        url = self.urls.get(leader.id, self._http.with_scheme_in_use(leader.management or ""))
         if not self._is_trusted(url):
             raise CtlError(
                 "not_leader",
@@ -500,7 +546,7 @@ class Discovery:
     def url_to_change(self, node: int) -> str:
         """Return the URL of a node, as `url_of` does, for a change that no other node may carry out."""
         url = self.url_of(node)
-        if self._has_old_nodes and url != self._homes.get(node):
+        if self._has_old_nodes and url != self._home_by_id.get(node):
             check_is_safe(self._http, node, url, is_balancer=url in self.balancers)
         return url
 
@@ -508,7 +554,7 @@ class Discovery:
         """Return the member's own URL if the node answers there, else `url`, which may be a
         balancer.
         """
-        home = self._homes.get(node)
+        home = self._home_by_id.get(node)
         if not home or home == url:
             return url
         if (node, home) not in self._is_at:
@@ -592,9 +638,9 @@ def _answering_ids(answers: Iterable[Answer]) -> set[int]:
     return {status.node_id for status, _raw in answers if not isinstance(status, CtlError)}
 
 
-def _homes_of_others(homes: Mapping[str, int], nodes: Container[int]) -> list[str]:
-    """Return the URLs in `homes` that have a node id, and belong to none of `nodes`."""
-    return [url for url, node in homes.items() if node and node not in nodes]
+def _homes_of_unheard_members(id_by_home: Mapping[str, int], answering_ids: Container[int]) -> list[str]:
+    """Return the homes of the members that have answered nowhere. A home with the id 0 is left out."""
+    return [home for home, node in id_by_home.items() if node and node not in answering_ids]
 
 
 def _are_of_different_nodes(one: Answer, other: Answer) -> bool:
@@ -604,9 +650,9 @@ def _are_of_different_nodes(one: Answer, other: Answer) -> bool:
 
 def _reports(
     answers: Mapping[str, Answer],
-    missing: Mapping[str, int],
+    missing_id_by_home: Mapping[str, int],
     members: Mapping[int, Address],
-    via: Mapping[str, str],
+    balancer_by_home: Mapping[str, str],
 ) -> list[NodeReport]:
     """Return one row per node, members first.
 
@@ -614,19 +660,21 @@ def _reports(
     with the id of another node.
 
     Args:
-        missing: The id of each member that has not answered, by its home.
-        via: The balancer through which the answer of a URL came.
+        missing_id_by_home: The id of each member that has not answered, by its home.
+        balancer_by_home: The balancer through which the answer of a URL came.
     """
     rows: dict[int, NodeReport] = {}
     without_id: list[NodeReport] = []
     for url, (answer, raw) in answers.items():
-        node_id = missing.get(url) if isinstance(answer, CtlError) else answer.node_id
+        node_id = missing_id_by_home.get(url) if isinstance(answer, CtlError) else answer.node_id
         raft = members[node_id].raft if node_id is not None and node_id in members else ""
         if isinstance(answer, CtlError):
             error = NodeError(_code(answer), answer.message, answer.hint, str(answer.measured.get("cause", "")))
             report = NodeReport(node_id=node_id, management=url, raft=raft, error=error)
         else:
-            report = NodeReport(node_id=node_id, management=via.get(url, url), raft=raft, status=answer, raw=raw)
+            report = NodeReport(
+                node_id=node_id, management=balancer_by_home.get(url, url), raft=raft, status=answer, raw=raw
+            )
         if node_id is None:
             without_id.append(report)
         elif node_id not in rows or rows[node_id].status is None:  # the first row with a status stays

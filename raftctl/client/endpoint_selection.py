@@ -63,16 +63,16 @@ class EndpointSelector:
         probe: Returns why a node does not answer; called on other threads.
     """
 
-    def __init__(self, urls: Sequence[str], known: EndpointHistory, probe: Callable[[str], CtlError | None]) -> None:
+    def __init__(self, urls: Sequence[str], history: EndpointHistory, probe: Callable[[str], CtlError | None]) -> None:
         self.silent: dict[str, CtlError] = {}
         """Endpoints that did not answer during this request, and why. `EndpointHistory` outlasts the request."""
         self._untried = list(urls)
-        self._known = known
-        self._asking = ParallelCalls(probe)
+        self._history = history
+        self._probes = ParallelCalls(probe)
         self._probed: set[str] = set()
-        self._probes_all = False
+        self._head_start_is_over = False
         """Whether the first endpoint has had its time alone, so that any other may be chosen."""
-        self._has_choice = len(known.order) > 1
+        self._has_choice = len(history.order) > 1
 
     def next(self) -> str | None:
         """Return the next endpoint, or None if every endpoint was tried or does not answer."""
@@ -81,16 +81,16 @@ class EndpointSelector:
                 return chosen
             first = self._untried[0]
             # After any sign of trouble, waiting for the first endpoint alone would only lose time.
-            if self.silent or first in self._known.unanswered:
-                self._probes_all = True
-            if self._probes_all:
+            if self.silent or first in self._history.unanswered:
+                self._head_start_is_over = True
+            if self._head_start_is_over:
                 self._start_probes(self._untried)
                 if not self._await_probe(None):
                     return None
             else:
                 self._start_probes([first])
                 if not self._await_probe(ALONE_S):
-                    self._probes_all = True
+                    self._head_start_is_over = True
         return None
 
     def _take_ready(self) -> str | None:
@@ -100,12 +100,12 @@ class EndpointSelector:
         and later requests try the first endpoint last.
         """
         first = self._untried[0]
-        if not self._has_choice or first in self._known.answered:
+        if not self._has_choice or first in self._history.answered:
             return self._untried.pop(0)
-        ready = [url for url in self._untried if url in self._known.answered]
-        if not ready or not self._probes_all:
+        ready = [url for url in self._untried if url in self._history.answered]
+        if not ready or not self._head_start_is_over:
             return None
-        self._known.move_to_end(first)
+        self._history.move_to_end(first)
         self._untried.remove(ready[0])
         return ready[0]
 
@@ -115,30 +115,30 @@ class EndpointSelector:
         Raises:
             CtlError: `unreachable` if the endpoint does not answer. The caller may then try another endpoint.
         """
-        if self._has_choice and self._is_undecided(url):
+        if self._has_choice and self._lacks_probe_result(url):
             self._start_probes([url])
-        while url in self._probed and self._is_undecided(url):
+        while url in self._probed and self._lacks_probe_result(url):
             has_result = self._await_probe(None)  # the result may be that of another endpoint
             if not has_result:
                 break
         if url in self.silent:
             raise self.silent[url]
 
-    def _is_undecided(self, url: str) -> bool:
-        return url not in self._known.answered and url not in self.silent
+    def _lacks_probe_result(self, url: str) -> bool:
+        return url not in self._history.answered and url not in self.silent
 
     def _start_probes(self, urls: Sequence[str]) -> None:
-        unprobed = [url for url in urls if url not in self._probed and url not in self._known.answered]
+        unprobed = [url for url in urls if url not in self._probed and url not in self._history.answered]
         self._probed.update(unprobed)
-        self._asking.add(unprobed)
+        self._probes.add(unprobed)
 
     def _await_probe(self, within_s: float | None) -> bool:
         """Wait for the result of a probe. Return False if no result arrived within `within_s`."""
-        arrival = self._asking.next(within_s)
+        arrival = self._probes.next(within_s)
         if arrival is None:
             return False
         url, error = arrival
-        self._known.note(url, is_silent=error is not None)
+        self._history.note(url, is_silent=error is not None)
         if error is not None:
             self.silent[url] = error
             if url in self._untried:

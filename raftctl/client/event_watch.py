@@ -59,7 +59,7 @@ class Watch:
         """The nodes whose connection has been reported as lost."""
         self._refusing: set[int] = set()
         """The lost nodes whose refusal of the credentials has been reported."""
-        self._heard: set[int] = set()
+        self._nodes_with_items: set[int] = set()
         """The nodes for which any item has arrived, even an error."""
         self._closed = threading.Event()
 
@@ -105,12 +105,12 @@ class Watch:
                 node, received = self._queue.get(timeout=left_s)
             except queue.Empty:
                 return
-            yield from self._events(node, received)
+            yield from self._events_in_item(node, received)
 
-    def _events(self, node: int, received: _Item) -> Iterator[Event]:
+    def _events_in_item(self, node: int, received: _Item) -> Iterator[Event]:
         """Yield the events for an item of the queue."""
-        is_first = node not in self._heard
-        self._heard.add(node)
+        is_first = node not in self._nodes_with_items
+        self._nodes_with_items.add(node)
         if isinstance(received, RawEvent):
             yield from self._delivered(node, received)
         elif isinstance(received, CtlError):

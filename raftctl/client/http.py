@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from raftctl.advice import NO_ADVICE, Advice, Command, Hint
@@ -53,8 +53,24 @@ class NoTimeLeftError(CtlError):
         super().__init__("unreachable", message, hint=f"use a longer {option}")
 
 
+class _Limits(NamedTuple):
+    """The time limits of one request.
+
+    Attributes:
+        connect_s: The timeout for connecting.
+        reply_s: The timeout for the whole reply. Large bodies add to it.
+        hard_s: The limit that holds even with large bodies.
+        is_cut_short: Whether the deadline leaves so little time that a missing reply proves nothing.
+    """
+
+    connect_s: float
+    reply_s: float
+    hard_s: float
+    is_cut_short: bool
+
+
 class _Ending:
-    """How a request has ended, as the words before the duration in the line of --verbose."""
+    """How a request has ended, as the words before the duration in the line of --verbose: `200 in` for `200 in 3 ms`."""
 
     words = "interrupted, after"
 
@@ -64,15 +80,16 @@ class Http:
     """Sends the HTTP requests of one command.
 
     Attributes:
-        poll_limit_s: The timeout of a status poll of several nodes. By default, polls use the request timeout.
-        deadline: No request starts or lasts beyond it. A default deadline does not count the time in which large
-            bodies travel.
+        configured_poll_timeout_s: The timeout of a status poll of several nodes, before the deadline shortens it.
+            By default, polls use the request timeout.
+        deadline: No request starts or lasts beyond it. If the user did not set it with `--timeout`, the time in which
+            large bodies travel does not count.
         read_only: Whether this is a dry run. Any request but a GET is then a bug, and is not sent.
         has_longer_timeout: Whether a request gets more time than a poll.
     """
 
     request_timeout_s: float
-    poll_limit_s: float = math.inf
+    configured_poll_timeout_s: float = math.inf
     deadline: Deadline = field(default_factory=lambda: Deadline(0.0))
     token: str | None = None
     tls: Tls = NO_TLS_FILES
@@ -81,7 +98,7 @@ class Http:
     changes: UnconfirmedChanges = field(default_factory=UnconfirmedChanges)
 
     def __post_init__(self) -> None:
-        self.has_longer_timeout = self.poll_limit_s < self.request_timeout_s
+        self.has_longer_timeout = self.configured_poll_timeout_s < self.request_timeout_s
         self._stamps: object = None
         """The stamps of the certificate files in use, by which a replaced file is detected."""
         self._transport = Transport(direct=self.tls.direct)
@@ -92,12 +109,15 @@ class Http:
 
     @property
     def poll_timeout_s(self) -> float:
-        """The timeout of a status poll. It is at most half of the time left, because another request follows the poll."""
-        return min(self.poll_limit_s, self.full_timeout_s)
+        """The timeout of an ordinary status poll. It is never longer than `full_timeout_s`."""
+        return min(self.configured_poll_timeout_s, self.full_timeout_s)
 
     @property
     def full_timeout_s(self) -> float:
-        """Timeout of a status poll that the next step depends on."""
+        """The timeout of a status poll that the next step depends on.
+
+        It is at most half of the time left, because another request follows the poll.
+        """
         return min(self.request_timeout_s, self.deadline.left_s / 2)
 
     @property
@@ -127,7 +147,7 @@ class Http:
                 have been carried out; `out_of_time` if the deadline has passed and the request was not sent.
             NoTimeLeftError: A GET had too little time. The error code is `unreachable`.
         """
-        url = self.as_asked(url)
+        url = self.with_scheme_in_use(url)
         if self.read_only and method != "GET":
             raise CtlError("bug", f"a dry run was about to send {method} {url}; nothing was sent")
         left_s = self.deadline.left_s
@@ -137,16 +157,12 @@ class Http:
         if method != "GET":
             all_headers |= self._audit_headers(url)
 
-        limit_s = self.request_timeout_s if within_s is None else within_s
-        connect_timeout_s = min(limit_s, left_s)
-        timeout_s = min(limit_s + wait_s, left_s)
-        cutting_option = self.deadline.option if self._is_cut_short(url, timeout_s, left_s) else None
-
+        limits = self._limits(url, left_s, wait_s=wait_s, within_s=within_s)
         tls = None if is_plain(url) else self._context
         begun = time.monotonic()
         with (
             self.changes.track(method, url) as note_reply,
-            self._translated_errors(method, url, cutting_option),
+            self._translated_errors(method, url, is_cut_short=limits.is_cut_short),
             self._traced(method, url) as ending,
         ):
             reply = self._transport.send(
@@ -154,35 +170,47 @@ class Http:
                 url,
                 all_headers,
                 body or b"",
-                connect_timeout_s=connect_timeout_s,
-                timeout_s=timeout_s,
+                connect_timeout_s=limits.connect_s,
+                timeout_s=limits.reply_s,
                 tls=tls,
-                most_s=math.inf if self.deadline.is_default else left_s,
+                most_s=limits.hard_s,
             )
             ending.words = f"{reply.status} in"
             note_reply(reply.status)
-        self._excuse_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
+        self._extend_deadline_by_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
         if url.endswith(_POLLS):
             self._answered_polls.add(url)
         return reply
 
-    def _excuse_transfer(self, begun: float, *, size_bytes: int) -> None:
-        """Keep the time in which large bodies have travelled from counting against a default deadline."""
+    def _extend_deadline_by_transfer(self, begun: float, *, size_bytes: int) -> None:
+        """Keep the time in which large bodies have travelled from counting against a deadline that the user did not set."""
         took_s = time.monotonic() - begun
-        self.deadline.excuse(min(took_s, transfer_s(size_bytes)))
+        self.deadline.extend_if_default(min(took_s, transfer_s(size_bytes)))
 
-    def _is_cut_short(self, url: str, timeout_s: float, left_s: float) -> bool:
-        """Return whether the deadline leaves a request so little time that a missing reply proves nothing.
+    def _limits(self, url: str, left_s: float, *, wait_s: float, within_s: float | None) -> _Limits:
+        """Return the limits of a request that starts `left_s` before the deadline. The options are those of `send`."""
+        wanted_s = self.request_timeout_s if within_s is None else within_s
+        reply_s = min(wanted_s + wait_s, left_s)
+        is_deadline_near = left_s < self.request_timeout_s
+        is_too_short_for_any_node = is_deadline_near and reply_s < _ENOUGH_S
+        return _Limits(
+            connect_s=min(wanted_s, left_s),
+            reply_s=reply_s,
+            hard_s=math.inf if self.deadline.is_default else left_s,
+            is_cut_short=is_too_short_for_any_node or self._is_too_short_for_slow_node(url, reply_s, left_s),
+        )
 
-        A node that has answered an earlier poll may be slow, so any shortened timeout is too little for it.
+    def _is_too_short_for_slow_node(self, url: str, timeout_s: float, left_s: float) -> bool:
+        """Return whether the deadline has shortened the timeout of a poll that this node has answered before.
+
+        The node was up a moment ago, so its silence may only mean that it is slow.
         """
-        if timeout_s < _ENOUGH_S and left_s < self.request_timeout_s:
-            return True
-        # A poll gets at most half of the time left (`full_timeout_s`). So a timeout of at least that much was set by
-        # the deadline, and a smaller one was chosen by the caller.
-        is_set_by_deadline = timeout_s >= left_s / 2
-        is_shortened = is_set_by_deadline and timeout_s < self.request_timeout_s
-        return is_shortened and url in self._answered_polls
+        if url not in self._answered_polls or timeout_s >= self.request_timeout_s:
+            return False
+        # The deadline caps a poll at half of the time left (`full_timeout_s`). A timeout below that cap is the
+        # caller's own choice.
+        deadline_cap_s = left_s / 2
+        return timeout_s >= deadline_cap_s
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""
@@ -241,7 +269,7 @@ class Http:
             CtlError: `unreachable` if the stream fails; `unauthorized` or `forbidden` if the node denies
                 access.
         """
-        url = self.as_asked(url)
+        url = self.with_scheme_in_use(url)
         tls = None if is_plain(url) else self._context
         with self._translated_errors("GET", url), self._traced("GET", url) as ending:
             yield from self._transport.stream(
@@ -266,16 +294,16 @@ class Http:
         self._stamps = stamps_of(self.tls)
         return context_of(self.tls)
 
-    def as_asked(self, url: str) -> str:
+    def with_scheme_in_use(self, url: str) -> str:
         """Return a URL as requests use it: with `https` if this client always uses TLS."""
         return f"https{url[4:]}" if self.tls.always and is_plain(url) else url
 
     @contextmanager
-    def _translated_errors(self, method: str, url: str, cutting_option: str | None = None) -> Iterator[None]:
+    def _translated_errors(self, method: str, url: str, *, is_cut_short: bool = False) -> Iterator[None]:
         """Turn transport errors into `CtlError`.
 
         Args:
-            cutting_option: The option that has left so little time that a missing reply proves nothing, if any.
+            is_cut_short: Whether the deadline has left so little time that a missing reply proves nothing.
         """
         try:
             yield
@@ -283,7 +311,7 @@ class Http:
             if not is_plain(url) and (why := explained(error, url, self.tls)) is not None:
                 self._reload_changed_files()
                 raise why from error
-            raise _translated(error, method, url, cutting_option) from error
+            raise _translated(error, method, url, self.deadline, is_cut_short=is_cut_short) from error
 
     def _reload_changed_files(self) -> None:
         """Reload the TLS files if they have changed, because a long command can outlive a certificate or a CA."""
@@ -299,14 +327,16 @@ def is_plain(url: str) -> bool:
     return url[:7].lower() == "http://"
 
 
-def _translated(error: NotSentError | NoReplyError, method: str, url: str, cutting_option: str | None) -> CtlError:
+def _translated(
+    error: NotSentError | NoReplyError, method: str, url: str, deadline: Deadline, *, is_cut_short: bool
+) -> CtlError:
     why = printable(str(error))
     if isinstance(error, StatusError) and error.status == 401:
         return CtlError("unauthorized", f"{url}: the token or certificate is not accepted ({why})")
     if isinstance(error, StatusError) and error.status == 403:
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
-    if cutting_option is not None and _may_only_need_time(error, method):
-        return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", cutting_option)
+    if is_cut_short and _may_only_need_time(error, method):
+        return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", deadline.option)
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
         return CtlError("unreachable", f"{url}: {why}", hint=hint)

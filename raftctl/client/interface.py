@@ -30,12 +30,13 @@ class ClusterClient(Protocol):
     """The calls that both engines support.
 
     `node` is a node id from the last observation. Methods without `node` address the present leader. `wait_s`
-    is how long the node may wait for the effect before it answers `observed: false`.
+    is how long the node may wait for the effect before it answers `observed: false`. `expect` is the state that
+    the plan relies on. The change is refused if that state no longer holds.
     """
 
     @property
     def cluster(self) -> str:
-        """The name of the cluster that was addressed. The name is empty if no node had to be polled."""
+        """The name of the cluster that was addressed. It is empty until known, as a command may need no poll."""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         """Poll all endpoints and the members that they name, in parallel.
@@ -54,12 +55,13 @@ class ClusterClient(Protocol):
 
     def transfer_leader(self, to: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
 
-    def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply: ...
+    def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply:
+        """Make these nodes the voters. With `retain`, former voters stay as learners; etcd ignores it."""
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply: ...
 
     def mark_for_digests(self, *, wait_s: float) -> int | None:
-        """Return a fresh position for `digests`, or None if one call of `digests` finds a common position itself."""
+        """Return the log index of a new marker entry for `digests`, or None if `digests` finds a common position itself."""
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return the digest or the error of each node. Replies with the same `index` can be compared.

@@ -19,7 +19,9 @@ AT_ONCE_MAX: Final = 32
 
 
 class ParallelCalls(Generic[T, R]):
-    """Yields results in the order of their arrival. More calls may be added meanwhile, and no call has to be awaited.
+    """Calls `ask` for several items at once. `next` returns the results in the order of their arrival.
+
+    More items may be added meanwhile, and no call has to be awaited.
 
     A single call without a time limit needs no thread. Calls whose result is no longer awaited end
     by themselves or with the program.

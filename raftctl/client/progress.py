@@ -31,16 +31,24 @@ def await_last_entry(observed: Observation, observe: Callable[[], Observation], 
     awaited_by_term: dict[int, int] = {}
     lacking: list[int] = []
     while True:
-        if (leader := observed.leader) is not None:  # during an election, the same members are awaited
+        leader = observed.leader
+        if leader is not None:  # during an election, `lacking` stays as it was at the last poll with a leader
             awaited = awaited_by_term.setdefault(leader.term, index_of(leader.last_log))
-            lacking = [node for node, index in leader.positions.items() if index < awaited and observed.is_up(node)]
+            behind = [node for node, index in leader.positions.items() if index < awaited]
+            lacking = [node for node in behind if observed.is_up(node)]  # a stalled member does not count as up
         may_progress = leader is not None or observed.quorum.reached
-        if not lacking or not may_progress or not limit.again(_POLL_EVERY_S):
-            break
+        keeps_waiting = lacking and may_progress and limit.again(_POLL_EVERY_S)
+        if not keeps_waiting:
+            return _with_stalled(observed, lacking)
         observed = observe()
+
+
+def _with_stalled(observed: Observation, nodes: list[int]) -> Observation:
+    """Return the poll with `nodes` added to the leader's stalled members, if there is a leader."""
+    leader = observed.leader
     if leader is None:
         return observed
-    return observed.with_leader(stalled_members=(*leader.stalled_members, *lacking))
+    return observed.with_leader(stalled_members=(*leader.stalled_members, *nodes))
 
 
 class ProgressSampler:
@@ -56,19 +64,30 @@ class ProgressSampler:
 
         A single poll cannot show progress. So the first call goes on polling while a member lacks the last entry.
         """
+        had_samples = bool(self._waits)
+        observed = self._sample(poll)
+        is_first_sample = not had_samples and bool(self._waits)
+        if not is_first_sample:
+            return observed
+        limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
+        if limit_s < _LEAST_WAIT_S:
+            return observed
+        return await_last_entry(observed, lambda: self._sample(poll), limit_s)
+
+    def _sample(self, poll: Callable[[], Observation]) -> Observation:
+        """Poll once. If there is a leader that does not report the two fields, record a sample and fill them in."""
         begun_ms = time.monotonic() * 1000
-        is_first_sample = not self._waits  # false in the calls that `await_last_entry` makes, so they only poll
         observed = poll()
         leader = observed.leader
-        if leader is None or leader.waiting_ms:
+        if leader is None:
+            return observed
+        reports_waits_itself = bool(leader.waiting_ms)
+        if reports_waits_itself:
             return observed
         waits = self._waits[leader.cluster_id, leader.term]
-        # The replies date from any moment of the poll, so its duration is not counted.
+        # A reply may date from any moment of the poll. So waits are measured up to the poll's start, and new entries
+        # are dated at its end. A slow poll then cannot make a member look stalled.
         waiting_ms = waits.waiting_ms(leader.positions, begun_ms)
         waits.sample(leader.positions, index_of(leader.last_log), time.monotonic() * 1000)
         stalled = stalled_members(waiting_ms, STALL_TIMEOUT_MS, leader.node_id, serves=not leader.out_of_service)
-        observed = observed.with_leader(waiting_ms=waiting_ms, stalled_members=stalled)
-        limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
-        if is_first_sample and limit_s >= _LEAST_WAIT_S:
-            return await_last_entry(observed, lambda: self.observe(poll), limit_s)
-        return observed
+        return observed.with_leader(waiting_ms=waiting_ms, stalled_members=stalled)

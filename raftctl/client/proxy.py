@@ -45,6 +45,6 @@ def _matches(entry: str, host: str, port: int) -> bool:
     """Whether an entry of `NO_PROXY` covers a server: `*`, a network, or a domain with or without a port."""
     try:
         return ipaddress.ip_address(host) in ipaddress.ip_network(entry.strip("[]"), strict=False)
-    except ValueError:
+    except ValueError:  # the host is not an IP address, or the entry is not a network, so compare them as names
         domain = entry.removesuffix(f":{port}").strip("[]").lstrip("*.")
         return entry == "*" or f".{host}".endswith(f".{domain}")

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 SILENT_S: Final = 40.0
 """A node sends something at least every 15 s. After more than twice that time without data, the connection
-counts as lost.
+counts as lost. The client passes this limit when it opens the stream.
 """
 LINE_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a line. The limit is far above the status of a large cluster, which has a few kilobytes."""

@@ -1,8 +1,7 @@
 """TLS of requests: the CAs that raftctl trusts, its own certificate, and why a handshake failed.
 
-`RAFTCTL_CACERT`, `RAFTCTL_CERT` and `RAFTCTL_KEY` may be meant for another cluster. If all endpoints are
-written with `http://` and the nodes have no TLS, raftctl prints a warning and connects over http, but
-does not send your token.
+`RAFTCTL_CACERT`, `RAFTCTL_CERT` and `RAFTCTL_KEY` may be meant for another cluster. So `servers_use_plaintext`
+tells `Session` when to fall back to http.
 
 Source: docs/security.md (errors).
 """
@@ -42,6 +41,14 @@ class _Named(NamedTuple):
     certificate: Certificate
 
 
+class DueCertificate(NamedTuple):
+    """A certificate that is due for renewal, with the name that a warning gives it."""
+
+    name: str
+    file: Path
+    not_after: float
+
+
 def context_of(files: Tls) -> ssl.SSLContext:
     """Return the TLS context that verifies nodes. It trusts only the CAs in `cacert` if given, otherwise the
     system's CAs.
@@ -58,8 +65,8 @@ def stamps_of(files: Tls) -> tuple[Stamp, ...]:
     return tuple(map(stamp_of, (files.cert, files.key, files.cacert)))
 
 
-def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, float]]:
-    """Return the name, the file and the expiry time of each certificate that is due for renewal.
+def certificates_due_for_renewal(files: Tls, in_use: Collection[str] = ()) -> list[DueCertificate]:
+    """Return the certificates that are due for renewal.
 
     Args:
         in_use: The subjects of the CAs that vouch for the nodes. If `cacert` has none of these CAs, the CA in
@@ -82,7 +89,7 @@ def ending(files: Tls, in_use: Collection[str] = ()) -> list[tuple[str, Path, fl
             name = f"the CA {authority.subject} in {files.cacert}" if has_several else f"{files.cacert}"
             candidates.append(_Named(name, files.cacert, authority))
     due = [one for one in candidates if one.certificate.renewal_due < now]
-    return [(one.name, one.file, one.certificate.not_after) for one in due]
+    return [DueCertificate(one.name, one.file, one.certificate.not_after) for one in due]
 
 
 def _authorities_to_check(authorities: Sequence[Certificate], in_use: Collection[str]) -> list[Certificate]:
@@ -165,21 +172,25 @@ def inspect(url: str, files: Tls, within_s: float) -> tuple[Certificate, str | N
     try:
         certificate = presented(url, files, within_s)
     except NotSentError as error:
-        why = explained(error, url, files)
+        tls_error = explained(error, url, files)
         is_closed_without_reason = isinstance(cause_of(error), ssl.SSLEOFError | ConnectionError)
-        if why is None or is_closed_without_reason:
+        if tls_error is None or is_closed_without_reason:
             raise CtlError("unreachable", f"{url}: {error}", hint="the server may not use TLS") from error
-        raise why from error
+        raise tls_error from error
+    return certificate, _why_distrusted(url, files, context, within_s)
+
+
+def _why_distrusted(url: str, files: Tls, context: ssl.SSLContext, within_s: float) -> str | None:
+    """Return why a handshake that verifies the server fails, or None if it succeeds."""
     try:
         Transport(direct=files.direct).certificate_of(url, context, within_s)
     except NotSentError as error:
-        why = explained(error, url, files)
-        distrust = why.message if why is not None else str(error)
-        return certificate, distrust
-    return certificate, None
+        tls_error = explained(error, url, files)
+        return tls_error.message if tls_error is not None else str(error)
+    return None
 
 
-def speak_no_tls(urls: Sequence[str]) -> bool:
+def servers_use_plaintext(urls: Sequence[str]) -> bool:
     """Whether the first of these servers that answers a handshake does so in plaintext."""
 
     def is_plaintext(url: str) -> bool | None:

@@ -126,9 +126,10 @@ class Transport:
                 for piece in response.iter_raw():
                     received += piece
                     exchange.timeout_s = min(initial_timeout_s + transfer_s(len(received)), most_s)
-                    # Once the exchange is abandoned, the error only ends this thread, and no caller sees its text.
-                    if len(received) > REPLY_BYTES_MAX or exchange.is_abandoned:
+                    if len(received) > REPLY_BYTES_MAX:
                         raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
+                    if exchange.is_abandoned:
+                        raise NoReplyError("abandoned")  # ends this thread, for which no caller waits
             return Reply(response.status_code, dict(response.headers), bytes(received))
 
         return exchange.run(work)
@@ -229,7 +230,7 @@ class _Exchange(Generic[T]):
         with self._lock:
             if not self._has_sent:
                 self.is_abandoned = True
-                raise self._not_sent(None)
+                raise self._connect_timed_out()
 
     def _await_reply(self, result: Future[T], begun: float) -> T:
         """Wait until `timeout_s` after `begun`. This takes a loop, because `timeout_s` grows while a large body arrives."""
@@ -269,7 +270,9 @@ class _Exchange(Generic[T]):
         """Handle an event of httpx on the request's thread. Raising here stops the request before it is sent."""
         if event.endswith("connect_tcp.started"):
             self._began_connecting = True
-            with contextlib.suppress(OSError):  # an address that does not answer must leave time for the next address
+            # `info` holds the arguments with which httpcore connects next. Their timeout applies to each address of
+            # the host, and an address that does not answer must leave time for the next one.
+            with contextlib.suppress(OSError):
                 info["timeout"] /= _count_addresses(info["host"], info["port"])
         elif event.endswith("start_tls.complete"):
             connection = info["return_value"].get_extra_info("socket")
@@ -304,18 +307,20 @@ class _Exchange(Generic[T]):
         failed_before_sending = self._began_connecting and not self._has_sent
         is_timeout = isinstance(error, httpx.TimeoutException)
         if is_invalid_url or could_not_connect or failed_before_sending:
-            return self._not_sent(None if is_timeout else error)
+            return self._connect_timed_out() if is_timeout else self._not_sent(error)
         return NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error))
 
-    def _not_sent(self, error: Exception | None) -> NotSentError:
-        """Return why the request was not sent. `error` is None after a timeout."""
-        via = "" if self._proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
-        if error is None:
-            return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{via}")
+    def _connect_timed_out(self) -> ConnectTimeoutError:
+        return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{self._proxy_remark()}")
+
+    def _not_sent(self, error: Exception) -> NotSentError:
         cause = cause_of(error)
         if isinstance(cause, socket.gaierror) and self._proxy is None:  # with a proxy, the unknown name is the proxy's
             return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
-        return NotSentError(self._reason(error) + via)
+        return NotSentError(self._reason(error) + self._proxy_remark())
+
+    def _proxy_remark(self) -> str:
+        return "" if self._proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
 
     def _reason(self, error: Exception) -> str:
         cause = cause_of(error)

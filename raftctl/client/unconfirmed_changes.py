@@ -30,14 +30,14 @@ _TYPED_MAX: Final = 400
 
 
 class UnconfirmedChanges:
-    """The changes that one command has sent.
+    """The changes that one command has sent, and the texts with which the nodes' audit logs record them.
 
     Attributes:
         check_with: The command that shows whether the changes took effect.
         reason: The value of `--reason`, for the audit logs of the nodes.
         run: The id of the run, for the audit logs.
-        command: Describes the next write of keys. Without it, the nodes do not record such a write.
-        typed: The command line, which is recorded for every other change.
+        command: The label for the next write of keys, for the audit logs. Without it, such a write is not recorded.
+        typed: The command line, which is the label for every other change.
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
@@ -48,7 +48,7 @@ class UnconfirmedChanges:
         self.typed = ""
         self.has_changed_members = False
         """Whether a request to change the membership was answered, whatever the status."""
-        self._mark = os.urandom(4).hex()
+        self._invocation_id = os.urandom(4).hex()
         """The id of this invocation, by which the history groups its requests."""
         self.has_changed = False
         """Whether a node has accepted a change, or may have."""
@@ -92,10 +92,10 @@ class UnconfirmedChanges:
             raise
 
     def command_of(self, url: str) -> str:
-        """Return the command to record for a request. A write of keys is recorded only if `command` describes it."""
+        """Return the label of a request in the audit log: `command` for a write of keys, or else `typed` if it is set."""
         if "/v1/kv" in url or not self.typed:
             return self.command
-        return f"{self.typed[:_TYPED_MAX]}{MARK}{self._mark}"
+        return f"{self.typed[:_TYPED_MAX]}{MARK}{self._invocation_id}"
 
     def seen(self) -> None:
         """Record that all changes are known to have taken effect."""

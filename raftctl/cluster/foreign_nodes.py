@@ -18,7 +18,7 @@ from raftctl.cluster.sites import site_of
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
-AWAY = "stop the node, correct its settings and move its data directory away"
+_START_EMPTY_STEPS = "stop the node, correct its settings and move its data directory away"
 
 
 class SupersededError(CtlError):
@@ -36,11 +36,11 @@ def misplaced(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None 
     return foreign | _with_the_id_of_another({url: status for url, status in statuses.items() if url not in foreign})
 
 
-def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None) -> dict[str, CtlError]:
+def _of_other_clusters(statuses: Mapping[str, NodeStatus], expected: tuple[str, str] | None) -> dict[str, CtlError]:
     """Return the error of each node of another cluster. While no node belongs to a formed cluster, none is foreign."""
     if not formed_and_valid(statuses):
         return {}
-    name, cluster_id = _expected_cluster(statuses, meant)
+    name, cluster_id = _expected_cluster(statuses, expected)
     does_expected_answer = any(status.cluster_id == cluster_id for status in statuses.values())
     errors: dict[str, CtlError] = {}
     for url, status in statuses.items():
@@ -51,21 +51,21 @@ def _of_other_clusters(statuses: Mapping[str, NodeStatus], meant: tuple[str, str
             message = f"is node {status.node_id} of the replaced cluster {status.cluster_id[:8]}"
             errors[url] = SupersededError("other_cluster", message, hint=superseded.advice)
         else:
-            hint = _remedy(url, status, name, cluster_id if does_expected_answer else None)
+            hint = _remedy(url, status, name, cluster_id, does_expected_answer=does_expected_answer)
             errors[url] = CtlError("other_cluster", mismatch, hint=hint)
     return errors
 
 
-def _expected_cluster(statuses: Mapping[str, NodeStatus], meant: tuple[str, str] | None) -> tuple[str, str]:
+def _expected_cluster(statuses: Mapping[str, NodeStatus], expected: tuple[str, str] | None) -> tuple[str, str]:
     """Return the name and the id of the expected cluster. At least one node must belong to a formed cluster.
 
-    Unless `meant` names the cluster, the cluster of most endpoints is expected, and the first endpoint
+    Unless `expected` names the cluster, the cluster of most endpoints is expected, and the first endpoint
     decides a tie. An empty name is filled in from a node that has the cluster's id, if there is one.
     """
-    if meant is None:
+    if expected is None:
         counts = Counter((status.cluster, status.cluster_id) for status in formed_and_valid(statuses).values())
-        meant, _count = counts.most_common(1)[0]
-    name, cluster_id = meant
+        expected, _count = counts.most_common(1)[0]
+    name, cluster_id = expected
     if not name:
         name = next((status.cluster for status in statuses.values() if status.cluster_id == cluster_id), "")
     return name, cluster_id
@@ -81,24 +81,27 @@ def _mismatch(status: NodeStatus, name: str, cluster_id: str) -> str:
     return ""
 
 
-def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str | None) -> Advice:
+def _remedy(url: str, status: NodeStatus, name: str, cluster_id: str, *, does_expected_answer: bool) -> Advice:
     """Return what to do about a node of another cluster. If the node has data, that data may be the only copy.
 
     Args:
-        cluster_id: The id of the expected cluster, or None if no node of that cluster answers.
+        name: The name of the expected cluster.
+        cluster_id: The id of the expected cluster.
+        does_expected_answer: Whether any node of the expected cluster answers.
     """
     or_remove = f"otherwise remove {url} from the context"
     is_empty = not status.membership.configs
     if is_empty:
-        correct = f"if it is meant for this cluster: {AWAY}, so that it starts empty with cluster = {name!r}"
+        correct = f"if it is meant for this cluster: {_START_EMPTY_STEPS}, so that it starts empty with cluster = {name!r}"
         return Advice(correct, or_remove)
-    if cluster_id is None:
+    if not does_expected_answer:
         use = Advice("if that is the right cluster now, as after a recovery", Command("context use", NAME))
         return Advice(
             "keep the node's data", use, f'if the context sets cluster-id, change it to "{status.cluster_id}"', or_remove
         )
     if status.cluster == name:
         site = site_of(status)
+        # The arguments of `raft-engine backup` are known for a service. Otherwise the operator fills them in.
         directory, file = (SERVICE_DATA, SAVED_KEYS) if site.deployment.is_service else (DIR, FILE)
         return Advice(
             "two clusters of this name run, and each may hold writes that the other lacks: decide which one to keep",
@@ -123,34 +126,50 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
     """Return the error of each node that repeats another node's id, or answers at the address of another member."""
     membership = _membership(statuses)
     member_at = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
-
-    def real_members_first(url: str) -> tuple[bool, bool]:
-        """Return a sort key. A known incarnation counts most, and then an answer at the member's own address."""
-        is_member = _is_member(membership, statuses[url])
-        is_at_own_address = member_at.get(url) == statuses[url].node_id
-        return not is_member, not is_at_own_address
-
-    used_ids = [*membership.nodes, *(status.node_id for status in statuses.values())]
-    unused_id = max(used_ids, default=0) + 1
     errors: dict[str, CtlError] = {}
     accepted_urls: dict[int, str] = {}  # the URL that counts for each node id
-    for url in sorted(statuses, key=real_members_first):
+    for url in _most_credible_first(statuses, membership, member_at):
         status = statuses[url]
-        node = status.node_id
-        owner = member_at.get(url, node)  # the member that should answer at this URL
-        if node in accepted_urls:
-            if not _are_one(status, statuses[accepted_urls[node]]):
-                message = f"answers as a second node {node}, besides {accepted_urls[node]}"
-                errors[url] = _wrong_id(message, right_id=unused_id if owner == node else owner)
-        elif owner != node and not _is_member(membership, status):
-            errors[url] = _wrong_id(f"answers as node {node}, but is the address of node {owner}", right_id=owner)
+        other_owner = _other_member_at(url, status, member_at)
+        accepted_url = accepted_urls.get(status.node_id)
+        if accepted_url is not None:
+            if not _are_one(status, statuses[accepted_url]):
+                right_id = _unused_id(statuses, membership) if other_owner is None else other_owner
+                message = f"answers as a second node {status.node_id}, besides {accepted_url}"
+                errors[url] = _wrong_id(message, right_id=right_id)
+        elif other_owner is not None and not _is_member(membership, status):
+            message = f"answers as node {status.node_id}, but is the address of node {other_owner}"
+            errors[url] = _wrong_id(message, right_id=other_owner)
         else:
-            accepted_urls[node] = url
+            accepted_urls[status.node_id] = url
     return errors
 
 
+def _most_credible_first(
+    statuses: Mapping[str, NodeStatus], membership: Membership, member_at: Mapping[str, int]
+) -> list[str]:
+    """Return the URLs. A known incarnation counts most, and then an answer at the member's own address."""
+
+    def credibility(url: str) -> tuple[bool, bool]:
+        is_at_own_address = member_at.get(url) == statuses[url].node_id
+        return _is_member(membership, statuses[url]), is_at_own_address
+
+    return sorted(statuses, key=credibility, reverse=True)  # equally credible URLs keep their order
+
+
+def _other_member_at(url: str, status: NodeStatus, member_at: Mapping[str, int]) -> int | None:
+    """Return the member whose address is `url`. Return None if that is the node that answers, or if there is none."""
+    owner = member_at.get(url)
+    return None if owner == status.node_id else owner
+
+
+def _unused_id(statuses: Mapping[str, NodeStatus], membership: Membership) -> int:
+    used_ids = [*membership.nodes, *(status.node_id for status in statuses.values())]
+    return max(used_ids, default=0) + 1
+
+
 def _wrong_id(message: str, *, right_id: int) -> CtlError:
-    return CtlError("duplicate_id", message, hint=f"{AWAY}, so that it starts empty with node_id = {right_id}")
+    return CtlError("duplicate_id", message, hint=f"{_START_EMPTY_STEPS}, so that it starts empty with node_id = {right_id}")
 
 
 def _membership(statuses: Mapping[str, NodeStatus]) -> Membership:

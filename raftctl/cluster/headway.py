@@ -30,7 +30,10 @@ class Headway:
 
 
 def _positions(observed: Observation, node: int) -> dict[str, float]:
-    """Return how far a node is in each phase that it has begun. A higher number is closer to the end."""
+    """Return how far a node is in each phase that it has begun. A higher number is closer to the end.
+
+    `sent` and `installed` are fractions of a snapshot. `stored` and `applied` are distances to the leader, negated.
+    """
     positions: dict[str, float] = {}
     replication = observed.replication(node)
     if replication is not None and replication.snapshot_size_bytes:

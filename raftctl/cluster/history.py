@@ -164,7 +164,7 @@ def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list
     member_requests = [(begin, end) for begin, end in succeeded if _may_change_members(begin.path)]
     events = []
     for line in _one_line_per_event(lines):
-        is_election = not line.index
+        is_election = not line.index  # only a change of members records the index of an entry
         if is_election:
             may_be_requested = line.cause in {"transfer", "requested", ""}  # a follower's line has an empty cause
             events.append(_with_operator(_election(line), request_by_term.get(line.term) if may_be_requested else None))
@@ -202,8 +202,8 @@ def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
     for request in requests:
         if _is_noise(request.begin, request.end):
             continue
-        is_typed = MARK in request.begin.command and not request.begin.run
-        key = request.begin.command if is_typed else request.begin.id
+        is_grouped = MARK in request.begin.command and not request.begin.run
+        key = request.begin.command if is_grouped else request.begin.id
         groups.setdefault(key, []).append(request)
     return list(groups.values())
 
@@ -298,11 +298,14 @@ def _change_of_members(line: _Line) -> Event:
     voters, learners = set(line.voters), set(line.learners)
     voters_before, learners_before = set(line.voters_before), set(line.learners_before)
     members_before = voters_before | learners_before
+    # A node that returns with a new data directory is in both sets: its old incarnation still votes, and its new one learns.
+    returning = learners & voters
+    only_learners = learners - returning
     changes = {
         "added as learner": learners - members_before,
         "promoted": voters - voters_before,
-        "demoted": (learners & voters_before) - voters,
-        "began to catch up with a new data directory": (learners & voters) - learners_before,
+        "demoted": only_learners & voters_before,
+        "began to catch up with a new data directory": returning - learners_before,
         "removed": members_before - (voters | learners),
         "given a new address": line.moved,
         "admitted with a new data directory": line.readmitted,
@@ -313,31 +316,50 @@ def _change_of_members(line: _Line) -> Event:
 
 
 def _is_noise(begin: _Line, end: _Line | None) -> bool:
-    """Whether a request is only a detail of a command that has an event already."""
-    is_repeated = begin.path.startswith("/v1/kv") and end is not None and end.code in {"precondition_failed", "not_leader"}
-    is_check = begin.path == "/v1/barrier" and begin.command.startswith("member ")  # the change may still be refused
-    return is_repeated or is_check or begin.path.startswith("/v1/backup/")
+    """Whether a request is only a detail of a command, and must not count toward the command's event."""
+    if begin.path.startswith("/v1/kv"):
+        # A write that was refused in this way has changed nothing, and a command may send it again.
+        return end is not None and end.code in {"precondition_failed", "not_leader"}
+    if begin.path == "/v1/barrier":
+        # A `member` command may first append an entry to test the quorum. If the test fails, no change follows.
+        return begin.command.startswith("member ")
+    # These requests are about a backup that exists. The request that created it is the event.
+    return begin.path.startswith("/v1/backup/")
 
 
 def _action(requests: Sequence[_Request]) -> Event:
     """Return the event for the requests of one command."""
     first = requests[0].begin
     served = _served(requests)
-    typed = first.command.rpartition(MARK)[0] or first.command  # without the id of the invocation
-    is_step = bool(first.run) and MARK in first.command
-    what = _described(first) if is_step or not typed else typed
-    if what == typed and _leaves_nodes_unnamed(typed, first.path):
-        nodes = sorted({request.begin.node for request in served})
-        what += f" on {node_list(nodes)}"
     event = Event(
         at=first.at,
         kind="action",
         node=served[0].begin.node,
-        what=what,
+        what=_action_text(first, served),
         outcome=_overall_outcome(served),
-        command=typed if is_step else None,
+        command=_typed_command(first) if _is_step_of_run(first) else None,
     )
     return _with_operator(event, first)
+
+
+def _action_text(first: _Line, served: Sequence[_Request]) -> str:
+    """Return what an action did: the command as it was typed, or else a description of its first request."""
+    typed = _typed_command(first)
+    if _is_step_of_run(first) or not typed:
+        return _described(first)
+    if _leaves_nodes_unnamed(typed, first.path):
+        nodes = sorted({request.begin.node for request in served})
+        return f"{typed} on {node_list(nodes)}"
+    return typed
+
+
+def _typed_command(begin: _Line) -> str:
+    """Return a request's command without the id of its invocation. It is empty if the client sent no command."""
+    return begin.command.rpartition(MARK)[0] or begin.command
+
+
+def _is_step_of_run(begin: _Line) -> bool:
+    return bool(begin.run) and MARK in begin.command
 
 
 def _served(requests: Sequence[_Request]) -> Sequence[_Request]:

@@ -239,6 +239,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     """What a node reports of itself. `replication` is None on a node that does not lead.
 
     `bootstrap_state` is read from `birth`, which nodes of every version send.
+
+    Attributes:
+        excluded: The code of the alarm that excludes the node from every quorum.
+        out_of_service: Why the node refuses reads and writes. Such a node still votes.
+        waiting_ms: On the leader, how long it has been waiting for each member to store an entry.
+        continues: After a recovery, the last surviving log entry of each old cluster, by that cluster's id.
     """
 
     cluster: str
@@ -412,15 +418,18 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         if self.application and other.application:
             return self.application != other.application
         # Release 0.4 does not report its application, and hashes the application's state in another way.
-        return bool(self.application or other.application) and self._is_before(5) != other._is_before(5)
+        only_one_reports = bool(self.application or other.application)
+        return only_one_reports and self._is_before(5) != other._is_before(5)
 
     def sends_file_to(self, target: NodeStatus) -> bool:
         """Return whether this leader would send its database file to a node, and not a full snapshot."""
         if not self.has_checkpoint:
             return False
-        if self.reports_file_size and not self.file_bytes:
+        has_no_database_file = self.reports_file_size and not self.file_bytes
+        if has_no_database_file:
             return False
-        if self._is_before(5) and self.has_alarm("state_unchecked"):
+        lacks_page_checksums = self.has_alarm("state_unchecked")
+        if self._is_before(5) and lacks_page_checksums:
             return False
         if self._is_before(4) or target._is_before(4):  # the file's format changed with release 0.4
             return self.version == target.version
@@ -522,7 +531,8 @@ class DigestReply(msgspec.Struct, frozen=True):
 
     def is_comparable(self, other: DigestReply) -> bool:
         """Return whether different digests would mean different data, and not merely different programs."""
-        return self.program == other.program or not (self.program and other.program)
+        is_either_unknown = not self.program or not other.program
+        return is_either_unknown or self.program == other.program
 
 
 class PeerError(msgspec.Struct, frozen=True):
@@ -612,7 +622,9 @@ class ItemList(msgspec.Struct, frozen=True):
     @property
     def after(self) -> bytes | None:
         """The last key, after which the next page begins, or None if there is no next page."""
-        return self.next.encode() if self.next is not None and self.next_base64 is None else self.next_base64
+        if self.next_base64 is not None:
+            return self.next_base64
+        return None if self.next is None else self.next.encode()
 
 
 class KeyPage(msgspec.Struct, frozen=True):

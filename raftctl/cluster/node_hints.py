@@ -2,8 +2,9 @@
 
 The hint's commands then get the cluster's options, and are checked like raftctl's own advice.
 
-Arguments are quoted when they are printed. No command from a node is marked with `Command.automatic`, so
-`doctor --fix` never runs one.
+Arguments are quoted when they are printed. No command from a node is marked with `Command.automatic` here, so
+`doctor --fix` does not run it. The one exception is a `rejoin-node` that equals the command that raftctl itself would
+advise, which `checks/doctor_node_rules.py` marks.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def _command(words: Sequence[str]) -> Command:
     """
     program = words[0]
     if program not in {Command.program, EngineCommand.program} or not all(map(str.isprintable, words)):
-        return Words("", *words)
+        return Words("", *words)  # it has no subcommand, only words
     path, rest = _split_subcommand(words[1:])
     arguments, options = _parse_arguments(rest)
     command_class = Command if program == Command.program else EngineCommand

@@ -8,6 +8,14 @@ there are two questions. Rules that guard an action ask `is_up` and `Quorum.reac
 raftctl has seen. Statements about the cluster ask `Quorum.is_lost` and `doubt_of_lost_quorum`, which also use
 what the leader and its followers report.
 
+Each of these terms is stricter than the one before:
+
+    answers   The node has returned a status.
+    runs      It answers, its engine runs, and the membership names its incarnation. `down` lists the other members.
+    is up     It runs, and counts towards the next write. Otherwise `absence` says why not.
+
+So a recovering node is not up, but is not in `down` either.
+
 No I/O: a client gathers the replies. Nothing here needs a leader, so reads work without one.
 Source: docs/concepts.md (which nodes count as up).
 """
@@ -48,10 +56,15 @@ MISPLACED: Final = frozenset({"other_cluster", "duplicate_id", SUPERSEDED})
 
 
 class Absence(enum.StrEnum):
-    """Why a node does not count as up, as the text that follows its name."""
+    """Why a node does not count as up, as the text that follows its name.
+
+    Attributes:
+        STOPPED: The node answers, but its engine is stopped or has failed.
+        FENCED: The node is excluded from every quorum, for example because it has lost entries that it acknowledged.
+    """
 
     SILENT = "does not answer"
-    DOWN = "is down"
+    STOPPED = "is down"
     UNKNOWN = "was not polled in time"
     NOT_ADMITTED = "is not admitted"
     FENCED = "is fenced"
@@ -117,6 +130,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def why_no_status(self) -> str:
+        """The reason alone, without the verb that `silence` adds."""
         return self.error.detail if self.error is not None else "no answer"
 
 
@@ -124,9 +138,10 @@ class Quorum(msgspec.Struct, frozen=True):
     """The state of the quorum in one poll.
 
     Attributes:
+        reachable: How many voters are up. A voter that answers, but is recovering or stalled, does not count.
         tolerance: How many more voters may fail before writes stop.
-        unknown: The voters that were not polled in time.
-        heard: The voters that do not answer raftctl, but have just answered the leader.
+        unknown: How many voters were not polled in time.
+        heard: How many voters do not answer raftctl, but have just answered the leader.
     """
 
     voters: int
@@ -138,6 +153,7 @@ class Quorum(msgspec.Struct, frozen=True):
 
     @property
     def reached(self) -> bool:
+        """Whether raftctl itself has seen a quorum of voters that are up."""
         return self.voters > 0 and self.reachable >= self.needed
 
     @property
@@ -287,13 +303,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def _quorum_of(self, config: tuple[int, ...]) -> Quorum:
         needed = majority(len(config))
-        reachable = sum(1 for node_id in config if self.is_up(node_id))
+        up = sum(1 for node_id in config if self.is_up(node_id))
         unknown = sum(1 for node_id in config if self.absence(node_id) is Absence.UNKNOWN)
         return Quorum(
             voters=len(config),
             needed=needed,
-            reachable=reachable,
-            tolerance=max(0, reachable - needed),
+            reachable=up,
+            tolerance=max(0, up - needed),
             unknown=unknown,
             heard=sum(1 for node_id in config if self.answers_only_leader(node_id)),
         )
@@ -349,7 +365,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def is_hidden_by_login(self) -> bool:
-        """Whether no status is known although a member of etcd runs, because a login needs a leader."""
+        """Whether no status is known although a member of etcd runs: a status needs a login, and a login needs a leader."""
         codes = {node.error.code for node in self.nodes if node.error is not None}
         return self.is_etcd and not self.statuses and "no_leader" in codes
 
@@ -404,7 +420,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             report = self.report(node_id)
             return Absence.UNKNOWN if report is not None and report.is_unknown else Absence.SILENT
         if status.stopped or status.fatal is not None:
-            return Absence.DOWN
+            return Absence.STOPPED
         incarnations = self.membership.incarnations.get(node_id, ())
         # The membership names two incarnations while the second replaces the first. Meanwhile only the first counts.
         if incarnations and status.incarnation != incarnations[0]:
@@ -480,7 +496,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def down(self) -> list[int]:
-        """Members that do not answer, were not polled, or whose engine does not run."""
+        """The members for which `runs` is false: silent, not polled, stopped, failed, or with a new incarnation."""
         return [node_id for node_id in self.membership.members if not self.runs(node_id)]
 
     def is_misplaced(self, node_id: int) -> bool:
@@ -519,10 +535,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""
-        is_stalled = self.absence(node_id) is Absence.STALLED
-        if is_stalled or self.has_caught_up(node_id, lag_max):
-            stall = self.stall(node_id)  # a node that has caught up may be stalled too
+        stall = self.stall(node_id)
+        if self.has_caught_up(node_id, lag_max):
             return f"node {node_id} {stall}" if stall else ""
+        # A stalled node that is also silent or recovering has another absence, and is described by its replication.
+        if self.absence(node_id) is Absence.STALLED:
+            return f"node {node_id} {stall}"
         replication = self.replication(node_id)
         if replication is None:
             return f"the leader does not replicate to node {node_id}"
@@ -549,7 +567,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         replication = self.replication(node_id)
         if replication is None or replication.state == Flow.UNREACHABLE:
             return None
-        if self.absence(node_id) in {Absence.SILENT, Absence.DOWN}:
+        if self.absence(node_id) in {Absence.SILENT, Absence.STOPPED}:
             return None
         return replication.lag
 

@@ -21,7 +21,7 @@ Ids = Collection[int]
 
 
 class Count(msgspec.Struct, frozen=True):
-    """The numbers of one voter set.
+    """The numbers of one voter set: how many voters it has, how many a quorum needs, and how many are up.
 
     `failure_tolerance` is how many more voters may fail before writes stop. A negative value is the number of
     voters that a quorum lacks.

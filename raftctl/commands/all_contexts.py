@@ -51,7 +51,7 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
         judge: Observes a cluster, and returns what is wrong.
         timeout: The limit for each cluster, unless `--timeout` was given.
     """
-    config = _config_of(session)
+    config = _checked_config(session)
     names = sorted(config.contexts)
     with ThreadPoolExecutor(max_workers=max(1, min(AT_ONCE_MAX, len(names)))) as threads:
         overviews = list(threads.map(lambda name: _overview(session, config, name, judge, timeout), names))
@@ -64,8 +64,8 @@ def show_all(session: Session, judge: Judge, timeout: str = "2s") -> None:
     session.exit_code = EXIT_OF[overviews[0].condition]
 
 
-def _config_of(session: Session) -> ConfigFile:
-    """Return the configuration.
+def _checked_config(session: Session) -> ConfigFile:
+    """Check that the options suit all contexts, and return the configuration.
 
     Raises:
         CtlError: The configuration has no context, or a credential would be sent to every cluster.
@@ -126,6 +126,7 @@ def _overview(session: Session, config: ConfigFile, name: str, judge: Judge, tim
 
 
 def _table(overviews: list[Overview]) -> Table:
+    """Return the table. On a narrow terminal, the problems move below it, and the highest `spare` is left out first."""
     columns = [
         Column("CONTEXT"),
         Column("CLUSTER", spare=2),

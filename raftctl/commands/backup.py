@@ -37,7 +37,7 @@ from raftctl.text import counted, node_list, printable, typed_bytes
 
 _SAVE_WITHIN_S: Final = 3600.0
 _KEPT_FOR_S_MIN: Final = 3600.0
-_ONLY_FOR_FILES: Final = Command("backup save", DIR, keep=N)
+_SAVE_TO_DIRECTORY: Final = Command("backup save", DIR, keep=N)
 
 
 class _Kind(NamedTuple):
@@ -117,7 +117,10 @@ def save(
     retention = Retention(keep, None if keep_within is None else _kept_for_s(keep_within))
     if is_stdout and sys.stdout.isatty():
         raise usage("cannot write a backup to a terminal (- means standard output)", "name a file or a directory")
-    destination = None if is_stdout else kind.target(path_of(target, target, code="usage"), target)
+    destination: Target | None = None
+    if not is_stdout:
+        path = path_of(target, target, code="usage")
+        destination = kind.target(path, target)
     deleting_options = {"--keep": keep, "--keep-within": keep_within, "--forget": forget}
     for flag, value in deleting_options.items():
         if value is not None:
@@ -127,7 +130,9 @@ def save(
     saver = kind.saver(session, node=node, stale=stale, skip_damaged=skip_damaged)
     plan = saver.plan(target, destination, retention, forget)
     if session.flags.dry_run and destination is not None:
-        check_part_file(destination.path / PART_SUFFIX if destination.is_directory else destination.path)
+        # In a directory, the backup has no name yet, so a stand-in tests that a file can be created there.
+        file_to_test = destination.path / PART_SUFFIX if destination.is_directory else destination.path
+        check_part_file(file_to_test)
     if not approve(session, plan):
         return
     if compare:
@@ -146,9 +151,9 @@ def _check_may_delete(flag: str, typed: str, destination: Target | None, *, skip
         destination: The file or directory, or None for standard output.
     """
     if destination is None:
-        raise usage(f"{flag} needs a directory, but - is a pipe", _ONLY_FOR_FILES)
+        raise usage(f"{flag} needs a directory, but - is a pipe", _SAVE_TO_DIRECTORY)
     if not destination.is_directory:
-        raise usage(f"{flag} needs a directory, but {typed} is not one", _ONLY_FOR_FILES)
+        raise usage(f"{flag} needs a directory, but {typed} is not one", _SAVE_TO_DIRECTORY)
     if skip_damaged:
         raise usage(f"{flag} deletes backups, so it cannot be combined with --skip-damaged")
 
@@ -198,7 +203,7 @@ def _save_to_pipe(session: Session, kind: _Kind, saver: Saver) -> None:
         f"node {node}: {kind.position} {about.last_log_id.index}, taken {printable(about.taken_at)}, sha256 {sha256}"
     )
     session.output.note(kind.after_pipe)
-    backup_save.name_left_out(session, about)
+    backup_save.report_left_out_keys(session, about)
 
 
 def _save_to_file(session: Session, kind: _Kind, saver: Saver, destination: Target, plan: SavePlan) -> None:
@@ -209,11 +214,11 @@ def _save_to_file(session: Session, kind: _Kind, saver: Saver, destination: Targ
             "for a new backup, repeat the command",
         )
     if saved.recording.failure:
-        kept = ", so no older backup was deleted" if plan.keep.is_limited and not saved.removed else ""
-        session.output.warn(f"the backup is saved, but not recorded in the cluster{kept}: {saved.recording.failure}")
+        consequence = ", so no older backup was deleted" if plan.keep.is_limited and not saved.removed else ""
+        session.output.warn(f"the backup is saved, but not recorded in the cluster{consequence}: {saved.recording.failure}")
         if destination.is_directory or kind.needs_record:
             session.exit_code = ExitCode.DEGRADED
-    backup_save.name_left_out(session, saved.summary.about)
+    backup_save.report_left_out_keys(session, saved.summary.about)
     view = [
         f"node {saved.node}: {saved.summary.text}",
         f"{printable(str(saved.path))}: verified, sha256 {saved.summary.sha256}",
@@ -249,7 +254,7 @@ def verify(
         _require_same_cluster(session, summary.about.cluster_id, name)
         if not session.flags.dry_run:
             is_recorded = _record_verified(session, summary, file)
-    backup_save.name_left_out(session, summary.about)
+    backup_save.report_left_out_keys(session, summary.about)
     cluster = printable(summary.about.cluster)
     view = [f"cluster {cluster}: {summary.text}", f"{printable(name)}: verified, sha256 {summary.sha256}"]
     if is_recorded:
@@ -293,7 +298,7 @@ def list_keys(
         if session.output.for_people:
             session.output.raw(b"%12s  %9s  %s\n" % (b"REVISION", b"BYTES", b"KEY"))
         for row in backup.rows():
-            if session.output.is_unread:
+            if session.output.is_stdout_lost:
                 return
             is_selected = row.key.startswith(wanted) and row.revision > after
             if not is_selected:

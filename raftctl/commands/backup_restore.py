@@ -91,7 +91,9 @@ def _missing(parameter: str) -> CtlError:
 
 def _add_other_members(session: Session, plan: RestorePlan, members: dict[int, Address]) -> None:
     """Grow the new cluster from its first node, with the runbook that also finishes a recovery."""
-    session.override_flags(yes=True, override=())  # the confirmed plan has already named these steps
+    # The confirmed plan has already named these steps. `--override` was meant for the rules of that plan, and the
+    # runbook would refuse the name of a rule that it does not have.
+    session.override_flags(yes=True, override=())
     params = GrowParams(
         cluster_id=plan.cluster_id,
         first=plan.first,

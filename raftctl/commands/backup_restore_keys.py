@@ -84,8 +84,8 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
         observed = session.observe_with_leader()
         cluster = observed.cluster
         session.check_name(cluster)
-        is_confirmed = session.flags.confirm is not None
-        if backup.about.cluster != cluster and not is_confirmed:
+        has_confirm_option = session.flags.confirm is not None
+        if backup.about.cluster != cluster and not has_confirm_option:
             message = f"the backup is of cluster {backup.about.cluster}, but this is cluster {cluster}"
             hint = f"if that is intended, add --confirm {cluster}"
             raise CtlError("confirmation_mismatch", message, unchanged=True, hint=hint)
@@ -102,7 +102,7 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
 def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None:
     """Show what was restored. If any key was skipped, the exit code is 10."""
     raced = writer.raced
-    skipped = [raced, plan.keys[Fate.KEPT], plan.keys[Fate.UNCONFIRMED]]
+    skipped = [raced, plan.keys[Fate.CLUSTER_IS_NEWER], plan.keys[Fate.UNCONFIRMED]]
     skipped_names = [name for keys in skipped for name in keys.names]
     skipped_count = sum(keys.count for keys in skipped)
     data = {
@@ -116,6 +116,7 @@ def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None
     headline = f"restored: {counted(writer.written, 'key')}"
     if writer.deleted:
         headline += f", deleted: {writer.deleted:,}"
+    # The plan's steps list all planned changes. If a client has won a race, not all of them were made.
     details = [raced.line("skipped (changed by a client in the meantime)"), *plan.remarks] if raced.count else plan.steps
     if skipped_count:
         session.exit_code = ExitCode.DEGRADED

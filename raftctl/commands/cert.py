@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -94,6 +94,22 @@ class _TypedNode(NamedTuple):
     hosts: list[str]
 
 
+class _IssuedNode(NamedTuple):
+    """A node's new certificate, and what else has changed with it.
+
+    Attributes:
+        lost_names: The names that the node's earlier certificate had, and the new one lacks.
+        moved_machine: The machine with its new host, or None if it has not moved.
+        settings_file: The local copy of the machine's node.toml, if the new host was written into it.
+    """
+
+    typed: _TypedNode
+    made: Made
+    lost_names: list[str]
+    moved_machine: Machine | None
+    settings_file: Path | None
+
+
 @timeout_means(None)
 def node(
     session: Session,
@@ -113,29 +129,52 @@ def node(
     shared_hosts = [_host(text) for text in host or []]
     typed_nodes = [_parse_node(text) for text in nodes]
     folder = folder_at(session, directory)
+    issued = _issue_nodes(folder, typed_nodes, shared_hosts, days, renew=renew)
+    _show_made(session, [one.made for one in issued])
+    for one in issued:
+        if one.moved_machine is not None:
+            _tell_of_move(session, folder, one.moved_machine, one.settings_file)
+        elif one.lost_names:
+            _warn_of_lost_names(session, folder, one.typed.node_id, one.lost_names, [*one.typed.hosts, *shared_hosts])
+    if renew:
+        # The steps of a move already cover the certificate of a node that has moved.
+        moved_ids = {one.typed.node_id for one in issued if one.moved_machine is not None}
+        _tell_to_deliver_certificates(session, folder, node_count=len(issued) - len(moved_ids))
+    else:
+        session.output.note(
+            "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
+            "On Kubernetes, put them into the nodes' secret instead."
+        )
+
+
+def _issue_nodes(
+    folder: CertificateFolder, typed_nodes: Sequence[_TypedNode], shared_hosts: list[str], days: int | None, *, renew: bool
+) -> list[_IssuedNode]:
+    """Issue the certificates of nodes, and write the new host of each machine that has moved into its node.toml."""
     with folder.together():
         machines = _known_machines(folder) if renew else {}  # only a renewal can move a machine
         hosts_before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
         wanted = [wanted_node(typed.node_id, [*typed.hosts, *shared_hosts], days) for typed in typed_nodes]
         made = _issue(folder, wanted, renew=renew)
         moved = _moved_machines(machines, typed_nodes, shared_hosts)
-        # The raft port is known only if the machine's directory is here.
-        settings_files = {one.node_id: folder.move_machine(one) for one in moved.values() if one.raft_port}
-    _show_made(session, made)
-    for (node_id, node_hosts), new in zip(typed_nodes, made, strict=True):
+        settings_files = _rewrite_local_settings(folder, moved.values())
+
+    issued = []
+    for typed, new in zip(typed_nodes, made, strict=True):
+        node_id = typed.node_id
         lost_names = [name for name in hosts_before.get(node_id, ()) if name not in new.about.names]
-        if node_id in moved:
-            _tell_of_move(session, folder, moved[node_id], settings_files.get(node_id))
-        elif lost_names:
-            _warn_of_lost_names(session, folder, node_id, lost_names, [*node_hosts, *shared_hosts])
-    if renew:
-        # The steps of a move already cover the certificate of a node that has moved.
-        _tell_to_deliver_certificates(session, folder, node_count=len(made) - len(moved))
-    else:
-        session.output.note(
-            "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
-            "On Kubernetes, put them into the nodes' secret instead."
-        )
+        issued.append(_IssuedNode(typed, new, lost_names, moved.get(node_id), settings_files.get(node_id)))
+    return issued
+
+
+def _rewrite_local_settings(folder: CertificateFolder, moved: Iterable[Machine]) -> dict[int, Path]:
+    """Write the new hosts into the machines' node.toml files that are here. Return these files by node id."""
+    settings_files: dict[int, Path] = {}
+    for machine in moved:
+        has_local_directory = bool(machine.raft_port)  # only that directory tells the raft port
+        if has_local_directory:
+            settings_files[machine.node_id] = folder.move_machine(machine)
+    return settings_files
 
 
 def _known_machines(folder: CertificateFolder) -> dict[int, Machine]:
@@ -219,7 +258,9 @@ def client(
         check_role(role)
     folder = folder_at(session, directory)
     wanted = [wanted_client(name, days, role or "")._replace(has_new_id=new_id) for name in names]
-    if new_id and role is None:  # the new key overwrites the working key, so it needs the same role
+    if new_id and role is None:
+        # A new id has no line in the tokens file. Its files replace the old ones, so without the old role the client
+        # would lose access.
         wanted = [one._replace(role=_role_of(folder, one.stem)) for one in wanted]
     _issue_all(session, folder, wanted, renew=renew or new_id)
 
@@ -340,20 +381,29 @@ def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted,
     name_without_id, name_with_id = new.about.hosts
     was_admitted_without_id = name_without_id in earlier.admitted_names
     was_admitted_with_same_id = name_with_id in earlier.admitted_names
-    if wanted.role and was_admitted_without_id:
-        session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
+    stays_valid = f"The earlier certificate of {name} stays valid until it expires or {name} is revoked."
+
+    if wanted.role:  # the tokens file gets a line with the id, which replaces a line without an id
+        if was_admitted_without_id:
+            session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
+        elif was_admitted_with_same_id:
+            session.output.note(stays_valid)
+        else:
+            tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=name_with_id).id)
         return
-    if was_admitted_without_id or was_admitted_with_same_id:
-        session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
-        return
-    if wanted.role:
-        tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=name_with_id).id)
-        return
+
+    # No role was asked for, so only an earlier line can admit the new certificate.
     is_plain_renewal = earlier.exists and not earlier.is_revoked and not wanted.has_new_id
-    if not is_plain_renewal:
-        again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
-        tell(session, f"To give {name} a role, issue the certificate again:", again)
-        session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{name_with_id}")
+    if was_admitted_without_id or was_admitted_with_same_id:
+        session.output.note(stays_valid)
+    elif not is_plain_renewal:
+        _tell_how_to_give_role(session, folder, name, name_with_id)
+
+
+def _tell_how_to_give_role(session: Session, folder: CertificateFolder, name: str, name_with_id: str) -> None:
+    again = folder.command(Command("cert client", name, renew=True, role=Placeholder("ROLE")))
+    tell(session, f"To give {name} a role, issue the certificate again:", again)
+    session.output.note(f"Or add this line to the tokens file of the nodes: ROLE {name} cert:{name_with_id}")
 
 
 @timeout_means(None)

@@ -23,10 +23,10 @@ from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
 from raftctl.session import Session
 
-_BACK_S: Final = 120.0
+_RETURN_TIMEOUT_S: Final = 120.0
 
 
-@timeout_means(_BACK_S, "How long to wait for each node to come back")
+@timeout_means(_RETURN_TIMEOUT_S, "How long to wait for each node to come back")
 def apply(
     session: Session,
     package: Annotated[Path | None, option("--package PATH", "Install this wheel, or directory of wheels.")] = None,
@@ -51,7 +51,8 @@ def apply(
             hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
             raise CtlError("config", f"{folder.path} has no certificates of nodes", hint=hint)
         use_context_of(session, folder)
-        if folder.machines and not _is_context_named(session, folder.domain):
+        if folder.machines and not _context_has_name(session, folder.domain):
+            # If no node reports the cluster's name, the directory's name for it is used instead of the context's.
             session.described_cluster = folder.domain
         nodes_by_host = {one.place[0]: one.node_id for one in machines_in_use(folder)}
         params = ApplyParams(
@@ -77,7 +78,7 @@ def _refuse_etcd(session: Session) -> None:
         raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
 
 
-def _is_context_named(session: Session, domain: str) -> bool:
+def _context_has_name(session: Session, domain: str) -> bool:
     return (session.settings.context_name or "").lower() == domain
 
 

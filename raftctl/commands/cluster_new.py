@@ -4,7 +4,9 @@ needs.
 When the command is repeated, its hosts mean one of three things:
 
 - `ID=HOST` gives that node another host.
-- A list replaces the earlier list if it has most of the earlier hosts, or as many hosts as before (at least two).
+- A corrected list replaces the earlier one. After `a b c`, the list `a b x` is a correction, because it repeats most
+  of the hosts. Before the cluster is formed, so is `x y z`, because it has the same number of hosts. A single new
+  host is never a correction. numbering.py has the exact rules.
 - Any other hosts are additional machines.
 
 Settings that were added to a `node.toml` are kept, and a directory with a node's data is never deleted.
@@ -26,7 +28,7 @@ To change the name of the cluster, delete `certs/` and the machines' directories
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -120,7 +122,7 @@ def _other_cluster_error(folder: CertificateFolder, admin: Wanted) -> CtlError:
     """Return the error for another cluster's directory. Deleting it is advised only if that cluster was never formed."""
     hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
     context = context_of(folder)
-    if context and not _members(folder, machines_of(folder), admin):
+    if context and not _protected_ids(folder, machines_of(folder), admin):
         context_name, _entry = context
         directories = listed(f"{path}/" for path in (folder.path, *folder.machines.values()))
         hint = Advice(hint, f"to begin again, delete {directories}, then", Command("context remove", context_name))
@@ -136,7 +138,7 @@ class _Changes(NamedTuple):
         replaced: The earlier and the new machine of each node that gets other addresses.
         dropped: The earlier machines that are removed.
         others: The earlier machines that stay, although they were not named.
-        members: The ids that are or were members.
+        protected_ids: The ids whose directories must not change, because they are, were or may be members.
     """
 
     named: list[Machine]
@@ -144,7 +146,7 @@ class _Changes(NamedTuple):
     replaced: list[tuple[Machine, Machine]]
     dropped: list[Machine]
     others: list[Machine]
-    members: set[int]
+    protected_ids: set[int]
 
     @property
     def gone(self) -> list[Machine]:
@@ -154,11 +156,12 @@ class _Changes(NamedTuple):
     @property
     def waiting(self) -> list[Machine]:
         """The machines whose nodes are not members yet."""
-        return sorted(one for one in (*self.named, *self.others) if one.node_id not in self.members)
+        return sorted(one for one in (*self.named, *self.others) if one.node_id not in self.protected_ids)
 
     @property
     def is_formed(self) -> bool:
-        return bool(self.members)
+        """Whether the cluster exists, or may exist. Only then is any id protected."""
+        return bool(self.protected_ids)
 
 
 def _plan_changes(
@@ -169,10 +172,10 @@ def _plan_changes(
     Raises:
         CtlError: A typed machine has the id or the address of a member.
     """
-    members = _members(folder, present, admin) | notes_of(folder).former
-    member_machines = {node_id: present[node_id] for node_id in present.keys() & members}
-    _check_no_member_is_named(folder, name, typed, member_machines)
-    named, dropped = numbered(typed, present, members)
+    protected_ids = _protected_ids(folder, present, admin) | notes_of(folder).former
+    protected_machines = {node_id: present[node_id] for node_id in present.keys() & protected_ids}
+    _check_no_member_is_named(folder, name, typed, protected_machines)
+    named, dropped = numbered(typed, present, protected_ids)
     changed = [one for one in named if one != present.get(one.node_id)]
     affected = {one.node_id for one in (*named, *dropped)}
     return _Changes(
@@ -181,14 +184,14 @@ def _plan_changes(
         replaced=[(present[one.node_id], one) for one in changed if one.node_id in present],
         dropped=dropped,
         others=[one for one in present.values() if one.node_id not in affected],
-        members=members,
+        protected_ids=protected_ids,
     )
 
 
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
     """Bring the directories and the context in line with the `typed` machines, and show the result."""
     creates_ca = not folder.certificate("ca").exists()
-    with folder.together() as before_files:
+    with folder.together() as before_writing_files:
         present = machines_of(folder)
         is_new_cluster = not present
         if is_new_cluster:
@@ -204,8 +207,9 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
             folder.put_machine(name, one, admin.days)
         if changes.changed:
             ignore_secrets(folder, name)
-        # The context is saved first, so that no file is written if it cannot be saved.
-        before_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
+        # The calls above only collect files, which are written when the block ends. The context is saved just before
+        # that, so that no file is written if it cannot be saved.
+        before_writing_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
     if is_new_cluster:
         _warn_of_variable(session)
     _show_machines(session, folder, name, changes, creates_ca=creates_ca)
@@ -239,14 +243,14 @@ def _check_is_new(session: Session, name: str) -> None:
             )
 
 
-def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
-    """Return the ids that are or were members. The set is empty if the cluster is not initialised.
+def _protected_ids(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
+    """Ask the nodes, and return the ids whose directories must not change. There are none before the cluster is formed.
 
     If a node reports members, the result is the highest id that a member has ever had, and every present id below
     it, because ids are given out in ascending order.
 
-    If no node reports members, the cluster may exist all the same. Then every present id counts as a member, because
-    a member's directory must never be changed.
+    If no node reports members, the cluster may exist all the same. Then every present id is protected, because
+    it may be a member's.
     """
     if not present:
         return set()
@@ -254,13 +258,17 @@ def _members(folder: CertificateFolder, present: Mapping[int, Machine], admin: W
     answers, removed = _ask_nodes(folder, context, admin)
     statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
     remembered = last_reached(context) if context else None
-    if any(status.membership.members for status in statuses):
+
+    are_members_reported = any(status.membership.members for status in statuses)
+    if are_members_reported:
         highest = _highest_id(statuses, removed, remembered)
         return {highest, *(node_id for node_id in present if node_id < highest)}
+
     is_known_to_context = bool(remembered) or (entry is not None and bool(entry.cluster_id))
     is_unverifiable = context is None and not statuses
-    may_exist = is_known_to_context or _is_denied(answers) or is_unverifiable
-    return set(present) if may_exist else set()
+    if is_known_to_context or _is_denied(answers) or is_unverifiable:
+        return set(present)
+    return set()
 
 
 def _is_denied(answers: Sequence[NodeStatus | CtlError]) -> bool:
@@ -314,24 +322,44 @@ def _check_no_member_is_named(
     """
     in_use = machines_in_use(folder) if members else []
     current_members = [one for one in members.values() if one in in_use]
-    member_at = {address: one for one in current_members for address in (one.management, one.raft)}
-    next_id = max([0, *folder.node_ids(), *notes_of(folder).former, *(one.node_id for one in typed)]) + 1
+    next_id = _next_id(folder, typed)
     for one in typed:
         with_next_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
-        if one.node_id in notes_of(folder).former:
-            message = f"node {one.node_id} was removed from cluster {name}; nothing was written"
-            raise CtlError("refused", message, hint=Advice("use another id", with_next_id))
-        if one.node_id in members:
-            move = folder.command(Command("cert node", f"{one.node_id}={one.place[0]}", renew=True))
-            hint = Advice("if its machine has moved", move, "for a new machine, use another id", with_next_id)
-            message = f"node {one.node_id} is already part of cluster {name}; nothing was written"
-            raise CtlError("refused", message, hint=hint)
-        owner = member_at.get(one.management) or member_at.get(one.raft)
-        has_typed_id = one.node_id != 0
-        if owner and not has_typed_id:
-            hint = Advice(Advice("list only the new machines"), "for a new node at the same address", with_next_id)
-            message = f"node {owner.node_id} of cluster {name} is already at {owner.short}; nothing was written"
-            raise CtlError("refused", message, hint=hint)
+        _check_id_is_free(folder, name, one, members, with_next_id)
+        has_typed_id = one.node_id != 0  # a machine that was typed without an id has the id 0
+        if not has_typed_id:
+            _check_address_is_free(name, one, current_members, with_next_id)
+
+
+def _next_id(folder: CertificateFolder, typed: Sequence[Machine]) -> int:
+    """Return an id above all that the directory has, has had, or is about to get."""
+    taken_ids = [*folder.node_ids(), *notes_of(folder).former, *(one.node_id for one in typed)]
+    return max([0, *taken_ids]) + 1
+
+
+def _check_id_is_free(
+    folder: CertificateFolder, name: str, machine: Machine, member_ids: Container[int], with_next_id: Command
+) -> None:
+    """Refuse the id of a removed node or of a member. `with_next_id` adds the machine under a free id instead."""
+    node_id = machine.node_id
+    if node_id in notes_of(folder).former:
+        message = f"node {node_id} was removed from cluster {name}; nothing was written"
+        raise CtlError("refused", message, hint=Advice("use another id", with_next_id))
+    if node_id in member_ids:
+        move = folder.command(Command("cert node", f"{node_id}={machine.place[0]}", renew=True))
+        hint = Advice("if its machine has moved", move, "for a new machine, use another id", with_next_id)
+        message = f"node {node_id} is already part of cluster {name}; nothing was written"
+        raise CtlError("refused", message, hint=hint)
+
+
+def _check_address_is_free(name: str, machine: Machine, members: Sequence[Machine], with_next_id: Command) -> None:
+    """Refuse a machine at an address of one of the `members`. `with_next_id` lets a new node take over that address."""
+    member_at = {address: one for one in members for address in (one.management, one.raft)}
+    owner = member_at.get(machine.management) or member_at.get(machine.raft)
+    if owner:
+        hint = Advice(Advice("list only the new machines"), "for a new node at the same address", with_next_id)
+        message = f"node {owner.node_id} of cluster {name} is already at {owner.short}; nothing was written"
+        raise CtlError("refused", message, hint=hint)
 
 
 def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: _Changes, *, dry_run: bool) -> None:

@@ -10,7 +10,7 @@ import msgspec
 from raftctl.actions import requests
 from raftctl.actions.action import Action, wait_s
 from raftctl.actions.new_cluster import init_rule, replaced_clusters
-from raftctl.actions.perform import by_default, perform
+from raftctl.actions.perform import default_node_with_warning, perform
 from raftctl.actions.triggers import leader_of, reachable_status
 from raftctl.advice import HOST, URL, Advice, Command
 from raftctl.client.cluster_identity import ClusterIdentity
@@ -58,11 +58,13 @@ def _init_action(session: Session, observed: Observation, members: dict[int, Add
     ]
     reply_without_change = _reply_if_already_formed(observed, members)
     creates_cluster = bool(members) and not observed.membership.configs
-    findings = [init_rule(session, members)] if creates_cluster else []
+    rule_findings = [init_rule(session, members)] if creates_cluster else []
     replacement_findings = replaced_clusters(session, members) if creates_cluster else []
 
     def send() -> ActionReply:
-        reply = reply_without_change or session.engine.init(members, wait_s=wait_s(session))
+        if reply_without_change is not None:
+            return reply_without_change
+        reply = session.engine.init(members, wait_s=wait_s(session))
         if reply.observed and reply.changed:
             return msgspec.structs.replace(reply, detail=_formation_text(cluster, members, reply.leader))
         return reply
@@ -81,7 +83,7 @@ def _init_action(session: Session, observed: Observation, members: dict[int, Add
         send=send,
         seen=lambda after: _seen_formed(cluster, members, after),
         steps=steps,
-        findings=[*findings, *replacement_findings],
+        findings=[*rule_findings, *replacement_findings],
     )
 
 
@@ -259,7 +261,7 @@ def runtime_config_set(
     if node is None:
         observed = session.observe_with_leader()
         leader = leader_of(session, observed)
-        chosen = by_default(session, observed, (leader or observed.statuses[0]).node_id)
+        chosen = default_node_with_warning(session, observed, (leader or observed.statuses[0]).node_id)
     else:
         observed = session.observe(full_timeout_for=[node])
         chosen = node

@@ -34,7 +34,9 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
     if is_on("COMPLETE_OFFLINE"):
         return []
     try:
-        session = Invocation(flags=_typed_flags(ctx).but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True)).session
+        # `dry_run` makes the session read-only.
+        flags = _flags_so_far(ctx).but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True)
+        session = Invocation(flags=flags).session
         settings = session.settings
         if settings.engine is Engine.ETCD:
             candidates = _members_of_etcd(settings.context)
@@ -45,7 +47,7 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
     return [(word, description) for word, description in candidates if word.startswith(incomplete)]
 
 
-def _typed_flags(ctx: typer.Context) -> Flags:
+def _flags_so_far(ctx: typer.Context) -> Flags:
     """Return the options that choose the cluster, as far as they were typed."""
     engine = typed_option(ctx, "engine")
     return Flags(

@@ -79,7 +79,7 @@ def use(session: Session, name: ContextArgument) -> None:
         )
         return
     for suffix in ("ENDPOINT", "CONTEXT"):
-        if variable(suffix) not in {None, name}:
+        if variable(suffix) not in {None, name}:  # RAFTCTL_CONTEXT does no harm if it names this context
             session.output.warn(f"RAFTCTL_{suffix} is set and takes precedence in this shell; run: unset RAFTCTL_{suffix}")
     session.output.show(
         "context", {"name": name, "current": True, "changed": changed}, [f"current context: {name}"], names=[name]
@@ -144,7 +144,7 @@ def _new_entry(session: Session, settings: Settings, typed_drivers: Sequence[str
             session.output.warn("etcd has no driver http, so that choice is ignored", _DRIVER_HINTS[Engine.ETCD])
         connection = _connection_of_etcd(session, settings)
     else:
-        connection = _typed_connection(session)
+        connection = _connection_of_options(session)
     return msgspec.structs.replace(
         connection,
         timeout=flags.timeout,
@@ -159,15 +159,15 @@ def _new_entry(session: Session, settings: Settings, typed_drivers: Sequence[str
 def _show_added(
     session: Session, name: str, entry: ContextEntry, connection_lines: Sequence[str], *, is_current: bool
 ) -> None:
-    view = [f"added: {name} (current)" if is_current else f"added: {name}", *connection_lines]
+    lines = [f"added: {name} (current)" if is_current else f"added: {name}", *connection_lines]
     data = {"name": name, "current": is_current, "endpoints": list(entry.endpoints)}
     if entry.manifest is not None:
         try:
             data["data_dir"] = directories_of(read_manifest(Path(entry.manifest)))[0]
-            view.append(printable(f"the member on this machine keeps its data in {data['data_dir']}"))
+            lines.append(printable(f"the member on this machine keeps its data in {data['data_dir']}"))
         except CtlError as error:
             session.output.warn(error.message, error.hint.under("to rebuild or restore members"))
-    session.output.show("context", data, view, names=[name])
+    session.output.show("context", data, lines, names=[name])
 
 
 def _check_endpoints(settings: Settings, name: str) -> None:
@@ -183,7 +183,7 @@ def _check_endpoints(settings: Settings, name: str) -> None:
     raise usage("a context needs endpoints", hint)
 
 
-def _typed_connection(session: Session) -> ContextEntry:
+def _connection_of_options(session: Session) -> ContextEntry:
     """Return a context with the endpoints and credentials of the command line."""
     flags = session.flags
     return ContextEntry(
@@ -202,7 +202,7 @@ def _typed_connection(session: Session) -> ContextEntry:
 def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
     """Return a context with the settings for etcd that the options and this shell's variables give."""
 
-    def file(name: str) -> str | None:
+    def stored_path(name: str) -> str | None:
         return absolute_file(settings.path(name), settings.where(name) or "")
 
     warn_of_variables(settings)
@@ -217,11 +217,11 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
         endpoints=settings.endpoints,
         engine=Engine.ETCD.value,
         token_file=absolute_file(session.flags.token_file, "--token-file"),
-        cacert=file("cacert") if uses_tls else None,
-        cert=file("cert") if uses_tls else None,
-        key=file("key") if uses_tls else None,
+        cacert=stored_path("cacert") if uses_tls else None,
+        cert=stored_path("cert") if uses_tls else None,
+        key=stored_path("key") if uses_tls else None,
         user=user,
-        password_file=file("password_file"),
+        password_file=stored_path("password_file"),
         request_timeout=request_timeout,
     )
 
@@ -229,7 +229,8 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
 def _user_to_store(settings: Settings, written: str | None) -> str | None:
     """Return the name in `NAME[:PASSWORD]`, because a context stores no password.
 
-    If the command line has both `--user` and `--password-file`, a colon is part of the name.
+    With both `--user` and `--password-file`, `Settings.user` decides: the colon is part of the name, unless the
+    text after it is the password in that file.
     """
     if written is None or ":" not in written:
         return written
@@ -268,16 +269,21 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     as it is, so that the port can be found later.
     """
     settings = session.settings
-    urls_by_bare_host = session.ports_of_bare_hosts()
+    # A bare host has one candidate URL if its port is known, and otherwise one for each port that it may use.
+    candidates_by_url = session.candidate_urls_of_bare_hosts()
     flags = session.flags
     is_plain = settings.endpoints[0].startswith("http:")
+    stores_certificates = flags.cacert is not None or flags.cert is not None
     # A bare host says nothing about TLS. So an https endpoint may stay bare only if stored certificates imply https.
-    may_stay_bare = is_plain or flags.cacert or flags.cert
+    may_stay_bare = is_plain or stores_certificates
     stored = []
     for url in settings.endpoints:
-        candidates = urls_by_bare_host.get(url, [url])
+        candidates = candidates_by_url.get(url, [url])
         is_port_unknown = len(candidates) > 1
-        stored.append(settings.bare_hosts[url] if is_port_unknown and may_stay_bare else candidates[0])
+        if is_port_unknown and may_stay_bare:
+            stored.append(settings.bare_hosts[url])  # as it was typed
+        else:
+            stored.append(candidates[0])
     return tuple(stored)
 
 

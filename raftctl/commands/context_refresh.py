@@ -36,7 +36,7 @@ def refresh(session: Session) -> None:
         message, hint = no_leader(observed)
         raise CtlError("no_leader", f"{message}, so the current members are unknown", hint=hint)
     urls = _urls_of_members(observed, session.settings.endpoints)
-    files = _typed_files(session.flags)
+    files = _files_on_command_line(session.flags)
     added = [url for url in urls if url not in entry.endpoints]
     removed = [url for url in entry.endpoints if url not in urls]
     new_files = {setting: path for setting, path in files.items() if getattr(entry, setting) != path}
@@ -81,7 +81,7 @@ def _urls_of_members(observed: Observation, endpoints: Sequence[str]) -> tuple[s
     return tuple(dict.fromkeys(urls))
 
 
-def _typed_files(flags: Flags) -> dict[str, str | None]:
+def _files_on_command_line(flags: Flags) -> dict[str, str | None]:
     """Return the absolute path of each credential on the command line, by the name of its setting."""
     typed = {name: getattr(flags, name) for name in _FILES}
     return {name: absolute_file(path, f"--{name.replace('_', '-')}") for name, path in typed.items() if path is not None}

@@ -60,10 +60,7 @@ def export(
         raise usage("no context is in use, so there is none to export", "choose a context with -c NAME")
     source = _credential_to_export(session)
     folder = CertificateFolder(settings.cacert.parent) if settings.cacert else None
-    cluster = reported_name(settings)
-    if not cluster and folder is not None:
-        cluster = cluster_of(folder, settings)
-    check_confirmed(session, cluster)
+    check_confirmed(session, _cluster_name(settings, folder))
     access, chain = _access_file(session, name, entry.engine)
     _refuse_privileged_key(access, source)
     path = _export_path(to, source, name)
@@ -76,6 +73,14 @@ def export(
     if folder is not None:
         _warn_if_not_admitted(session, folder, source, chain, access.token)
     _show_exported(session, name, path, access.endpoints)
+
+
+def _cluster_name(settings: Settings, folder: CertificateFolder | None) -> str:
+    """Return the name that the cluster has reported, or else the name that its directory gives it."""
+    reported = reported_name(settings)
+    if reported or folder is None:
+        return reported
+    return cluster_of(folder, settings)
 
 
 def _refuse_privileged_key(access: AccessFile, source: Path) -> None:
@@ -138,8 +143,8 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
         cert = colleague_settings.cert
         key = colleague_settings.key or colleague_settings.cert
     with as_config_error():
-        files = read_credentials(cert, key, session.settings.cacert)
-        client_context(files)
+        credentials = read_credentials(cert, key, session.settings.cacert)
+        client_context(credentials)
     private_key = _KEY.search(read_text(key)) if key else None
     token = colleague_settings.token if flags.token_file else None
     access = AccessFile(
@@ -147,15 +152,15 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
         name=name,
         endpoints=endpoints,
         engine=engine,
-        cacert=_pem(files.authorities),
-        cert=_pem(files.chain),
+        cacert=_pem(credentials.authorities),
+        cert=_pem(credentials.chain),
         key=f"{private_key[0]}\n" if private_key else "",
         token=token or "",
     )
-    return access, files.chain
+    return access, credentials.chain
 
 
-def _privileged_holder(access: AccessFile, files: Credentials) -> str:
+def _privileged_holder(access: AccessFile, credentials: Credentials) -> str:
     """Return "a CA" or "a node" if the key of an access file can act as one, otherwise "".
 
     The certificate decides, not the name of its file. It is a node's in either of two cases:
@@ -164,13 +169,17 @@ def _privileged_holder(access: AccessFile, files: Credentials) -> str:
     - It has the purpose `serverAuth`, and is valid for the host of an endpoint or, on etcd, for any host. The
       purpose alone is not enough, because some CAs give it to every certificate.
     """
-    if not files.chain:
+    if not credentials.chain:
         return ""
-    leaf = files.chain[0]
-    if leaf.is_authority or leaf in files.authorities:
+    leaf = credentials.chain[0]
+    if leaf.is_authority or leaf in credentials.authorities:
         return "a CA"
-    hosts = leaf.names if access.engine == Engine.ETCD else [urlsplit(url).hostname or "" for url in access.endpoints]
-    is_server = leaf.serves("serverAuth") and any(map(leaf.covers, hosts))
+    if access.engine == Engine.ETCD:
+        covers_a_server = any(map(leaf.covers, leaf.names))  # any host will do, so try the certificate's own names
+    else:
+        endpoint_hosts = [urlsplit(url).hostname or "" for url in access.endpoints]
+        covers_a_server = any(map(leaf.covers, endpoint_hosts))
+    is_server = leaf.serves("serverAuth") and covers_a_server
     has_name_of_node = any(re.match(r"node-[0-9]+\.", host) for host in leaf.hosts)
     return "a node" if is_server or has_name_of_node else ""
 
@@ -239,6 +248,7 @@ def import_context(
                 change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths), dry_run=dry_run)
 
         files_to_write = [new for new in new_files.values() if new.contents]
+        # The context is saved before the files get their names, so a failure to save it leaves the old files in place.
         write(files_to_write, replaces=True, first=[save_context], dry_run=dry_run)
     if dry_run:
         session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
@@ -311,12 +321,12 @@ def _verified_credentials(access: AccessFile, file: Path) -> Credentials:
         key = _write_unless_empty(Path(directory, "key"), access.key)
         cacert = _write_unless_empty(Path(directory, "cacert"), access.cacert)
         try:
-            found = read_credentials(cert, key, cacert)
-            client_context(found)
+            credentials = read_credentials(cert, key, cacert)
+            client_context(credentials)
         except TlsFileError as error:
             message = f"{file}: a certificate or the key is damaged, or they do not belong together"
             raise CtlError("config", message, hint="ask the cluster's admin to export the file again") from error
-    return found
+    return credentials
 
 
 def _write_unless_empty(path: Path, text: str) -> Path | None:

@@ -8,10 +8,11 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from raftctl.advice import Advice, Command, Labelled
-from raftctl.client.context_members import context_with
+from raftctl.client.context_members import context_with_credentials
 from raftctl.config.settings import Flags, Settings
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.folder_choice import choose_folder, cluster_of, is_name_of, reported_name
+from raftctl.credentials.machine_folder import Machine
 from raftctl.credentials.machines import context_of, machines_in_use
 from raftctl.credentials.renewal import FOLDER
 from raftctl.credentials.tokens import has_admin, owner_name
@@ -28,19 +29,34 @@ def folder_at(session: Session, directory: Path | None, *, may_be_absent: bool =
     Raises:
         CtlError: The directory is not that of the cluster that `-c`, `-e` or `--confirm` names.
     """
-    settings = session.settings
-    if name := context_with(settings):
-        settings = Settings(session.flags.but(context=name))
-    if new and not _has_context_of(settings, new):
-        settings = Settings(session.flags.but(context=None, endpoint=()))
-        directory = directory or Path(FOLDER)
+    settings = _with_matching_context(session)
+    is_context_unrelated = bool(new) and not _has_context_of(settings, new)
+    if is_context_unrelated:
+        without_context = Settings(session.flags.but(context=None, endpoint=()))
+        folder = choose_folder(without_context, directory or Path(FOLDER), may_be_absent=True)
+        check_confirmed(session, cluster_of(folder, without_context) or new)
+        return folder
+
     folder = choose_folder(settings, directory, may_be_absent=may_be_absent or bool(new))
     cluster = cluster_of(folder, settings) or new
     check_confirmed(session, cluster)
-    if directory is None and folder.path != Path(FOLDER):
+    if directory is None:
+        _note_unless_default(session, folder, cluster)
+    return folder
+
+
+def _with_matching_context(session: Session) -> Settings:
+    """Return the session's settings, with the context that has credentials for the typed endpoints if there is one."""
+    if name := context_with_credentials(session.settings):
+        return Settings(session.flags.but(context=name))
+    return session.settings
+
+
+def _note_unless_default(session: Session, folder: CertificateFolder, cluster: str) -> None:
+    """Tell the operator which directory was chosen for them, unless it is the default one."""
+    if folder.path != Path(FOLDER):
         whose = f", the directory of cluster {printable(cluster)}" if cluster else ""
         session.output.note(f"using {folder.path}{whose}")
-    return folder
 
 
 def _has_context_of(settings: Settings, cluster: str) -> bool:
@@ -76,7 +92,8 @@ def other_context(folder: CertificateFolder) -> dict[str, str]:
     if context is None:
         return {}
     name, _entry = context
-    return {} if name == Settings(Flags()).context_name else {"c": name}
+    current_name = Settings(Flags()).context_name
+    return {} if name == current_name else {"c": name}
 
 
 def tell(session: Session, heading: str, steps: Advice | Command) -> None:
@@ -92,16 +109,22 @@ def to_apply(folder: CertificateFolder) -> Command:
 
 def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> None:
     """Say how changed files reach the nodes. A node that runs in its directory on this machine already has them."""
-    knows_machines = bool(context_of(folder) or folder.machines)
-    machines = machines_in_use(folder) if knows_machines else []
-    has_machine_directories = bool(machines and folder.machines)
+    machines = _known_machines(folder)
     if any(not one.is_local for one in machines):
         tell(session, f"To bring {files} to the nodes:", to_apply(folder))
         return
-    if has_machine_directories:  # all nodes are local, and run in their directories
+    all_run_in_their_directories = bool(machines and folder.machines)  # `folder.machines` has directories
+    if all_run_in_their_directories:
         return
     if not session.flags.dry_run:
         session.output.note(f"Copy {files} to the nodes. On Kubernetes, replace their secret instead.")
+
+
+def _known_machines(folder: CertificateFolder) -> Sequence[Machine]:
+    """Return the machines of the nodes, or none if neither a context nor a machine's directory can name them."""
+    if not context_of(folder) and not folder.machines:
+        return []
+    return machines_in_use(folder)
 
 
 def tell_of_tokens(session: Session, folder: CertificateFolder) -> None:
@@ -111,9 +134,9 @@ def tell_of_tokens(session: Session, folder: CertificateFolder) -> None:
     tell_to_deliver(session, folder, str(folder.tokens_file))
 
 
-def tell_of_others(session: Session, folder: CertificateFolder, name: str, new: str) -> None:
-    """Print the credentials that an owner has in addition to the credential with the id `new`."""
-    other_ids = [line.id for line in folder.tokens() if owner_name(line.name) == name and line.id != new]
+def tell_of_others(session: Session, folder: CertificateFolder, name: str, new_id: str) -> None:
+    """Print the credentials that an owner has in addition to the credential with the id `new_id`."""
+    other_ids = [line.id for line in folder.tokens() if owner_name(line.name) == name and line.id != new_id]
     if other_ids:
         heading = f"The earlier credentials of {name} stay valid. When they are no longer used, revoke them:"
         tell(session, heading, folder.command(Command("token revoke", *dict.fromkeys(other_ids))))

@@ -40,7 +40,7 @@ def up(
     directory: DirOption = None,
     base_port: Annotated[
         int, option("--base-port PORT", "HTTP port of node 1. Each further node adds 1; raft ports are 100 higher.")
-    ] = 9101,
+    ] = BASE_PORT,
     tls: Annotated[bool, option("--tls", "Create certificates, and require TLS.")] = False,
 ) -> None:
     """Start a cluster on this machine, and add a context named dev.
@@ -94,7 +94,8 @@ def _check_fits_options(sandbox: Sandbox, nodes: int, base_port: int, directory:
     """Refuse options that an existing local cluster does not have. `directory` is the value of `--dir`."""
     cluster = f"the local cluster in {sandbox.directory}"
     remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
-    if base_port not in {BASE_PORT, sandbox.base_port}:
+    is_port_given = base_port != BASE_PORT  # the default counts as not given
+    if is_port_given and base_port != sandbox.base_port:
         message = f"the ports of {cluster} start at {sandbox.base_port}, not at {base_port}"
         raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
     if tls and not sandbox.state.tls:
@@ -151,11 +152,11 @@ def _better_poll(previous: Observation, latest: Observation) -> Observation:
 
 
 def _check_no_data_lost(observed: Observation) -> None:
-    """Fail if waiting cannot help: the leader has fenced a node, or too few nodes have their data to elect a leader."""
+    """Fail if waiting cannot help: a node's log has reverted, or too few nodes have their data to elect a leader."""
     if observed.leader is not None:
-        fenced = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
-        if fenced:
-            raise _data_lost(fenced, Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in fenced)))
+        reverted = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
+        if reverted:
+            raise _data_lost(reverted, Advice(*(Command("rejoin-node", node, c=CONTEXT) for node in reverted)))
         return
     emptied = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
     majority_has_data = 2 * len(emptied) < len(observed.membership.voters)
@@ -250,7 +251,8 @@ def _find(directory: Path | None, typed: list[str]) -> tuple[Sandbox, list[int]]
 
 
 def _show_nodes(session: Session, sandbox: Sandbox, numbers: list[int], state: str, changed: list[int]) -> None:
-    kind, verb_if_changed = ("plan", "would be") if session.flags.dry_run else ("dev-node", "is")
+    kind = "plan" if session.flags.dry_run else "dev-node"
+    verb_if_changed = "would be" if session.flags.dry_run else "is"
     items = []
     lines = []
     for number in numbers:

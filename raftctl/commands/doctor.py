@@ -27,7 +27,7 @@ from raftctl.checks.doctor_settings_rules import admitted_by_name
 from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
-from raftctl.client.tls import ending
+from raftctl.client.tls import certificates_due_for_renewal
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.history import revoked_names
 from raftctl.cluster.models import Certificate, Client, NodeSettings
@@ -52,6 +52,8 @@ from raftctl.views.etcd_vitals import vitals_view
 
 _POLL_AGAIN_S = 0.5
 """The time that is set aside for the pause between the two polls, in which repeated elections become visible."""
+_SECOND_POLL_NEEDS_S = 0.75
+"""A second poll is made only if more time than this is left, for the pause and the poll together."""
 
 
 def doctor(
@@ -90,7 +92,7 @@ def _report(session: Session) -> None:
 
 def _fix_and_report(session: Session) -> None:
     """Run the automatic fixes, print them with the findings that remain, and set the exit code."""
-    healing = heal(session, lambda twice: _gather(session, twice=twice))
+    healing = heal(session, lambda polls_twice: _gather(session, polls_twice=polls_twice))
     facts = healing.facts
     report = examine(facts)
     data = _data(facts, report) | {"fixes": healing.fixes, "stopped": healing.stopped, "changed": healing.changed}
@@ -134,17 +136,17 @@ def _judge(session: Session) -> tuple[Observation, Health]:
     return facts.now, Health(condition, tuple(Check(title_of(one.rule), condition, one.evidence) for one in problems))
 
 
-def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) -> DoctorInput:
+def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = True) -> DoctorInput:
     """Collect everything that the rules examine.
 
     Args:
         only_judged: Whether to leave out the figures of etcd that are only displayed.
-        twice: Whether to poll a second time, which the rules about elections and links need.
+        polls_twice: Whether to poll a second time, which the rules about elections and links need.
     """
     session.warns_of_credentials = False
     before = session.client.observe()
     clocks = _clocks(session, before)
-    second_poll = _second_poll(session) if twice else None
+    second_poll = _second_poll(session) if polls_twice else None
     has_two_polls = second_poll is not None
     now = before if second_poll is None else second_poll
     node_settings = _node_settings(session, now)
@@ -181,7 +183,7 @@ def _gather(session: Session, *, only_judged: bool = False, twice: bool = True) 
         backup_problem=_backup_problem(session, now),
         settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
-        uses_admins_tokens=_has_tokens_file(session, node_settings, tokens),
+        uses_admins_tokens=_uses_admins_tokens(session, node_settings, tokens),
         own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
         revoked_names=_revoked_names(session, now, node_settings),
@@ -283,7 +285,8 @@ def _own_folder(session: Session) -> Path | None:
     authority = session.settings.cacert
     if authority is None:
         return None
-    if authority.parent == folder_of(authority):
+    is_in_certificate_folder = authority.parent == folder_of(authority)
+    if is_in_certificate_folder:
         return authority.parent
     from raftctl.credentials.folder_context import folders_of  # noqa: PLC0415 (loads tomlkit)
 
@@ -297,7 +300,7 @@ def _tokens_in(folder: Path) -> list[TokenLine] | None:
         return None
 
 
-def _has_tokens_file(
+def _uses_admins_tokens(
     session: Session, settings: Mapping[int, NodeSettings | None], lines: Sequence[TokenLine] | None
 ) -> dict[int, bool]:
     """Return whether each node that reports its settings uses these tokens.
@@ -337,9 +340,9 @@ def _backup_problem(session: Session, observed: Observation) -> str:
 
 def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
-    if session.deadline.left_s > 1.5 * _POLL_AGAIN_S:
+    if session.deadline.left_s > _SECOND_POLL_NEEDS_S:
         pause = poll(_POLL_AGAIN_S, every_s=_POLL_AGAIN_S)
-        pause()  # sleeps for half of its time
+        pause()  # a poll never sleeps for more than half of its time, so this takes a quarter of a second
         observed = session.client.observe()
         if not any(node.is_unknown for node in observed.nodes):
             return observed
@@ -359,7 +362,9 @@ def _exposed_token(path: Path | None) -> Path | None:
 
 
 def _ending_certificates(session: Session, observed: Observation) -> Sequence[tuple[str, Path, float]]:
-    return ending(session.tls_files, lasting_authorities(observed)) if session.settings.always_tls else ()
+    return (
+        certificates_due_for_renewal(session.tls_files, lasting_authorities(observed)) if session.settings.always_tls else ()
+    )
 
 
 def _authorities(session: Session) -> Sequence[Certificate]:
@@ -390,7 +395,7 @@ def _item(one: Diagnosis) -> dict[str, object]:
         "node": one.node,
         "evidence": one.evidence,
         "fix": one.advice or None,
-        "fix_commands": [],
+        "fix_commands": [],  # `output/document.py` fills this in from the advice in `fix`
     }
 
 
@@ -399,6 +404,7 @@ def _figures_of_etcd(session: Session, facts: DoctorInput, *, has_problems: bool
     view = vitals_view(facts.now, facts.etcd, wide=session.output.wide)
     if has_problems or session.output.wide:
         return view
+    # Besides its tables, the view has only blank lines and the sentences about figures that could not be read.
     gaps = [part for part in view if isinstance(part, str) and part]
     return [*gaps, "For the figures on keys, disks and certificates, add -o wide."]
 

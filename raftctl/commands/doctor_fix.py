@@ -94,22 +94,37 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     first = _diagnose(session, gather, fixes, polls_twice=False)
     # The quick diagnosis is enough to begin fixing, but only a full one may be the result.
     latest = first if first.due else _diagnose(session, gather, fixes, polls_twice=True)
-    settling: Deadline | None = None  # the time left for problems to go away; None until a fix or a restart is seen
+    grace = _GracePeriod()
     while True:
         if latest.due:
             fix = latest.due[0]
             fixes.append(fix)
             _carry_out(session, fix)
-            settling = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
+            grace.begin_after(fix)
         else:
-            # Nothing is left to fix. Wait only for transient problems, which a restart or a fix may have caused.
-            may_be_restart = _is_changing(latest.facts) and bool(exit_code(latest.facts, latest.report))
-            if may_be_restart and settling is None:
-                settling = Deadline(_SETTLE_S)
-            may_be_transient = may_be_restart or _may_be_after_effect(latest.report, first.report, fixes)
-            if not may_be_transient or not _pause(settling):
+            has_waited = _wait_if_transient(latest, first, fixes, grace)
+            if not has_waited:
                 return _healing(latest, fixes)
         latest = _diagnose(session, gather, fixes, polls_twice=True)
+
+
+class _GracePeriod:
+    """The time in which problems may go away by themselves. There is none until a fix or a restart is seen."""
+
+    def __init__(self) -> None:
+        self._deadline: Deadline | None = None
+
+    def begin_after(self, fix: Fix) -> None:
+        """Begin the period anew. After a fix that has failed, the period is over at once."""
+        self._deadline = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
+
+    def begin_unless_begun(self) -> None:
+        if self._deadline is None:
+            self._deadline = Deadline(_SETTLE_S)
+
+    def pause(self) -> bool:
+        """Wait a moment if there is time left, and return whether there was."""
+        return self._deadline is not None and self._deadline.again()
 
 
 class _Round(NamedTuple):
@@ -118,7 +133,7 @@ class _Round(NamedTuple):
     facts: DoctorInput
     report: Report
     due: list[Fix]
-    stopped: list[str]
+    why_not_fixed: list[str]
 
 
 def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: list[Fix], *, polls_twice: bool) -> _Round:
@@ -126,17 +141,22 @@ def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: lis
     session.deadline.restart()
     facts = gather(polls_twice)
     report = examine(facts)
-    due, stopped = _due(session, facts.now, report, done)
-    return _Round(facts, report, due, stopped)
+    due, why_not_fixed = _due(session, facts.now, report, done)
+    return _Round(facts, report, due, why_not_fixed)
 
 
-def _pause(settling: Deadline | None) -> bool:
-    """Wait a moment if there is time left for problems to go away, and return whether there was."""
-    return settling is not None and settling.again()
+def _wait_if_transient(latest: _Round, first: _Round, fixes: list[Fix], grace: _GracePeriod) -> bool:
+    """Wait a moment if a restart or a fix may have caused the latest problems, and return whether the call has waited."""
+    if _is_changing(latest.facts) and exit_code(latest.facts, latest.report) is not ExitCode.DONE:
+        grace.begin_unless_begun()
+        return grace.pause()
+    if _may_be_after_effect(latest.report, first.report, fixes):
+        return grace.pause()
+    return False
 
 
 def _healing(last_round: _Round, fixes: list[Fix]) -> Healing:
-    distinct_reasons = list(dict.fromkeys(last_round.stopped))
+    distinct_reasons = list(dict.fromkeys(last_round.why_not_fixed))
     return Healing(last_round.facts, last_round.report, fixes, distinct_reasons)
 
 
@@ -166,36 +186,38 @@ def _due(session: Session, observed: Observation, report: Report, done: list[Fix
     No fix is due if the cluster has no quorum, or if any finding was given up. Only a dry run gets more than one
     fix, because a real run diagnoses the cluster again after each fix.
     """
-    candidates, stopped = _untried_commands(report, done)
+    candidates, reasons_to_stop = _untried_commands(report, done)
     if candidates and (observed.leader is None or not observed.quorum.reached):
-        stopped.append("the cluster has no quorum, and restoring it is never automatic")
-    if stopped:
-        return [], stopped
+        reasons_to_stop.append("the cluster has no quorum, and restoring it is never automatic")
+    if reasons_to_stop:
+        return [], reasons_to_stop
+
     due = []
+    reasons_to_skip = []
     for command, one in candidates.items():
         if why := _why_no_rebuild(session, observed, command):
-            stopped.append(why)
+            reasons_to_skip.append(why)
             continue
         due.append(Fix(rule=one.rule, node=one.node, evidence=one.evidence, command=command))
         if not session.flags.dry_run:
             break
-    return due, stopped
+    return due, reasons_to_skip
 
 
 def _untried_commands(report: Report, done: list[Fix]) -> tuple[dict[Command, Diagnosis], list[str]]:
     """Return the automatic commands that were not tried, each with its finding, and why any finding was given up."""
     candidates: dict[Command, Diagnosis] = {}
-    given_up: list[str] = []
+    reasons_to_stop: list[str] = []
     tried = {fix.command for fix in done}
     for one in report.found:
         automatic = [command for command in one.advice.commands if command.is_automatic]
         if why := _why_given_up(one, automatic, done):
-            given_up.append(why)
+            reasons_to_stop.append(why)
             continue
         for command in automatic:
             if command not in tried:
                 candidates.setdefault(command, one)
-    return candidates, given_up
+    return candidates, reasons_to_stop
 
 
 def _why_given_up(finding: Diagnosis, automatic: list[Command], done: list[Fix]) -> str:
@@ -229,7 +251,7 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
 
 
 def _why_damage_is_doubtful(session: Session, observed: Observation, node: int) -> str:
-    """Return why the damage that a node reports may be none, or "" if there is no reason to doubt it."""
+    """Return why a node's damage alarm may be false, or "" if there is no reason to doubt it."""
     if not _may_be_false_damage(observed, node):
         return ""
     wait_s = session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True)
@@ -242,7 +264,10 @@ def _why_damage_is_doubtful(session: Session, observed: Observation, node: int) 
 
 
 def _may_be_false_damage(observed: Observation, node: int) -> bool:
-    """Return whether a node may report different bytes in an application's snapshot as damage, as 0.4.0 does."""
+    """Return whether a node has a damage alarm that may rest only on the bytes of an application's snapshots.
+
+    Version 0.4.0 reports different bytes as damage, although equal states can have different bytes.
+    """
     status = observed.status(node)
     if status is None:
         return False
@@ -262,7 +287,7 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
         located = machine.locate(session, machine.EtcdState(), node, driver_name, session.etcd.place_of(node))
     except CtlError:
         return False  # the plan of the rebuild reports the same error
-    return located.asks
+    return located.needs_person
 
 
 def _carry_out(session: Session, fix: Fix) -> None:

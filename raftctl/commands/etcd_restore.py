@@ -2,6 +2,9 @@
 
 In this module, `pod_options` are the options of etcd in the manifest of this machine's static pod. They are empty if
 this machine has no such manifest.
+
+A member that is typed as `--member NAME=PEER-URL,CLIENT-URL` has no id yet. It gets a negative one, which no real
+member has, and by which `_has_typed_urls` recognises it.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ from raftctl.runbook.etcd.etcdutl import Etcdutl, find_etcdutl
 from raftctl.runbook.etcd.restore import EtcdRestore
 from raftctl.runbook.etcd.restore_plan import EtcdRestoreParams, SnapshotFile
 from raftctl.runbook.etcd.static_pod import manifest_of, own_manifest
-from raftctl.runbook.journal import naming_unfinished, unfinished_runs
+from raftctl.runbook.journal import name_unfinished_run, unfinished_runs
 from raftctl.runbook.runner import start
 from raftctl.session import Session, no_answer_error
 from raftctl.text import for_shell
@@ -52,9 +55,15 @@ _FORGETS_S: Final = 10.0
 
 
 def restore_etcd(
-    session: Session, file: Path | None, named: Sequence[str], *, driver: str | None, program: Path | None, bump: int
+    session: Session,
+    file: Path | None,
+    member_options: Sequence[str],
+    *,
+    driver: str | None,
+    program: Path | None,
+    bump: int,
 ) -> None:
-    """Restore from `file`, or from a survivor if there is no file. `named` has the values of --member.
+    """Restore from `file`, or from a survivor if there is no file. `member_options` has the values of --member.
 
     The list of members comes from the cluster or the context. The snapshot's list is used only if neither has one.
     """
@@ -64,23 +73,26 @@ def restore_etcd(
     observed = _observe(session, needs_survivor=snapshot is None)
     listed = session.etcd.listed_members()
     numbering = _numbering(entry, listed)
-    of_cluster = _members_of_cluster(session, observed, listed)
-    manifest = own_manifest(manifest_of(session))
-    pod_options = {} if manifest is None else manifest.options
-    recorded = of_cluster or _numbered(numbering, _members_of_snapshot(session, snapshot, pod_options))
-    known = _only_complete(recorded)
-    typed = _numbered(numbering, _typed_members(named, known))
-    members = _members_to_restore(typed, known, pod_options)
+    on_record = _members_on_record(session, observed, listed)
+    pod_options = _pod_options(session)
+    is_list_from_snapshot = not on_record
+    if is_list_from_snapshot:
+        existing = _only_complete(_numbered(numbering, _members_of_snapshot(session, snapshot, pod_options)))
+    else:
+        existing = _only_complete(on_record)
+
+    requested = _numbered(numbering, _requested_members(member_options, existing))
+    to_restore = _members_to_restore(requested, existing, pod_options)
     params = EtcdRestoreParams(
         file=snapshot,
-        members=members,
-        left_out={number: member for number, member in known.items() if number not in members},
-        drivers={number: member_driver(session, number, driver, wipes=False, loads=True) for number in members},
+        members=to_restore,
+        left_out={number: member for number, member in existing.items() if number not in to_restore},
+        drivers={number: member_driver(session, number, driver, wipes=False, loads=True) for number in to_restore},
         etcdutl=etcdutl,
         bump=bump,
         timeout_s=session.timeout_s,
-        before=_before_move(members, known),
-        own_urls=None if of_cluster else _own_urls(session, typed.values(), pod_options),
+        before=_changed_members_as_they_are(to_restore, existing),
+        own_urls=_own_urls(session, requested.values(), pod_options) if is_list_from_snapshot else None,
         quota_bytes=_quota(session, observed, pod_options),
     )
     session.seen = observed
@@ -95,6 +107,11 @@ def _required_context(session: Session) -> ContextEntry:
         )
         raise CtlError("config", "a restore of etcd needs a context to store the members' node numbers", hint=hint)
     return entry
+
+
+def _pod_options(session: Session) -> Mapping[str, str]:
+    manifest = own_manifest(manifest_of(session))
+    return {} if manifest is None else manifest.options
 
 
 def _observe(session: Session, *, needs_survivor: bool) -> Observation:
@@ -116,17 +133,18 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
         raise error
     if needs_survivor:
         error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)
-        raise naming_unfinished(error, unfinished_runs(session.settings.context_name or "", ""))
+        raise name_unfinished_run(error, unfinished_runs(session.settings.context_name or "", cluster_id=""))
     return observed
 
 
-def _members_of_cluster(session: Session, observed: Observation, listed: dict[int, Member]) -> dict[int, Member]:
+def _members_on_record(session: Session, observed: Observation, listed: dict[int, Member]) -> dict[int, Member]:
     """Return the members that the cluster has listed, or that the context remembers.
 
     The cluster's list is enough, unless it is empty or the answering members have lost data. Then the remembered
     members are added, because the context still describes the cluster as it was before.
     """
-    if listed and not observed.went_back_from:
+    has_lost_data = observed.went_back_from != 0
+    if listed and not has_lost_data:
         return listed
     return _remembered(session) | listed
 
@@ -135,7 +153,7 @@ def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
     """Return a numbering that continues those of the context and the cluster, and saves no new number."""
     of_context = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     of_cluster = {member.name: number for number, member in listed.items()}
-    return Numbering(of_context | of_cluster, keep=lambda _new: None)
+    return Numbering(of_context | of_cluster, keep=lambda _new_numbers: None)
 
 
 def _only_complete(members: Mapping[int, Member]) -> dict[int, Member]:
@@ -143,27 +161,29 @@ def _only_complete(members: Mapping[int, Member]) -> dict[int, Member]:
 
 
 def _members_to_restore(
-    typed: Mapping[int, Member], known: Mapping[int, Member], pod_options: Mapping[str, str]
+    requested: Mapping[int, Member], existing: Mapping[int, Member], pod_options: Mapping[str, str]
 ) -> dict[int, Member]:
-    """Return the members of --member, or else the known voters."""
-    chosen = typed or {number: member for number, member in known.items() if not member.is_learner}
-    members = {number: _as_in_pod(member, pod_options) for number, member in chosen.items()}
+    """Return the members of --member, or else the existing voters."""
+    chosen = requested or {number: member for number, member in existing.items() if not member.is_learner}
+    members = {number: _with_peer_urls_of_pod(member, pod_options) for number, member in chosen.items()}
     _check_members([*members.values()])
     return members
 
 
-def _before_move(members: Mapping[int, Member], known: Mapping[int, Member]) -> dict[int, Member]:
+def _changed_members_as_they_are(members: Mapping[int, Member], existing: Mapping[int, Member]) -> dict[int, Member]:
     """Return the present state of each member whose name or URLs the restore changes."""
-    return {number: known[number] for number, member in members.items() if number in known and known[number] != member}
+    return {
+        number: existing[number] for number, member in members.items() if number in existing and existing[number] != member
+    }
 
 
-def _own_urls(session: Session, typed: Iterable[Member], pod_options: Mapping[str, str]) -> list[str]:
-    """Return the URLs that are known to belong to this cluster, if only the snapshot names the members.
+def _own_urls(session: Session, requested: Iterable[Member], pod_options: Mapping[str, str]) -> list[str]:
+    """Return URLs of this cluster that do not come from the snapshot. The rule `same-cluster` compares it with them.
 
     These are the peer URLs of the command line and of the manifest. If the manifest has none, the endpoints take
     their place.
     """
-    urls = [url for member in typed if _has_typed_urls(member) for url in member.peer_urls]
+    urls = [url for member in requested if _has_typed_urls(member) for url in member.peer_urls]
     if "initial-advertise-peer-urls" in pod_options:
         return [*urls, *pod_options["initial-advertise-peer-urls"].split(",")]
     return [*urls, *session.settings.endpoints]
@@ -174,7 +194,7 @@ def _has_typed_urls(member: Member) -> bool:
     return member.id < 0
 
 
-def _as_in_pod(member: Member, pod_options: Mapping[str, str]) -> Member:
+def _with_peer_urls_of_pod(member: Member, pod_options: Mapping[str, str]) -> Member:
     """Give this machine's member the peer URLs of its manifest, and return any other member unchanged.
 
     The member list may have a wrong peer URL, if an earlier restore used etcdutl's defaults.
@@ -238,6 +258,7 @@ def _remembered(session: Session) -> dict[int, Member]:
     members: dict[int, Member] = {}
     for node, peer_urls in last_seen.peers.items():
         client_urls = tuple(url for url, owner in last_seen.nodes.items() if owner == node)
+        # The context remembers no member ids, so the node number stands in for one.
         members[node] = Member(node, settings.node(node).member or "", peer_urls, client_urls)
     return members
 
@@ -270,26 +291,24 @@ def _members_of_snapshot(
 def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Member]:
     """Return the members by their node numbers, in ascending order."""
     by_id = {member.id: member for member in members}
-    by_number = {number: by_id[member_id] for member_id, number in numbering.of(by_id.values()).items()}
+    number_by_id = numbering.of(by_id.values())
+    by_number = {number_by_id[member.id]: member for member in by_id.values()}
     return {number: by_number[number] for number in sorted(by_number)}
 
 
-def _typed_members(named: Sequence[str], known: Mapping[int, Member]) -> list[Member]:
-    """Return the members that the values of --member name.
-
-    A member that is typed with its URLs has no id yet. It gets a negative one, which no real member has.
-    """
-    return [_member(text, known, new_id=-position) for position, text in enumerate(named, start=1)]
+def _requested_members(member_options: Sequence[str], existing: Mapping[int, Member]) -> list[Member]:
+    """Return the members that the values of --member name. Those with typed URLs get negative ids."""
+    return [_member(text, existing, new_id=-position) for position, text in enumerate(member_options, start=1)]
 
 
-def _member(text: str, known: Mapping[int, Member], new_id: int) -> Member:
+def _member(text: str, existing: Mapping[int, Member], new_id: int) -> Member:
     """Return the member that a value of --member names.
 
     Raises:
         CtlError: `usage` if the value is malformed; `not_found_here` if there is no such member.
     """
     if "=" not in text:
-        if (member := known.get(node_named(text, known))) is None:
+        if (member := existing.get(node_named(text, existing))) is None:
             raise CtlError("not_found_here", f"--member {text}: there is no such member", hint=see("nodes"))
         return member
     name_and_peer, _, client_url = text.partition(",")

@@ -43,12 +43,14 @@ def history(
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     _warn_of_missing_events(session, logs.found, begin)
-    may_lack_events = bool(session.output.warnings)  # such as a warning of a missing or shortened log
+    has_incomplete_logs = bool(session.output.warnings)  # the calls above warn of a missing or shortened log
     lines_of_nodes = [log.items for log in logs.found.values()]
     nodes = sorted(logs.found)
-    are_times_doubtful = _warn_of_clocks(session, lines_of_nodes, nodes, begin)
-    if are_times_doubtful and since is not None:  # --since may have left out an event whose time is wrong
-        may_lack_events = True
+    clock_warnings = _clock_warnings(session, lines_of_nodes, nodes, begin)
+    for text in clock_warnings:
+        session.output.warn(text)
+    may_have_cut_by_wrong_time = since is not None and bool(clock_warnings)
+    may_lack_events = has_incomplete_logs or may_have_cut_by_wrong_time
     kinds = kind or KINDS
     matching = [one for one in merged(lines_of_nodes) if one.at >= begin and one.kind in kinds]
     events = _shortened(session, matching, limit, has_since=since is not None)
@@ -73,7 +75,7 @@ def _begin(since: str | None) -> str:
     if since is None:
         return ""
     now = datetime.now(UTC)
-    age_s = min(parse_duration(since, "--since"), now.timestamp())
+    age_s = min(parse_duration(since, "--since"), now.timestamp())  # go back no further than 1970
     return (now - timedelta(seconds=age_s)).isoformat()
 
 
@@ -87,12 +89,10 @@ def _warn_of_missing_events(session: Session, logs: Mapping[int, AuditLines], be
             session.output.warn(f"events that node {node} recorded before {oldest} are only in its file audit.jsonl")
 
 
-def _warn_of_clocks(
+def _clock_warnings(
     session: Session, logs: Sequence[Sequence[Mapping[str, object]]], nodes: Sequence[int], begin: str
-) -> bool:
-    """Warn if the times since `begin` contradict each other, or if a clock is wrong now. Return whether
-    there was a warning.
-    """
+) -> list[str]:
+    """Return a warning if the times since `begin` contradict each other, and one for each clock that is wrong now."""
     conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
     warnings = []
     if conflicts:
@@ -103,9 +103,7 @@ def _warn_of_clocks(
         if apart_s > _CLOCKS_APART_S:
             side = "ahead of" if least_ahead_s > 0 else "behind"
             warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} this machine's clock")
-    for text in warnings:
-        session.output.warn(text)
-    return bool(warnings)
+    return warnings
 
 
 def _runs_folded(events: Sequence[Event]) -> list[Event]:

@@ -120,7 +120,9 @@ def _check_engine_has_option(session: Session, name: str) -> None:
         session.output.warn(message, unsupported.hint)
         return
     error = CtlError(unsupported.code, message, hint=unsupported.hint)
-    if Needs.LOCK in COMMANDS[session.command].needs:  # a runbook: scripts read these fields in each of its errors
-        first_command = Advice(*error.hint.commands[:1]) or None
+    is_runbook = Needs.LOCK in COMMANDS[session.command].needs
+    if is_runbook:  # scripts read these fields in each error of a runbook
+        commands = error.hint.commands
+        first_command = Advice(commands[0]) if commands else None
         error.fields = {"run": None, "step": None, "retry": False, "next_commands": [], "next": first_command}
     raise error

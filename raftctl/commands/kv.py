@@ -128,7 +128,7 @@ def list_keys(
 def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str) -> None:
     """Print the keys with a prefix, each page as soon as it is read."""
     wants_only_names = session.settings.output is OutputFormat.NAME
-    is_complete = True
+    is_complete = True  # only the last page can tell, so `show_pages` asks for this after it has printed all pages
 
     def pages_to_show() -> Iterator[Page]:
         nonlocal is_complete
@@ -143,7 +143,7 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
                 is_complete = False
                 session.output.warn(f"only the first {limit} keys are shown (--limit)")
             if wants_only_names:
-                yield Page(names=_texts(page.keys))
+                yield Page(names=_escaped_texts(page.keys))
             else:
                 yield _page(page.rows, for_people=session.output.for_people)
 
@@ -156,8 +156,8 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
 
 def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
     if for_people:
-        keys = _texts([key for key, _value, _revision in rows])
-        values = _texts([value for _key, value, _revision in rows])
+        keys = _escaped_texts([key for key, _value, _revision in rows])
+        values = _escaped_texts([value for _key, value, _revision in rows])
         revisions = [str(revision) for _key, _value, revision in rows]
         return Page(rows=list(zip(keys, revisions, values, strict=True)))
     return Page([_item(*row) for row in rows])
@@ -165,16 +165,16 @@ def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page
 
 def _item(key: bytes, value: bytes, revision: int) -> dict[str, object]:
     item = _data(key.decode("utf-8", "replace"), value, revision)
-    if _text(key) is None:
+    if _text_if_utf8(key) is None:
         item["key_base64"] = _base64(key)
     return item
 
 
 def _data(key: str, value: bytes, revision: int) -> dict[str, object]:
-    return {"key": key, "value_base64": _base64(value), "value": _text(value), "revision": revision}
+    return {"key": key, "value_base64": _base64(value), "value": _text_if_utf8(value), "revision": revision}
 
 
-def _texts(some: Sequence[bytes]) -> list[str]:
+def _escaped_texts(some: Sequence[bytes]) -> list[str]:
     """Return keys or values as text, with escapes for bytes that are not UTF-8."""
     try:
         return list(map(bytes.decode, some))
@@ -248,7 +248,7 @@ def _check_consistency(word: str) -> None:
         raise usage(f"--consistency {word} is not one of linearizable, lease, stale")
 
 
-def _text(value: bytes) -> str | None:
+def _text_if_utf8(value: bytes) -> str | None:
     """Return the value as text, None if it is not UTF-8."""
     try:
         return value.decode()

@@ -13,7 +13,7 @@ from typing import Annotated, Final, NamedTuple
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
-from raftctl.actions.backup_target import PartFile, check_part_file
+from raftctl.actions.backup_target import UnfinishedFile, check_part_file
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
 from raftctl.actions.key_requests import count_keys, pages
@@ -78,7 +78,7 @@ def _list_deletions(session: Session, prefix: str, observed: Observation, change
     to_delete = Keys()
     reserved = Keys()
     for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
-        if number == 0:
+        if number == 0:  # a later page may reflect writes to keys that an earlier page has listed
             seen_upto = max(seen_upto, page.applied)
         names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
         if len(names) < len(page.keys):
@@ -129,6 +129,19 @@ def _report_deletion(session: Session, writer: KeyWriter, listing: _Listing) -> 
     _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
 
 
+class _Exported(NamedTuple):
+    """The number of exported keys, and whether they show one moment. `is_consistent` is None after an early end."""
+
+    keys: int
+    is_consistent: bool | None
+
+    @property
+    def json_fields(self) -> dict[str, int]:
+        if self.is_consistent is None:
+            return {"keys": self.keys}
+        return {"keys": self.keys, "consistent": self.is_consistent}
+
+
 @_each_request
 def export(
     session: Session,
@@ -147,11 +160,11 @@ def export(
         return
     if session.flags.dry_run:
         check_part_file(path)
-        data = _export(session, typed_bytes(prefix), _discard)
+        exported = _export(session, typed_bytes(prefix), _discard)
     else:
-        data = _export_to_file(session, typed_bytes(prefix), path)
-    line = f"{_export_summary(session, data['keys'])} to {printable(str(path))}"
-    session.output.show("kv-export", {"file": str(path), **data}, [line], names=[path])
+        exported = _export_to_file(session, typed_bytes(prefix), path)
+    line = f"{_export_summary(session, exported.keys)} to {printable(str(path))}"
+    session.output.show("kv-export", {"file": str(path), **exported.json_fields}, [line], names=[path])
 
 
 def _export_without_file(session: Session, prefix: str) -> None:
@@ -164,13 +177,13 @@ def _export_without_file(session: Session, prefix: str) -> None:
             output.raw(part)
 
     if session.flags.dry_run:
-        data = _export(session, typed_bytes(prefix), _discard)
+        exported = _export(session, typed_bytes(prefix), _discard)
     else:
-        data = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
-    if prefix and not data["keys"]:
+        exported = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
+    if prefix and not exported.keys:
         output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
-    if not output.is_unread:
-        output.note(_export_summary(session, data["keys"]))
+    if not output.is_stdout_lost:
+        output.note(_export_summary(session, exported.keys))
 
 
 def _discard(_data: bytes) -> None:
@@ -182,24 +195,21 @@ def _export_summary(session: Session, key_count: int) -> str:
     return f"{verb} {counted(key_count, 'key')}"
 
 
-def _export_to_file(session: Session, prefix: bytes, path: Path) -> dict[str, int]:
+def _export_to_file(session: Session, prefix: bytes, path: Path) -> _Exported:
     """Export into a new file, which gets its name only once it is complete."""
-    with closing(PartFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
+    with closing(UnfinishedFile(path.with_name(f".{path.name}.{os.getpid()}"))) as part:
         try:
-            data = _export(session, prefix, part.append)
+            exported = _export(session, prefix, part.append)
             part.sync()
             check_absent([path], "name another file")
             part.finish(path)
         finally:
             part.remove()
-    return data
+    return exported
 
 
-def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> dict[str, int]:
-    """Pass the lines of an export to `write`, and return the JSON fields `keys` (their number) and `consistent`.
-
-    If nobody reads the output any more, the export ends early, and `consistent` is left out.
-    """
+def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> _Exported:
+    """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
     committed_before = _committed(session)
     total = count_keys(session, prefix)
     writer = ExportWriter(write)
@@ -209,15 +219,15 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
             page_count += 1
             writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX))
             bar.update(writer.count, max(total, writer.count), "keys")
-            if session.output.is_unread:
-                return {"keys": writer.count}
+            if session.output.is_stdout_lost:
+                return _Exported(writer.count, is_consistent=None)
         writer.finish()
         bar.finish()
     # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
     is_consistent = page_count == 1 or (committed_before is not None and committed_before == _committed(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
-    return {"keys": writer.count, "consistent": is_consistent}
+    return _Exported(writer.count, is_consistent)
 
 
 def _committed(session: Session) -> int | None:
@@ -323,13 +333,24 @@ def _with_present(
     page: KeyPage | None = None
     present: dict[bytes, tuple[bytes, int]] = {}
     for key, value in rows:
-        # Read on until the page reaches `key`. The last page, which has no `next`, covers all further keys.
-        while page is None or (page.next is not None and page.next < key):
-            end_of_page = b"" if page is None else page.next or b""
-            just_before_key = key[:-1]  # a prefix sorts before the key, and a page begins after its start key
-            page = next(pages(session, b"", "rows", after=max(just_before_key, end_of_page), page_keys=2000))
+        while page is None or _ends_before(page, key):
+            page = _page_near(session, key, previous=page)
             present = {name: (stored, revision) for name, stored, revision in page.rows}
         yield key, value, present.get(key)
+
+
+def _ends_before(page: KeyPage, key: bytes) -> bool:
+    """Return whether a key lies beyond a page. The last page, which has no `next`, covers all further keys."""
+    last_covered_key = page.next
+    return last_covered_key is not None and last_covered_key < key
+
+
+def _page_near(session: Session, key: bytes, *, previous: KeyPage | None) -> KeyPage:
+    """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
+    after = key[:-1]  # a prefix sorts before the key, and a page begins after its start key
+    if previous is not None and previous.next is not None:
+        after = max(after, previous.next)
+    return next(pages(session, b"", "rows", after=after, page_keys=2000))
 
 
 def _lines(keys_by_label: dict[str, Keys]) -> list[str]:

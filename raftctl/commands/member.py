@@ -38,14 +38,15 @@ def add(
         perform(session, [etcd_members.add(session.etcd, session.observe_with_leader(), member[0])])
         return
     members = ask_members(session, member)
-    planned = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
+    at_plan = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
     if len(members) == 1 and not voter:
-        perform(session, [membership.add(session, planned, *members.popitem())])
+        node, address = members.popitem()
+        perform(session, [membership.add(session, at_plan, node, address)])
         return
 
     def observe() -> Observation:
         now = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
-        if now.membership.voters != planned.membership.voters:
+        if now.membership.voters != at_plan.membership.voters:
             raise CtlError("precondition_failed", "the voters have changed since the plan", hint="repeat the command")
         return now
 
@@ -56,7 +57,7 @@ def add(
     steps: list[Callable[[], Action]] = [functools.partial(plan_addition, node) for node in members]
     if voter:
         steps.append(lambda: membership.promote(session, observe(), list(members)))
-    perform_in_turn(session, membership.add_all(session, planned, members, as_voters=voter), steps)
+    perform_in_turn(session, membership.add_all(session, at_plan, members, as_voters=voter), steps)
 
 
 def set_address(
@@ -89,17 +90,18 @@ def remove(session: Session, node: NodesArgument) -> None:
 
     Nodes are removed one at a time. Unreachable nodes go first, and the leader goes last.
     """
-    planned = observe_settled(session)
-    nodes = sorted({*node}, key=lambda one: (planned.is_up(one), planned.leads(one), one))
+    at_plan = observe_settled(session)
+    nodes = sorted({*node}, key=lambda one: (at_plan.is_up(one), at_plan.leads(one), one))
     if len(nodes) == 1:
-        perform(session, [membership.remove(session, planned, nodes[0])])
+        perform(session, [membership.remove(session, at_plan, nodes[0])])
         return
 
     def removing(at: int) -> Action:
         now = observe_settled(session)
-        if {*now.membership.voters} != {*planned.membership.voters} - {*nodes[:at]}:
+        expected_voters = {*at_plan.membership.voters} - {*nodes[:at]}
+        if {*now.membership.voters} != expected_voters:
             raise CtlError("precondition_failed", "the voters have changed since the plan", hint=see("member list"))
         return membership.remove(session, now, nodes[at])
 
     steps = [functools.partial(removing, at) for at in range(len(nodes))]
-    perform_in_turn(session, membership.remove(session, planned, *nodes), steps)
+    perform_in_turn(session, membership.remove(session, at_plan, *nodes), steps)

@@ -43,7 +43,7 @@ def _parse(text: str) -> _Named:
     id_or_host, equals, addresses = (part.strip() for part in text.partition("="))
     with suppress(CtlError):  # an invalid host or URL gets the general error below
         if not equals:
-            return _Named(_with_port(id_or_host))
+            return _Named(_checked_with_port(id_or_host))
         if (node := id_in(id_or_host)) and (named := _with_id(node, addresses)):
             return named
     hint = "write the node's host or URL, as in 10.0.0.4, or ID=RAFT,URL, as in 4=10.0.0.4:7101,https://10.0.0.4:9101"
@@ -57,8 +57,8 @@ def _with_id(node: int, addresses: str) -> _Named | None:
         CtlError: The host or the URL is invalid.
     """
     if "," not in addresses:
-        url = _with_port(addresses)
-        is_bare_host = url != addresses
+        url = _checked_with_port(addresses)
+        is_bare_host = url != addresses  # only a bare host gets a port added
         # A typed port would be ambiguous: it could be the raft port or the management port.
         return _Named(url, node) if is_bare_host else None
     raft, _comma, url = (part.strip() for part in addresses.partition(","))
@@ -69,7 +69,7 @@ def _with_id(node: int, addresses: str) -> _Named | None:
     return _Named(url, node, raft)
 
 
-def _with_port(text: str) -> str:
+def _checked_with_port(text: str) -> str:
     """Return a URL unchanged, or a bare host with the default port.
 
     Raises:
@@ -130,15 +130,24 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     # Everything was typed, so the node need not answer.
     answer = client.statuses_at([asked_url])[asked_url]
     _warn_of_wrong_answer(session, answer, asked_url, named.node)
+    stored_url = _url_to_store(session, named.node, answer, typed_url=typed_url, asked_url=asked_url)
+    return named.node, Address(named.raft, stored_url)
+
+
+def _url_to_store(session: Session, node: int, answer: NodeStatus | CtlError, *, typed_url: str, asked_url: str) -> str:
+    """Return the typed URL, or its form with https if raftctl has asked there and the node requires TLS."""
     was_typed_without_tls = typed_url != asked_url
     if was_typed_without_tls and _requires_tls(session, answer):
-        session.output.note(f"TLS is required, so node {named.node} gets the URL {asked_url}")
-        return named.node, Address(named.raft, asked_url)
-    return named.node, Address(named.raft, typed_url)
+        session.output.note(f"TLS is required, so node {node} gets the URL {asked_url}")
+        return asked_url
+    return typed_url
 
 
 def _warn_of_wrong_answer(session: Session, answer: NodeStatus | CtlError, url: str, typed_id: int) -> None:
-    """Warn if another node answers at `url`, or a node whose certificate is not trusted. Silence is no reason."""
+    """Warn if another node answers at `url`, or a node whose certificate is not trusted.
+
+    A node that does not answer causes no warning.
+    """
     if isinstance(answer, NodeStatus) and answer.node_id != typed_id:
         session.output.warn(f"node {answer.node_id} answers at {url}, not node {typed_id}")
     elif isinstance(answer, CtlError) and _is_not_trusted(answer):

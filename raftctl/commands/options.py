@@ -2,6 +2,10 @@
 
 The common options may also stand before the command (`raftctl -c demo status`). Options after the command
 take precedence.
+
+`drain 3` and `drain --node 3` mean the same. A command declares one of these spellings, and a hidden *alias*
+accepts the other. The alias is parsed first, and its value becomes the default of the declared parameter. So if
+their values differ, both were typed.
 """
 
 from __future__ import annotations
@@ -28,8 +32,8 @@ from raftctl.text import quoted
 
 GLOBAL_PANEL: Final = "Common options"
 NODE_OPTION: Final = "--node"
-_OTHER_FORM: Final = "node_in_other_form"
-"""The hidden parameter that accepts `--node N` in place of the argument NODE, or the reverse; see `_other_form`."""
+_NODE_ALIAS: Final = "node_in_other_form"
+"""The name of the parameter that `_alias_of` returns."""
 
 
 def option(form: str, text: str, **settings: Any) -> Any:
@@ -76,7 +80,7 @@ CertDirOption = Annotated[
 ]
 RenewOption = Annotated[bool, option("--renew", "Overwrite the existing files.")]
 
-_COMMON_OPTIONS: Final = (
+_COMMON_DECLARATIONS: Final = (
     option("--context -c NAME", "Context to use; default: the current one.", autocompletion=complete_contexts),
     option("--endpoint -e URL", "Management URL of a node; repeatable. Replaces the context."),
     option("--output -o FORMAT", "table, wide, json, jsonl or name.", case_sensitive=False),
@@ -113,9 +117,14 @@ def _parameter(name: str, annotation: Any, default: object = inspect.Parameter.e
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=annotation)
 
 
+def _first_name(declared: Any) -> Any:
+    """Return the first name of an option. Inside `Annotated`, Typer keeps that name in `default`."""
+    return declared.default
+
+
 def _common_parameter(declared: Any) -> inspect.Parameter:
     """Return the parameter for a common option, with the type of its field in `Flags`."""
-    field = declared.default.removeprefix("--").replace("-", "_")  # `default` holds the first name
+    field = _first_name(declared).removeprefix("--").replace("-", "_")
     name = "tls_key" if field == "key" else field  # some commands have an argument `key`
     kind: Any = _FLAG_TYPES[field]
     if kind == Sequence[str]:  # Typer needs a list for a repeatable option
@@ -126,20 +135,20 @@ def _common_parameter(declared: Any) -> inspect.Parameter:
     return _parameter(name, Annotated[kind, declared], default)
 
 
-_COMMON: Final = [_common_parameter(declared) for declared in _COMMON_OPTIONS]
+_COMMON_PARAMETERS: Final = [_common_parameter(declared) for declared in _COMMON_DECLARATIONS]
 TIMEOUT_NAME: Final = "timeout"
-COMMON_NAMES: Final = frozenset(parameter.name for parameter in _COMMON)
-_CONTEXT: Final = _parameter("typer_context", typer.Context)
+COMMON_NAMES: Final = frozenset(parameter.name for parameter in _COMMON_PARAMETERS)
+_TYPER_CONTEXT: Final = _parameter("typer_context", typer.Context)
 _VERSION: Final = _parameter("version", Annotated[bool, option("--version", "Print the version of raftctl.")], False)
 
 
-def flags_only(function: Callable[[typer.Context, Flags, bool], None]) -> Callable[..., None]:
+def as_root_callback(function: Callable[[typer.Context, Flags, bool], None]) -> Callable[..., None]:
     """Return the callback of the program itself, which has the common options and `--version`."""
 
     def callback(typer_context: typer.Context, *, version: bool, **options: Any) -> None:
         function(typer_context, _flags(**options), version)
 
-    return _with_signature(callback, [_CONTEXT, _VERSION, *_COMMON], function)
+    return _with_signature(callback, [_TYPER_CONTEXT, _VERSION, *_COMMON_PARAMETERS], function)
 
 
 def with_session(function: Callable[..., None], path: str) -> Callable[..., None]:
@@ -157,37 +166,67 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
         common_values = {name: options.pop(name) for name in COMMON_NAMES}
         invocation: Invocation = typer_context.find_root().obj
         invocation.begin(_flags(**common_values))
-        # The other form is the default of the declared parameter, so the two differ only if both were typed.
-        node_in_other_form = options.pop(_OTHER_FORM, None)
-        if node_in_other_form and node_in_other_form != options[node_parameters[0].name]:
-            raise usage("the node is named twice", "give it either as NODE or with --node")
+        if alias_value := options.pop(_NODE_ALIAS, None):
+            _refuse_two_nodes(alias_value, options[node_parameters[0].name])
         if typer_context.invoked_subcommand is None:
             invocation.session.changes.typed = _as_typed(typer_context, path, options, invocation.session.flags)
             invocation.call(path, function, options)
         else:
             _refuse_group_options(typer_context, path, options)
 
-    command.__dict__["raftctl_function"] = function
+    command.__dict__["raftctl_function"] = function  # for the reference and the man pages
     own = _own_parameters(path, parameters, node_parameters)
-    common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON]
-    return _with_signature(command, [_CONTEXT, *own, *common], function)
+    common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON_PARAMETERS]
+    return _with_signature(command, [_TYPER_CONTEXT, *own, *common], function)
 
 
 def _own_parameters(
     path: str, parameters: Sequence[inspect.Parameter], node_parameters: Sequence[inspect.Parameter]
 ) -> list[inspect.Parameter]:
-    """Return a command's own parameters for Typer. If exactly one names a node, its other form is added."""
-    own = [_with_our_checks(parameter).replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
+    """Return a command's own parameters for Typer. If exactly one names a node, its alias is added."""
+    own = [_with_our_checks(_also_named_node(one)).replace(kind=inspect.Parameter.KEYWORD_ONLY) for one in parameters]
     if len(node_parameters) != 1:
         return own
-    # An added argument NODE could not be told from a subcommand, or from another argument.
-    may_be_argument = not subcommands(path) and not any(map(_is_argument, own))
-    return [*own, *_other_form(node_parameters[0], may_be_argument=may_be_argument)]
+    [node] = node_parameters
+    # The alias of an option is an argument NODE, which could not be told from a subcommand or from another argument.
+    if not _is_argument(node) and (subcommands(path) or any(map(_is_argument, own))):
+        return own
+    return [*own, _alias_of(node)]
+
+
+def _alias_of(node: inspect.Parameter) -> inspect.Parameter:
+    """Return the hidden option `--node N` for an argument, or the hidden argument `NODE` for an option."""
+
+    def as_default(ctx: typer.Context, value: Any) -> Any:
+        if value:
+            ctx.default_map = {node.name: value}
+        return value
+
+    kind = node.annotation.__origin__
+    is_list = any(typing.get_origin(one) is list for one in _with_inner_types(kind))
+    settings: dict[str, Any] = {"hidden": True, "is_eager": True, "callback": as_default, "autocompletion": complete_nodes}
+    if _is_argument(node):
+        alias = typer.Option(NODE_OPTION, **settings)
+    else:
+        alias = typer.Argument(metavar="[NODE...]" if is_list else "[NODE]", **settings)
+    annotation = Annotated[list[str] | None, alias] if is_list else Annotated[str | None, alias]
+    return _parameter(_NODE_ALIAS, annotation, None)
+
+
+def _refuse_two_nodes(alias_value: object, declared_value: object) -> None:
+    """Raise a usage error if the declared parameter was typed too, and names another node than its alias."""
+    if alias_value != declared_value:
+        raise usage("the node is named twice", "give it either as NODE or with --node")
+
+
+def _source_of(ctx: typer.Context, name: str) -> str:
+    """Return where a parameter has its value from: a name in `ParameterSource`, such as `COMMANDLINE` or `DEFAULT`."""
+    return str(ctx.get_parameter_source(name)).rpartition(".")[2]
 
 
 def _refuse_group_options(ctx: typer.Context, path: str, options: Mapping[str, Any]) -> None:
     """Raise a usage error if one of a group's own options was typed before a subcommand."""
-    given = [name for name in options if str(ctx.get_parameter_source(name)).endswith("COMMANDLINE")]
+    given = [name for name in options if _source_of(ctx, name) == "COMMANDLINE"]
     if given:
         called = ctx.invoked_subcommand
         flag = next(one.opts[0] for one in ctx.command.params if one.name == given[0])
@@ -208,7 +247,7 @@ def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: F
     options: dict[str, Any] = {}
     for parameter in ctx.command.params:
         name = parameter.name or ""
-        is_default = str(ctx.get_parameter_source(name)).endswith("DEFAULT")
+        is_default = _source_of(ctx, name) == "DEFAULT"
         if name not in values or is_default or "--set" in parameter.opts:
             continue
         value = list(values[name]) if isinstance(values[name], list | tuple) else values[name]
@@ -232,34 +271,21 @@ def _is_argument(parameter: inspect.Parameter) -> bool:
     return isinstance(_declaration(parameter), typer.models.ArgumentInfo)
 
 
-def _other_form(node: inspect.Parameter, *, may_be_argument: bool) -> list[inspect.Parameter]:
-    """Return the parameter with which a command takes its node both as `NODE` and as `--node N`.
-
-    The added parameter is parsed first, and its value becomes the default of the declared parameter.
-    """
-
-    def as_default(ctx: typer.Context, value: Any) -> Any:
-        if value:
-            ctx.default_map = {node.name: value}
-        return value
-
-    kind = node.annotation.__origin__
-    is_list = any(typing.get_origin(one) is list for one in _with_inner_types(kind))
-    settings: dict[str, Any] = {"hidden": True, "is_eager": True, "callback": as_default, "autocompletion": complete_nodes}
-    if _is_argument(node):
-        form = typer.Option(NODE_OPTION, **settings)
-    elif may_be_argument:
-        form = typer.Argument(metavar="[NODE...]" if is_list else "[NODE]", **settings)
-    else:
-        return []
-    annotation = Annotated[list[str] | None, form] if is_list else Annotated[str | None, form]
-    return [_parameter(_OTHER_FORM, annotation, None)]
-
-
 def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., None]) -> inspect.Parameter:
     kind = parameter.annotation.__origin__
     declared = copy.copy(_declaration(parameter))
     declared.help = timeout_meaning_of(function).help
+    return parameter.replace(annotation=Annotated[kind, declared])
+
+
+def _also_named_node(parameter: inspect.Parameter) -> inspect.Parameter:
+    """Let an option that names a node accept `--node` too, if its own name is another, such as `--to`."""
+    declared = copy.copy(_declaration(parameter))
+    is_node_option = _names_node(declared) and not _is_argument(parameter)
+    if not is_node_option or _first_name(declared) == NODE_OPTION:
+        return parameter
+    declared.param_decls = (*declared.param_decls, NODE_OPTION)
+    kind = parameter.annotation.__origin__
     return parameter.replace(annotation=Annotated[kind, declared])
 
 
@@ -272,12 +298,9 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     kind, *metadata = typing.get_args(parameter.annotation)
     declared = copy.copy(metadata[0])
     declared.readable = False  # switches off Typer's check of files
-    # An option with another name, such as --to, also accepts --node. `default` holds the option's first name.
-    is_node_option = _names_node(declared) and not _is_argument(parameter)
-    if is_node_option and declared.default != NODE_OPTION:
-        declared.param_decls = (*declared.param_decls, NODE_OPTION)
     takes_integers = int in _with_inner_types(kind)
     if takes_integers and _names_node(declared):
+        # A node may be typed as a host or a name, so it stays text for now, and `min` cannot apply.
         declared.parser = TypedNode
         declared.min = None
     elif takes_integers and declared.parser is None:

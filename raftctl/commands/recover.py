@@ -91,13 +91,14 @@ def finish(
         has_timeout=session.has_timeout,
     )
     urls = [address.management for address in members.values() if address.management]
-    by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_or_none)}  # without duplicates
+    # Each host and port is asked once. A configured endpoint replaces the plan's URL for the same place.
+    by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_or_none)}
     session.aim_at(list(by_place.values()), recovery.new_cluster_id)
-    _check_is_followed(session, recovery, plan_file, list(by_place.values()))
+    _check_plan_was_carried_out(session, recovery, plan_file, list(by_place.values()))
     start(session, FinishRecovery(params))
 
 
-def _check_is_followed(session: Session, recovery: RecoveryPlan, plan_file: str, urls: list[str]) -> None:
+def _check_plan_was_carried_out(session: Session, recovery: RecoveryPlan, plan_file: str, urls: list[str]) -> None:
     """Check that the plan was carried out.
 
     Raises:

@@ -17,8 +17,8 @@ from raftctl.commands.options import OnlyNodeOption, argument
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output.tables import Column, Table
-from raftctl.runbook.lock import is_over, read_lock
-from raftctl.runbook.past_runs import open_run
+from raftctl.runbook.lock import StoredLock, is_over, read_lock
+from raftctl.runbook.past_runs import latest_resumable_run_id
 from raftctl.session import Session
 from raftctl.text import by_count, human_bytes, printable
 
@@ -53,9 +53,11 @@ def remove(
     observed = session.observe_with_leader()
     directories, have_all_answered = _list_directories(session, observed, node)
     chosen = _chosen(directories, names or [])
-    # Data that is still needed makes the command fail if it was named. Without names, it is only mentioned.
-    kept_lines = _kept_lines(chosen if names else directories)
-    objections = kept_lines if names else []
+    objections: list[str] = []
+    if names:  # data that is still needed makes the command fail only if it was named
+        kept_lines = objections = _kept_lines(chosen)
+    else:
+        kept_lines = _kept_lines(directories)
     rules = [*_rules(session, observed), _not_needed(objections)]
     plan = _plan(observed.cluster, chosen, kept_lines, rules)
     if not approve(session, plan):
@@ -124,17 +126,20 @@ def _no_unfinished_run(session: Session, observed: Observation) -> Finding:
         lock = read_lock(session.client)  # an expired lock counts too, because its run may be resumed
     except CtlError as error:
         return unknown("no-run", error.message, "no unfinished run")
-    run: str | None
-    if lock is not None and not is_over(lock.holder.run):
-        run = lock.holder.run
-    else:
-        run = open_run(session, observed)
+    run = _unfinished_run_id(session, observed, lock)
     if lock is not None and lock.left_s > 0:
         hint = lock.advice()
     else:
         hint = Advice("finish the run first", see("doctor"))
     measured = f"run {printable(run)} has not finished" if run else "there is none"
     return finding("no-run", run is None, measured, "no unfinished run", hint=hint)
+
+
+def _unfinished_run_id(session: Session, observed: Observation, lock: StoredLock | None) -> str | None:
+    """Return the run that the lock names, unless that run is over. Otherwise return a run that can be resumed here."""
+    if lock is not None and not is_over(lock.holder.run):
+        return lock.holder.run
+    return latest_resumable_run_id(session, observed)
 
 
 def _list_directories(session: Session, observed: Observation, node: int | None) -> tuple[_Directories, bool]:

@@ -78,8 +78,8 @@ def run(
     path, text, book = _load(session, file)
     membership = session.observe().membership
     drivers = {node: session.settings.node(node).driver for node in membership.members}
-    given = values_of(book, values or [], str(path))
-    params = FileParams(text=text, where=str(path), values=given, drivers=drivers, timeout_s=session.timeout_s)
+    parsed_values = values_of(book, values or [], str(path))
+    params = FileParams(text=text, where=str(path), values=parsed_values, drivers=drivers, timeout_s=session.timeout_s)
     start(session, FileRunbook(params))
 
 

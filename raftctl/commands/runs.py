@@ -47,16 +47,16 @@ _SETTLE_S: Final = 60.0
 """The longest time that a step itself waits for a leader."""
 
 
-def complete_runs(incomplete: str) -> list[str]:
+def run_id_completions(incomplete: str) -> list[str]:
     """Return ids of journalled runs."""
     folder = runs_path()
     names = [path.stem for path in folder.glob("*.jsonl")] if folder.is_dir() else []
     return sorted((name for name in names if name.startswith(incomplete)), reverse=True)
 
 
-RunArgument = Annotated[str, argument("RUN", "Run id.", autocompletion=complete_runs)]
+RunArgument = Annotated[str, argument("RUN", "Run id.", autocompletion=run_id_completions)]
 RunOrFileArgument = Annotated[
-    str, argument("RUN|FILE", "Run id, or a journal file from another machine.", autocompletion=complete_runs)
+    str, argument("RUN|FILE", "Run id, or a journal file from another machine.", autocompletion=run_id_completions)
 ]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 import time
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
@@ -21,11 +21,14 @@ from raftctl.config.settings import OutputFormat
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Table
-from raftctl.runbook.journal import naming_unfinished
+from raftctl.runbook.journal import name_unfinished_run
 from raftctl.runbook.lock import current_run
-from raftctl.runbook.past_runs import open_run, open_runs
+from raftctl.runbook.past_runs import latest_resumable_run_id, open_runs
 from raftctl.session import CREDENTIALS_HINT, Session, no_answer_error
 from raftctl.views import cluster
+
+if TYPE_CHECKING:
+    from raft_engine.common.run_record import RunSummary
 
 _CLEAR = "\x1b[H\x1b[2J\x1b[3J"
 """Moves the cursor to the top left, and clears the screen and the scrollback."""
@@ -50,7 +53,7 @@ def _show_once(session: Session) -> None:
     observed = session.client.observe()
     _show_status(session, observed)
     if not observed.statuses:
-        raise naming_unfinished(no_answer_error(observed), open_runs(session, observed))
+        raise name_unfinished_run(no_answer_error(observed), open_runs(session, observed))
 
 
 def _start_watching(session: Session, interval: str) -> None:
@@ -79,7 +82,7 @@ def _watch(session: Session, every_s: float, limit_s: float) -> None:
             if sys.stdout.isatty() and session.output.for_people:
                 sys.stdout.write(_CLEAR)
             _show_status(session, observed)
-            if session.output.is_unread:
+            if session.output.is_stdout_lost:
                 return
             if time.monotonic() + every_s > ends_at:
                 break
@@ -98,19 +101,26 @@ def _show_status(session: Session, observed: Observation) -> None:
         output.warn(warning)
     run = current_run(session, observed)
     data = cluster.cluster_data(observed) | {"run": msgspec.to_builtins(run)}
-    view: list[Part] = []
-    # If every node denies access, the error message says so once.
-    if output.for_people and not all(node.is_denied for node in observed.nodes):
-        if observed.statuses:
-            runs = cluster.run_lines(run, observed, open_run(session, observed))
-            view += [output.prose(cluster.headline(observed)), *runs, ""]
-        view += [cluster.status_table(observed, wide=output.wide), *cluster.alarm_lines(observed, run)]
+    any_node_answers = bool(observed.statuses)
+    view = _status_view(session, observed, run) if output.for_people else []
     # As JSON lines, a poll is one item. If no node answers, each node is an item, with its error.
-    items = [data] if observed.statuses else data["nodes"]
-    output.show("status", data, view, items=items, names=cluster.node_names(observed))
+    items = [data] if any_node_answers else data["nodes"]
+    output.show("status", data, view, items=items, names=cluster.node_ids(observed))
     is_run_active = run is not None and run.running  # a run may degrade the cluster on purpose
-    if observed.statuses and not is_run_active and health_of(observed).condition is not Condition.OK:
+    if any_node_answers and not is_run_active and health_of(observed).condition is not Condition.OK:
         output.note(Advice("to find the cause and its fix", Command("doctor")))
+
+
+def _status_view(session: Session, observed: Observation, run: RunSummary | None) -> list[Part]:
+    """Return the status as it is shown to people."""
+    if all(node.is_denied for node in observed.nodes):  # the error message says so once
+        return []
+    output = session.output
+    view: list[Part] = []
+    if observed.statuses:
+        runs = cluster.run_lines(run, observed, latest_resumable_run_id(session, observed))
+        view += [output.prose(cluster.headline(observed)), *runs, ""]
+    return [*view, cluster.status_table(observed, wide=output.wide), *cluster.alarm_lines(observed, run)]
 
 
 def nodes(session: Session) -> None:
@@ -118,7 +128,7 @@ def nodes(session: Session) -> None:
     observed = session.client.observe()
     items = [cluster.node_data(observed, node) for node in observed.nodes]
     table = cluster.nodes_table(observed, wide=session.output.wide)
-    session.output.show("nodes", {"nodes": items}, [table], items=items, names=cluster.node_names(observed))
+    session.output.show("nodes", {"nodes": items}, [table], items=items, names=cluster.node_ids(observed))
     if not observed.statuses:
         raise no_answer_error(observed)
 
@@ -141,9 +151,10 @@ def health(
     _show_health(session, observed, verdict)
     session.exit_code = EXIT_OF[verdict.condition]
     if wait and verdict.condition is not Condition.OK:
-        waited_s = session.timeout_s
-        late = f"the cluster did not become healthy within {waited_s:g} s"
-        session.output.note(late if waited_s else "the cluster is not healthy (polled once: --timeout 0)")
+        if session.timeout_s == 0:
+            session.output.note("the cluster is not healthy (polled once: --timeout 0)")
+        else:
+            session.output.note(f"the cluster did not become healthy within {session.timeout_s:g} s")
     if not observed.statuses:
         _check_not_denied(observed)
 

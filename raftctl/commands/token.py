@@ -1,4 +1,9 @@
-"""token create, list, revoke: the clients in the tokens file of a cluster."""
+"""token create, list, revoke: the clients in the tokens file of a cluster.
+
+A line of that file admits a token by its hash, or a client certificate by a DNS name (`TokenLine.host`). Either
+that name is the owner's, and admits any certificate of the owner, or it also contains an id, and admits one
+certificate (`has_id`). `owner_of` gives the owner's DNS name for both forms.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ from raftctl.commands.completers import typed_option
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens, to_apply
 from raftctl.commands.options import CertDirOption, argument, option
 from raftctl.config.paths import path_of
-from raftctl.config.reading import STANDARD_INPUT, read_text
+from raftctl.config.reading import read_text
 from raftctl.config.settings import Flags, Settings
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.credentials.folder_choice import choose_folder, cluster_of
@@ -76,10 +81,11 @@ def create(
     folder = folder_at(session, directory, may_be_absent=True)
     # A directory that is neither named nor in use does not get a tokens file.
     adds_line = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
-    is_piped = str(to) == STANDARD_INPUT
+    is_piped = str(to) == "-"
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
+    # In a dry run, `folder` makes all its checks and writes nothing.
     with folder.together() if adds_line else nullcontext():
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
@@ -164,7 +170,8 @@ def _list_from_nodes(session: Session) -> None:
     expiries: dict[str | None, str] = {}
     with suppress(CtlError):  # the local copy only adds the ids and the dates
         local_lines, expiries = _local_copy(folder_at(session, None))
-    _show_tokens(session, _of_nodes(session, local_lines), expiries, with_nodes=True)
+    lines_by_node = _ask_nodes_for_lines(session, local_lines)
+    _show_tokens(session, _credentials_with_nodes(lines_by_node), expiries, with_nodes=True)
 
 
 def _list_from_file(session: Session, folder: CertificateFolder) -> None:
@@ -178,7 +185,7 @@ def _list_from_file(session: Session, folder: CertificateFolder) -> None:
 def _local_copy(folder: CertificateFolder) -> tuple[list[TokenLine], dict[str | None, str]]:
     """Return the lines of a directory's tokens file, and the expiry dates of its certificates.
 
-    The key of a date is the DNS name that has the certificate's id.
+    The dates are keyed by the DNS name with the id, which stands for exactly one certificate.
     """
     lines = list(dict.fromkeys(folder.tokens(must_exist=True)))
     expiries: dict[str | None, str] = {}
@@ -220,35 +227,39 @@ def _kind_of(credential: _Row) -> str:
     return f"certificate {owner}" if has_id(credential.certificate) else f"any certificate {owner}"
 
 
-def _of_nodes(session: Session, local_lines: Sequence[TokenLine]) -> list[tuple[_Row, list[int]]]:
-    """Return each credential with the nodes that admit it.
+def _ask_nodes_for_lines(session: Session, local_lines: Sequence[TokenLine]) -> dict[int, Sequence[TokenLine]]:
+    """Return the lines of each node's tokens file. A node that does not tell them causes a warning and exit code 10.
 
-    Nodes do not report the ids of tokens. So raftctl also sends each node a tag of the local tokens file, which the
-    node accepts only if it has the same lines. The rows of such a node are made from `local_lines`, and have ids.
+    Nodes do not report the ids of tokens. So raftctl also sends each node a hash of the local tokens file, which the
+    node accepts only if it has the same lines. For such a node the result is `local_lines`, which have ids.
     """
     nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     answers = session.client.settings(nodes)
-    answers_to_tag = session.client.settings(nodes, tag_of(local_lines)) if local_lines else {}
-    nodes_by_row: dict[tuple[_Row, int], list[int]] = {}
+    answers_to_hash = session.client.settings(nodes, tag_of(local_lines)) if local_lines else {}
+    lines_by_node: dict[int, Sequence[TokenLine]] = {}
     for node, answer in answers.items():
         if not isinstance(answer, NodeSettings):
             session.output.warn(f"the tokens of node {node} are unknown: {answer.message}")
             session.exit_code = ExitCode.DEGRADED
             continue
-        has_our_file = isinstance(answers_to_tag.get(node), NodeSettings)
+        has_local_lines = isinstance(answers_to_hash.get(node), NodeSettings)
         reported = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
-        for numbered_row in _numbered_rows(local_lines if has_our_file else reported):
-            nodes_by_row.setdefault(numbered_row, []).append(node)
-    return [(row, admitting) for (row, _number), admitting in nodes_by_row.items()]
+        lines_by_node[node] = local_lines if has_local_lines else reported
+    return lines_by_node
 
 
-def _numbered_rows(lines: Sequence[TokenLine]) -> list[tuple[_Row, int]]:
-    """Return the row of each line, with a number that tells equal rows apart.
+def _credentials_with_nodes(lines_by_node: Mapping[int, Sequence[TokenLine]]) -> list[tuple[_Row, list[int]]]:
+    """Return each credential with the nodes that admit it.
 
-    Without their ids, two tokens of one owner look the same.
+    Without their ids, two tokens of one owner have equal rows. So equal rows are numbered, and the n-th of one node
+    counts as the same credential as the n-th of the other nodes.
     """
-    counts = Counter(map(_row, lines))
-    return [(row, number) for row, count in counts.items() for number in range(count)]
+    nodes_by_numbered_row: dict[tuple[_Row, int], list[int]] = {}
+    for node, lines in lines_by_node.items():
+        for row, count in Counter(map(_row, lines)).items():
+            for number in range(count):
+                nodes_by_numbered_row.setdefault((row, number), []).append(node)
+    return [(row, nodes) for (row, _number), nodes in nodes_by_numbered_row.items()]
 
 
 @timeout_means(None)
@@ -354,8 +365,8 @@ def _takes_effect(
 
     A line that names only the owner would, because it admits any certificate of that owner.
     """
-    owners = {owner_of(line.host) for line in revoked if line.host}
-    admitting = [line for line in remaining if line.host in owners]
+    owner_hosts = {owner_of(line.host) for line in revoked if line.host}
+    admitting = [line for line in remaining if line.host in owner_hosts]
     measured = f"the line `{admitting[0]}` would still admit the certificate" if admitting else "no other line admits them"
     revoke_all = folder.command(Command("token revoke", *names, *(line.id for line in admitting)))
     required = "no other line that admits the same certificate"
@@ -380,7 +391,7 @@ def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
 
     An owner's name or an id stays as it is. An unknown word that looks like a token is shortened.
     """
-    if not name.isprintable():
+    if not name.isprintable():  # such a word may be impossible to hash, or to use as a path
         return name
     is_owner_or_id = any(owner_name(name) in {owner_name(line.name), line.id} for line in lines)
     if is_owner_or_id:

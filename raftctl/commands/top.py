@@ -17,7 +17,7 @@ from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode
 from raftctl.runbook.lock import current_run
-from raftctl.runbook.past_runs import open_run
+from raftctl.runbook.past_runs import latest_resumable_run_id
 from raftctl.session import Session, no_answer_error
 from raftctl.views.cluster import run_lines
 from raftctl.views.dashboard import Screen, lines, plain_line
@@ -81,15 +81,23 @@ def _show(
 ) -> None:
     output = session.output
     run = current_run(session, observed)
-    advice = run_lines(run, observed, open_run(session, observed)) if observed.statuses else []
-    runs = [str(session.output.aim(one)) for one in advice]
+    advice = run_lines(run, observed, latest_resumable_run_id(session, observed)) if observed.statuses else []
+    lines_about_run = [str(output.aim(one)) for one in advice]
     if screen is None:
         data = msgspec.to_builtins(sample) | {"run": msgspec.to_builtins(run)}
-        line = "; ".join([plain_line(sample), *runs])
+        line = "; ".join([plain_line(sample), *lines_about_run])
         output.show_one_of_many("top", data, f"{time.strftime('%H:%M:%S')}  {line}", name=sample.condition)
         return
     size = os.get_terminal_size(sys.stdout.fileno())
     is_utf8 = (sys.stdout.encoding or "").lower().replace("-", "") == "utf8"
     screen.draw(
-        lines(sample, sampler, list(recent_events), width=size.columns, height=size.lines, unicode=is_utf8, runs=runs)
+        lines(
+            sample,
+            sampler,
+            list(recent_events),
+            width=size.columns,
+            height=size.lines,
+            unicode=is_utf8,
+            runs=lines_about_run,
+        )
     )

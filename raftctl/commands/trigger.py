@@ -10,7 +10,7 @@ from typing import Annotated
 from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action, LeftOut
 from raftctl.actions.etcd import election as etcd_election
-from raftctl.actions.perform import by_default, perform, perform_on_fit
+from raftctl.actions.perform import default_node_with_warning, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.recovery_advice import no_leader
@@ -54,18 +54,21 @@ def elect(
 
 def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
     """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was given."""
-    campaigns_at_once = pre_vote is False
     observed = session.observe(full_timeout_for=[node] if node else ())
-    offers_to_replace = not pre_vote and observed.leader is not None and is_interactive(session.settings)
+    # An explicit --pre-vote asks for an election that deposes no working leader, so it rules out the offer.
+    offers_to_replace = pre_vote is not True and observed.leader is not None and is_interactive(session.settings)
     replaces = force or offers_to_replace
-    chosen = node or by_default(session, observed, _candidate(observed, replaces=replaces))
+    chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
-    # An election that replaces the leader begins with a handover instead of a pre-vote. --no-pre-vote skips both.
-    uses_pre_vote = not replaces and not campaigns_at_once
-    plan = partial(election.elect, session, node=chosen, pre_vote=uses_pre_vote, hands_over=not campaigns_at_once)
+    if pre_vote is False:  # campaign at once
+        plan = partial(election.elect, session, node=chosen, pre_vote=False, hands_over=False)
+    elif replaces:  # try a handover, and campaign if that fails
+        plan = partial(election.elect, session, node=chosen, pre_vote=False, hands_over=True)
+    else:  # campaign only after a pre-vote
+        plan = partial(election.elect, session, node=chosen, pre_vote=True)
     observe_again = partial(session.observe, full_timeout_for=[chosen])
     perform(session, [settled_plan(session, observe_again, plan, first=observed)])
 
@@ -84,7 +87,8 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns
     etcd_election.check_leader(session, observed)
     replaces = force or is_interactive(session.settings)
     if node is None and not replaces and not session.explains:
-        # Scripts of earlier releases fall back to `transfer-leader` on this refusal. A success would make them skip it.
+        # `_candidate` would choose the present leader, and the command would succeed without a change. But scripts
+        # that were written for earlier releases rely on a refusal here, to run `transfer-leader` instead.
         hint = Advice("to transfer leadership instead", _with_dry_run(session, Command("trigger elect", force=True)))
         raise CtlError("not_supported", f"{etcd_election.NO_SUCH_CALL}, and the cluster has a leader", hint=hint)
     chosen = node or _candidate(observed, replaces=replaces)
@@ -142,14 +146,14 @@ def purge_log(
     out the word --upto before the index.
     """
     example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
-    upto, node = _limit_and_node(session, word, upto, node, example)
-    index = None if upto == "snapshot" else int(upto)
+    index, node = _index_and_node(session, index_or_node=word, upto=upto, node=node, example=example)
     offers_snapshot = is_interactive(session.settings)
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
-    for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
     plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot)
     actions = [plan(session, observed, one, index) for one in chosen]
     if everywhere:
+        typed_upto = "snapshot" if index is None else str(index)
+        for_skipped_node = Command("purge-log", upto=typed_upto, strict=strict, snapshot=snapshots, yes=True)
         _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
     else:
         perform(session, actions)
@@ -157,18 +161,26 @@ def purge_log(
         _note_kept_space(session, observed, actions, is_default=node is None and not everywhere)
 
 
-def _limit_and_node(
-    session: Session, word: str | None, upto: str | None, node: int | None, example: Command
-) -> tuple[str, int | None]:
-    """Return the values of `--upto` and `--node`. A bare word is the limit, or the node if `--upto` is given too."""
+def _index_and_node(
+    session: Session, *, index_or_node: str | None, upto: str | None, node: int | None, example: Command
+) -> tuple[int | None, int | None]:
+    """Return the last index to delete, or None for `snapshot`, and the node that was named, if any.
+
+    `index_or_node` is the command's bare argument. It is the index, unless `--upto` is given too.
+    """
     if upto is None:
-        return _word_as_limit(session, word, example), node
-    if word is None:
-        return upto, node
-    named = session.node_id(word)
+        return _index_in(_word_as_limit(session, index_or_node, example)), node
+    if index_or_node is None:
+        return _index_in(upto), node
+    named = session.node_id(index_or_node)
     if node not in {None, named}:
         raise usage("the node is named twice", "give it either as NODE or with --node")
-    return upto, named
+    return _index_in(upto), named
+
+
+def _index_in(upto: str) -> int | None:
+    """Return the index in a value that `_upto` has checked, or None for `snapshot`."""
+    return None if upto == "snapshot" else int(upto)
 
 
 def _word_as_limit(session: Session, word: str | None, example: Command) -> str:
@@ -277,7 +289,7 @@ def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool)
     if node is not None:
         return session.observe(full_timeout_for=[node]), [node]
     observed = session.observe_with_leader()
-    return observed, [by_default(session, observed, _leader(observed))]
+    return observed, [default_node_with_warning(session, observed, _leader(observed))]
 
 
 def _nodes_for_all(observed: Observation) -> list[int]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated
+from typing import Annotated, Any
 
 from raftctl.advice import see
 from raftctl.client.event_watch import KINDS, Event, Watch, sentence
@@ -79,6 +79,12 @@ def _nodes_to_watch(observed: Observation, node: int | None) -> list[int]:
     return [node]
 
 
+def _turn_hint_into_advice(alarm: dict[str, Any], node: int) -> None:
+    """Replace the hint in the fields of an alarm with advice, whose commands can get the options of the cluster."""
+    alarm["hint"] = converted(alarm, Hinted, f"node {node}").advice
+    alarm.pop("hint_steps", None)  # the output has the same commands in `hint_commands`
+
+
 def _show(session: Session, event: Event) -> None:
     tones = {"leader": Tone.STRONG, "alarm": Tone.BAD, "connection": Tone.WARN, "status": Tone.DIM}
     output = session.output
@@ -87,8 +93,7 @@ def _show(session: Session, event: Event) -> None:
     line = f"{time_of_day}  node {event.node}  {event.kind:<11}  {sentence(event)}"
     fields = dict(event.data)
     if event.kind == "alarm" and fields.get("hint"):
-        fields["hint"] = converted(fields, Hinted, f"node {event.node}").advice
-        fields.pop("hint_steps", None)  # `hint_commands` has the same commands, with the options of the cluster
+        _turn_hint_into_advice(fields, event.node)
         if fields.get("raised", True):
             line += printable(f" (fix: {output.aim(fields['hint'])!s})")
     data = {"node": event.node, "event": event.kind, "id": event.event_id, "data": fields}

@@ -64,9 +64,11 @@ def use_context(name: str, *, dry_run: bool = False) -> None:
     with _editing(name, dry_run=dry_run) as (path, text, config):
         document = tomlkit.parse(text)
         _set_current(document, name)
-        _replace(path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name), dry_run=dry_run)
+        _check_and_write(
+            path, tomlkit.dumps(document), msgspec.structs.replace(config, current_context=name), dry_run=dry_run
+        )
     if not dry_run:
-        unbind(name, is_same=True)
+        unbind(name, is_same=True)  # the context itself is unchanged, so the name of its cluster stays known
 
 
 def add_context(name: str, entry: ContextEntry, *, replace: bool = False, dry_run: bool = False) -> bool:
@@ -76,7 +78,7 @@ def add_context(name: str, entry: ContextEntry, *, replace: bool = False, dry_ru
         if name in config.contexts and not replace:
             hint = Advice("choose another name, or remove it", Command("context remove", name))
             raise CtlError("config", f"the context {name!r} exists already", hint=hint)
-        is_current = _put(path, text, config, name, entry, dry_run=dry_run)
+        is_current = _save_context(path, text, config, name, entry, dry_run=dry_run)
     if not dry_run:
         unbind(name)
     return is_current
@@ -87,10 +89,10 @@ def change_context(name: str, change: Callable[[ContextEntry], ContextEntry], *,
     pinned to its cluster.
     """
     with _editing(name, dry_run=dry_run) as (path, text, config):
-        _put(path, text, config, name, change(config.contexts[name]), dry_run=dry_run)
+        _save_context(path, text, config, name, change(config.contexts[name]), dry_run=dry_run)
 
 
-def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEntry, *, dry_run: bool) -> bool:
+def _save_context(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEntry, *, dry_run: bool) -> bool:
     """Write a context; return whether it is the current one."""
     current = config.current_context
     if not current or current not in config.contexts:
@@ -103,7 +105,7 @@ def _put(path: Path, text: str, config: ConfigFile, name: str, entry: ContextEnt
     else:
         contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
     _set_current(document, current)
-    _replace(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}), dry_run=dry_run)
+    _check_and_write(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}), dry_run=dry_run)
     return current == name
 
 
@@ -124,13 +126,14 @@ def remove_context(name: str, *, dry_run: bool = False) -> None:
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
         document = tomlkit.parse(text)
         contexts: Any = document["contexts"]
+        # tomlkit deletes the comments of the next table with the context, so they are saved and inserted again.
         next_header, comments = _comments_after_context(tomlkit.dumps(document), name)
         del contexts[name]
         if not rest:
             del document["contexts"]
         _set_current(document, current)
-        new_text = _put_back(tomlkit.dumps(document), next_header, comments)
-        _replace(path, new_text, ConfigFile(current, rest), dry_run=dry_run)
+        new_text = _insert_comments(tomlkit.dumps(document), next_header, comments)
+        _check_and_write(path, new_text, ConfigFile(current, rest), dry_run=dry_run)
     if not dry_run:
         unbind(name)
 
@@ -169,8 +172,7 @@ def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
 def _comments_after_context(text: str, name: str) -> tuple[str, str]:
     """Return the header that follows the last table of a context, and the comments before that header.
 
-    The comments describe the next table, but tomlkit deletes them with the context. If no table follows, the
-    header is empty, and the comments are those at the end of the file.
+    If no table follows, the header is empty, and the comments are those at the end of the file.
     """
     is_in_context = False
     comments = ""  # the comments since the last header or key
@@ -196,7 +198,7 @@ def _is_table_of_context(dotted_name: str, context: str) -> bool:
     return parts[:2] == ["contexts", context]
 
 
-def _put_back(text: str, header: str, comments: str) -> str:
+def _insert_comments(text: str, header: str, comments: str) -> str:
     """Return `text` with comments before the line `header`, or at the end."""
     if not comments:
         return text
@@ -205,7 +207,7 @@ def _put_back(text: str, header: str, comments: str) -> str:
     return text[:at] + comments + text[at:]
 
 
-def _replace(path: Path, text: str, wanted: ConfigFile, *, dry_run: bool) -> None:
+def _check_and_write(path: Path, text: str, wanted: ConfigFile, *, dry_run: bool) -> None:
     """Write the file, after checking that the new text parses to `wanted`. A symbolic link stays, and its
     target is changed.
     """
@@ -218,7 +220,7 @@ def _replace(path: Path, text: str, wanted: ConfigFile, *, dry_run: bool) -> Non
         if dry_run:
             _check_can_write(target)
         else:
-            _write(target, text)
+            _write_with_line_endings(target, text)
 
 
 def _check_can_write(target: Path) -> None:
@@ -226,7 +228,7 @@ def _check_can_write(target: Path) -> None:
         check_writable(target, replaces=True, makes_directories=True)
 
 
-def _write(target: Path, text: str) -> None:
+def _write_with_line_endings(target: Path, text: str) -> None:
     """Write the text with the line endings that the file has."""
     target.parent.mkdir(parents=True, exist_ok=True)
     old_data = target.read_bytes() if target.exists() else b""

@@ -44,9 +44,10 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
     written_scheme, separator, rest = text.partition("://")
     url = f"{written_scheme.lower()}://{rest}" if separator else f"{scheme}://{text}"
     if not url.isascii():
-        url = _as_sent(url)
+        url = _with_ascii_host(url)
     if not _is_endpoint(url):
-        code = "usage" if where.startswith("--") else "config"
+        is_from_option = where.startswith("--")
+        code = "usage" if is_from_option else "config"
         raise CtlError(code, f"{where}: {text!r} is not the URL of an endpoint", hint=_hint_for_invalid(text))
     return _ROUTE.sub("", url).rstrip("/")
 
@@ -108,7 +109,7 @@ def machine_host(text: str, where: str) -> str:
     return host
 
 
-def _as_sent(url: str) -> str:
+def _with_ascii_host(url: str) -> str:
     """Return a URL with its host name in the ASCII form `xn--…`. A URL without a valid host name is returned unchanged."""
     scheme, _, rest = url.partition("://")
     authority, slash, path = rest.partition("/")

@@ -26,7 +26,16 @@ OF_VERSION_2: Final = {
 }
 """The variables for etcd's API 2, each with the variable that has replaced it."""
 
-_OF_CONNECTION: Final = ("ENDPOINTS", "DISCOVERY_SRV", "CACERT", "CERT", "KEY", "USER", "PASSWORD", "INSECURE_TRANSPORT")
+_CONNECTION_VARIABLES: Final = (
+    "ENDPOINTS",
+    "DISCOVERY_SRV",
+    "CACERT",
+    "CERT",
+    "KEY",
+    "USER",
+    "PASSWORD",
+    "INSECURE_TRANSPORT",
+)
 _TRUE: Final = frozenset({"1", "t", "true"})
 _FALSE: Final = frozenset({"0", "f", "false"})
 _UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "\u00b5s": 1e-6, "\u03bcs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
@@ -46,7 +55,7 @@ class Login(NamedTuple):
 
 def names_set() -> list[str]:
     """Return the full names of the variables that are set, and that choose a cluster or give access to it."""
-    return [f"ETCDCTL_{name}" for name in _OF_CONNECTION if etcdctl_variable(name) is not None]
+    return [f"ETCDCTL_{name}" for name in _CONNECTION_VARIABLES if etcdctl_variable(name) is not None]
 
 
 def login() -> Login:
@@ -66,7 +75,12 @@ def login() -> Login:
 def endpoints() -> list[str]:
     """Return the endpoints in ETCDCTL_ENDPOINTS. A port without a host is a port of this machine."""
     written = re.findall(r"[^,;\s]+", etcdctl_variable("ENDPOINTS") or "")
-    return [re.sub(r"^(\w+://)?(?=:[0-9]+$)", r"\g<1>127.0.0.1", text) for text in written]
+    return [_with_host(text) for text in written]
+
+
+def _with_host(endpoint: str) -> str:
+    """Turn `:2379` into `127.0.0.1:2379`, also after a scheme. Return any other endpoint unchanged."""
+    return re.sub(r"^(\w+://)?(?=:[0-9]+$)", r"\g<1>127.0.0.1", endpoint)
 
 
 def uses_discovery() -> bool:
@@ -104,7 +118,8 @@ def with_client_port(url: str) -> str:
     """Return `url` without its path, and with etcd's default port if the URL has no port."""
     scheme, _, rest = url.partition("://")
     host = rest.partition("/")[0]
-    return f"{scheme}://{host}" if ":" in host.rpartition("]")[2] else f"{scheme}://{host}:{PORT}"
+    has_port = ":" in host.rpartition("]")[2]  # the colons of an IPv6 address are inside brackets
+    return f"{scheme}://{host}" if has_port else f"{scheme}://{host}:{PORT}"
 
 
 def longest_timeout_s() -> float:

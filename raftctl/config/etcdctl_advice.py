@@ -38,7 +38,7 @@ def hint_after_failure(settings: Settings) -> Advice:
             return Advice()
         if settings.follows_etcdctl:
             return Advice(f"the environment sets {names}")
-    except CtlError:  # the configuration is invalid, and the error already says so
+    except CtlError:  # these properties raise if the configuration is invalid, which the command's error already says
         return Advice()
     return Advice(f"context {settings.context_name} takes precedence over {names}")
 

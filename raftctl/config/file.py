@@ -176,7 +176,7 @@ def _converted(written: object, kind: type[T], where: str) -> T:
     if not isinstance(written, dict):
         raise CtlError("config", f"{where.rstrip('. ')} is not a table")
     try:
-        with signals.deferred():
+        with signals.deferred():  # an interrupt during the first use of a Struct would crash msgspec
             return msgspec.convert({_key(key): _coerced(key, value) for key, value in written.items()}, kind)
     except msgspec.ValidationError as error:
         what, _, place = str(error).partition(" - at `$.")
@@ -197,7 +197,7 @@ def _key(key: str) -> str:
 def _coerced(key: str, value: object) -> object:
     """Return a value in the type that its key requires.
 
-    A number is read as a time in seconds, and one string may hold several endpoints.
+    A number is read as a time in seconds, and a string of endpoints becomes a list with that one string.
     """
     if _key(key) in _TIMES and isinstance(value, int | float) and not isinstance(value, bool):
         return str(value)

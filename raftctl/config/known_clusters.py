@@ -1,4 +1,4 @@
-"""Remembers which cluster each context has reached, as a configuration file seldom says so.
+"""Remembers which cluster each context has reached, because few contexts name a `cluster-id`.
 
 The data is in one JSON file in the state directory. If that file cannot be written, nothing is remembered,
 and a warning says so.
@@ -29,6 +29,11 @@ from raftctl.config.warning import warn
 
 _FILE: Final = "known-clusters.json"
 _BYTES_MAX: Final = 64 * 1024 * 1024
+_HOST_AND_PORT: Final = (
+    r"(?:\w+://)?"  # the scheme, if there is one
+    r"([^/\s,;]+)"  # HOST or HOST:PORT
+    r"[^\s,;]*"  # the path, up to the separator before the next endpoint
+)
 
 
 class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -52,21 +57,27 @@ class KnownCluster(msgspec.Struct, frozen=True, omit_defaults=True):
     revision: int = 0
     went_back: bool = False
 
+    @property
+    def is_bound(self) -> bool:
+        return bool(self.id)
+
 
 def recall(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached."""
     entries = _read()
     entry = entries.get(_key(context))
     if entry is not None:
-        return entry if entry.id else None
+        return entry if entry.is_bound else None
     old_entry = entries.get(context)  # as version 0.2 writes it
     return old_entry if old_entry is not None and _has_endpoint_in(context, old_entry) else None
 
 
 def last_reached(context: str) -> KnownCluster | None:
     """Return the cluster that a context has reached, even if `context use` has unbound it since."""
-    found = _read().get(_key(context))
-    return found if found is not None and found.name else recall(context)
+    entry = _read().get(_key(context))
+    if entry is not None and entry.name:  # the entry is bound, or `context use` has unbound it
+        return entry
+    return recall(context)  # this finds an entry of version 0.2, unless the context was added or removed since
 
 
 def known_members() -> list[list[str]]:
@@ -77,8 +88,8 @@ def known_members() -> list[list[str]]:
 def unbind(context: str, *, is_same: bool = False) -> None:
     """Let a context reach any cluster.
 
-    The members' URLs stay known until the context reaches a cluster, because a member may have lost its disk
-    and must not start a second cluster.
+    The members' URLs stay known until the context reaches a cluster, because raftctl polls them before it starts a
+    new cluster. That way it notices if an empty node is a member of a cluster that still runs.
 
     The new entry, which has no id, also hides any entry of version 0.2. Such an entry may belong to a context
     of another configuration file.
@@ -89,8 +100,12 @@ def unbind(context: str, *, is_same: bool = False) -> None:
             for which the cluster's name is forgotten too.
     """
     known = _read()
-    if (found := known.get(_key(context)) or known.get(context)) is not None:
-        remember(context, KnownCluster("", found.name if is_same else "", found.nodes))
+    entry = known.get(_key(context)) or known.get(context)
+    if entry is None:
+        return
+    kept_name = entry.name if is_same else ""
+    unbound = KnownCluster(id="", name=kept_name, nodes=entry.nodes)
+    remember(context, unbound)
 
 
 def remember(context: str, cluster: KnownCluster) -> bool:
@@ -103,7 +118,7 @@ def remember(context: str, cluster: KnownCluster) -> bool:
         with exclusive(path):
             replace_file(path, msgspec.json.encode(_read() | {key: cluster}))
     except OSError as error:
-        if not cluster.id:
+        if not cluster.is_bound:
             warn(f"context {context} stays bound to its earlier cluster, as {path} cannot be written: {error.strerror}")
         elif (known := recall(context)) is None or known.id != cluster.id:
             warn(
@@ -130,8 +145,7 @@ def _has_endpoint_in(context: str, cluster: KnownCluster) -> bool:
     entry = read_config().contexts.get(context)
     if entry is None:
         return False
-    # An endpoint may lack its scheme or its port, and one string may hold several. Keep HOST or HOST:PORT of each.
-    endpoints = re.findall(r"(?:\w+://)?([^/\s,;]+)[^\s,;]*", " ".join(entry.endpoints).lower())
+    endpoints = re.findall(_HOST_AND_PORT, " ".join(entry.endpoints).lower())
     return any(_is_at(url, endpoint) for url in cluster.nodes for endpoint in endpoints)
 
 

@@ -28,7 +28,7 @@ def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
     if "advertise-client-urls" not in options:
         hint = "name the static pod of etcd, or use --engine etcd with --endpoint, --cacert, --cert and --key"
         raise usage(f"{manifest} has no container with --advertise-client-urls", hint)
-    found = Flags(engine=Engine.ETCD, endpoint=[options["advertise-client-urls"]])
+    of_manifest = Flags(engine=Engine.ETCD, endpoint=[options["advertise-client-urls"]])
     if "trusted-ca-file" in options:
         authority = Path(options["trusted-ca-file"])
         files = {"cacert": authority}
@@ -37,5 +37,5 @@ def with_kubeadm(flags: Flags, manifest: Path) -> Flags:
         for name, path in files.items():
             if getattr(flags, name) is None and not path.is_file():
                 raise usage(f"kubeadm's file {path} does not exist", f"name the file: --{name} FILE")
-        found = found.but(**files)
-    return flags.over(found)
+        of_manifest = of_manifest.but(**files)
+    return flags.over(of_manifest)  # a typed option takes precedence over the manifest

@@ -21,7 +21,7 @@ from raftctl.errors import CtlError, or_error, os_errors_as, usage
 _BYTES_MAX: Final = 1 << 20
 _AN_OPTION: Final = re.compile(r"--?[a-z]")
 """Matches the start of an option, which may have one dash or two."""
-_OF_ETCD: Final = re.compile(r"--?(?:name|data-dir|(?:listen|advertise|initial)-[a-z-]+)(?:=|$)")
+_ETCD_OPTION: Final = re.compile(r"--?(?:name|data-dir|(?:listen|advertise|initial)-[a-z-]+)(?:=|$)")
 """Matches options that only etcd has. They show which words belong to etcd, and not to a shell or another wrapper."""
 _PLAIN: Final = re.compile(r"--[\w=,:/.@%+\[\]-]*\w")
 """Matches an option that needs no quotes as an item of a block sequence in YAML."""
@@ -133,20 +133,20 @@ class Manifest:
             if self.options.get(option):
                 raise self._refusal(f"it has --{option}, which replaces --initial-cluster")
         wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}
-        data = self._with(wanted).encode()
+        data = self._text_with_options(wanted).encode()
         edited = or_error(Manifest, data, self.where)
         if isinstance(edited, CtlError) or edited.options != self.options | wanted:
             raise self._refusal("--initial-cluster cannot be set in it")
         return data
 
-    def _with(self, wanted: Mapping[str, str]) -> str:
+    def _text_with_options(self, wanted: Mapping[str, str]) -> str:
         """Return the text with these options. An existing option is replaced, and a new option is added
         before another option.
         """
         edits = [self._replacement(one, wanted[one.name]) for one in self._settings if one.name in wanted]
         new_options = [f"--{name}={value}" for name, value in wanted.items() if name not in self.options]
-        first_of_etcd = next((node for node in self._words if _OF_ETCD.match(node.value)), None)
-        if first_of_etcd is not None:
+        first_of_etcd = next((node for node in self._words if _ETCD_OPTION.match(node.value)), None)
+        if first_of_etcd is not None:  # otherwise nothing is added, which the caller notices when it reads the result back
             edits.append(self._insertion(new_options, first_of_etcd.start_mark.index))
         text = self._text
         for edit in sorted(edits, reverse=True):  # from the end, so that the other positions stay valid

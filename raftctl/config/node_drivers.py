@@ -17,35 +17,48 @@ from raftctl.config.file import ContextEntry, NodeEntry
 def driver_of(context: ContextEntry, node_id: int) -> str:
     """Return the name of the driver that is in effect for a node."""
     node = context.nodes.get(node_id)
-    if is_of_etcd(context):
-        chosen = None if node is None else _choice(context, node)
-        return chosen or driver_of_others(context)
     if node is None:
         return driver_of_others(context)
-    return node.driver or "http"
+    if is_of_etcd(context):
+        return _choice(context, node) or driver_of_others(context)
+    return node.driver or "http"  # on raft_engine, the context's driver is only for the nodes without a table
 
 
 def driver_of_others(context: ContextEntry) -> str:
-    """Return the driver of the nodes for which none was chosen."""
+    """Return the driver of the nodes without a table, and of the members of etcd for which none was chosen."""
     if not is_of_etcd(context):
         return context.driver or "http"
-    if context.driver is None or context.driver == "http":
+    if context.driver is None or context.driver == "http":  # etcd has no driver `http`
         return _default_on_etcd(context)
     return context.driver
 
 
 def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
     """Return the context with new members of etcd, by their names. No node's driver changes."""
-    nodes = {number: replace(node, driver=_choice(context, node)) for number, node in context.nodes.items()}
-    for member, number in numbers.items():
-        nodes[number] = replace(nodes.get(number, NodeEntry()), member=member)
-    numbered = replace(context, nodes=nodes)
-    # If every member now has a driver, a chosen one may look like a default of an old version. The context's driver
-    # would then override it. No member needs the context's driver in that case, so it is removed.
-    is_choice_mistaken = any(_choice(numbered, node) != node.driver for node in nodes.values())
-    if is_choice_mistaken and context.driver is not None:
+    numbered = _with_member_names(_with_only_chosen_drivers(context), numbers)
+    # If every member has a driver, the context looks like one of 0.5.0, so a chosen `manual` or `kubeadm` gives way
+    # to the context's driver. Without the context's driver, that member falls back on the default, which is the very
+    # driver that was chosen. No other member needs the context's driver, because each has its own.
+    if _has_ignored_choice(numbered) and context.driver is not None:
         return replace(numbered, driver=None)
     return numbered
+
+
+def _with_only_chosen_drivers(context: ContextEntry) -> ContextEntry:
+    nodes = {number: replace(node, driver=_choice(context, node)) for number, node in context.nodes.items()}
+    return replace(context, nodes=nodes)
+
+
+def _with_member_names(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
+    nodes = dict(context.nodes)
+    for member, number in numbers.items():
+        nodes[number] = replace(nodes.get(number, NodeEntry()), member=member)
+    return replace(context, nodes=nodes)
+
+
+def _has_ignored_choice(context: ContextEntry) -> bool:
+    """Return whether the driver in some node's table does not count as the operator's choice."""
+    return any(_choice(context, node) != node.driver for node in context.nodes.values())
 
 
 def _choice(context: ContextEntry, node: NodeEntry) -> str:

@@ -8,7 +8,6 @@ Source: docs/configuration.md.
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import functools
 import os
@@ -103,7 +102,10 @@ class Flags(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A setting as it was written, and the option, variable or key where it stands."""
+    """A setting as it was written, and the option, variable or key where it stands.
+
+    Messages quote `where`. The code also tells the sources apart by it.
+    """
 
     text: str
     where: str
@@ -119,6 +121,13 @@ class _WrittenEndpoints(NamedTuple):
 
     texts: Sequence[str] = ()
     where: str = ""
+
+
+class _Login(NamedTuple):
+    """The name of an etcd user, and the password that was written after it, if any."""
+
+    name: str
+    password: str | None
 
 
 class Settings:
@@ -183,7 +192,7 @@ class Settings:
         if not os.path.exists(config_path()):  # noqa: PTH110 (raises no error)
             return None
         config = read_config()
-        if self.flags.engine is Engine.ETCD and etcdctl.names_set() and _is_current_of_raft_engine(config):
+        if self.flags.engine is Engine.ETCD and etcdctl.names_set() and _is_current_context_of_raft_engine(config):
             return None
         return config.current_context or None
 
@@ -241,9 +250,12 @@ class Settings:
 
     def _with_port(self, text: str) -> str:
         """Give a bare host the management port of raft_engine. An endpoint of etcd stays as it is."""
-        with contextlib.suppress(CtlError):  # `endpoint_url` says what is wrong
-            return text if self.engine is Engine.ETCD else with_port(text)
-        return text
+        try:
+            if self.engine is Engine.ETCD:
+                return text
+            return with_port(text)
+        except CtlError:
+            return text  # `endpoint_url` says what is wrong
 
     @functools.cached_property
     def bare_hosts(self) -> dict[str, str]:
@@ -255,7 +267,7 @@ class Settings:
 
     @property
     def endpoints_or_none(self) -> tuple[str, ...]:
-        """The endpoints, for a command that also works without endpoints."""
+        """The endpoints, or an empty tuple if none is chosen, for a command that also works without endpoints."""
         return self.endpoints if self._chosen_endpoints().texts else ()
 
     @functools.cached_property
@@ -272,14 +284,13 @@ class Settings:
 
     @property
     def may_mean_plaintext(self) -> bool:
-        """Whether certificates are configured although every endpoint is written with `http://`.
-
-        The result is false if options add the certificates to a context's endpoints, because such options ask
-        for TLS.
-        """
-        adds_certificates = self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES)
-        is_plain = all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts)
-        return self.always_tls and is_plain and not adds_certificates and bool(self.endpoints_or_none)
+        """Whether plaintext may be meant: certificates are configured, but every endpoint is written with `http://`."""
+        if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
+            return False  # options that add certificates to a context's endpoints ask for TLS
+        if not all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts):
+            return False
+        has_certificates = self.always_tls  # no endpoint is https, so only certificates can have turned TLS on
+        return has_certificates and len(self.endpoints_or_none) > 0
 
     def use_plaintext(self) -> None:
         """Use the endpoints without TLS, as they are written.
@@ -423,12 +434,19 @@ class Settings:
             return _one_of(Engine, Written(self.context.engine or Engine.RAFT, self._where_in_file("engine")))
         return _one_of(Engine, Written(variable("ENGINE") or Engine.RAFT, "RAFTCTL_ENGINE"))
 
+    # The login to etcd. The first source that applies is used.
+    #
+    #   `user`:      1. --user, RAFTCTL_USER or the context (`_own_login`)
+    #                2. ETCDCTL_USER (`user_of_etcdctl`)
+    #   `password`:  1. the text after the colon in NAME:PASSWORD (`_own_login`)
+    #                2. RAFTCTL_PASSWORD or a password file (`_separate_password`)
+    #                3. etcdctl's variables (`password_of_etcdctl`)
+
     @property
     def user(self) -> str | None:
         """The name of the etcd user. etcdctl's user counts only if there is a password."""
-        written = self._written("user")
-        if written is not None:
-            return written.text if self.password_in_user is None else written.text.partition(":")[0]
+        if (login := self._own_login) is not None:
+            return login.name
         name = self.user_of_etcdctl
         if name is None:
             return None
@@ -444,15 +462,16 @@ class Settings:
     def may_use_login_of_etcdctl(self) -> bool:
         """Whether etcdctl's user and password may be sent to the chosen endpoints.
 
-        They are meant for the endpoints that etcdctl connects to. All endpoints of a context belong to one cluster,
-        so it is enough that etcdctl connects to one of them. If etcdctl's variables name no endpoints, the login
-        is meant for the endpoints on the command line, as it is in etcdctl.
+        They are meant for the endpoints that etcdctl connects to.
         """
         if self.endpoints_are_of_context:
+            # All endpoints of a context belong to one cluster, so one match is enough.
             return any(map(etcdctl.connects_to, self.endpoints))
-        if self.follows_etcdctl and not etcdctl.endpoints() and not etcdctl.uses_discovery():
-            return True
-        if self._chosen_endpoints().where == "ETCDCTL_ENDPOINTS":
+        if self.follows_etcdctl and _etcdctl_names_no_cluster():
+            return True  # as in etcdctl, the login is then meant for the endpoints on the command line
+        are_endpoints_from_etcdctl = self._chosen_endpoints().where == "ETCDCTL_ENDPOINTS"
+        if are_endpoints_from_etcdctl:
+            # etcdctl prefers the endpoints in DNS to that variable, and they may belong to another cluster.
             return not etcdctl.uses_discovery()
         return all(map(etcdctl.connects_to, self.endpoints))
 
@@ -464,28 +483,32 @@ class Settings:
         return login.password if is_for_user and self.may_use_login_of_etcdctl else None
 
     @property
-    def password_in_user(self) -> str | None:
-        """The password of a user that is written as NAME:PASSWORD, or None.
+    def _own_login(self) -> _Login | None:
+        """The user from raftctl's own option, variable or context, or None.
 
-        As in etcdctl, the colon belongs to the name if a different password is given separately.
+        `a:b` is the user `a` with the password `b`. But as in etcdctl, it is the user `a:b` if a password other
+        than `b` is given separately.
         """
         written = self._written("user")
-        if written is None or ":" not in written.text:
+        if written is None:
             return None
-        after_colon = written.text.partition(":")[2]
-        separate = self._separate_password_of(written.text)
-        is_colon_part_of_name = separate is not None and separate != after_colon
-        return None if is_colon_part_of_name else after_colon
+        name, colon, after_colon = written.text.partition(":")
+        if not colon:
+            return _Login(name, None)
+        separate = self._separate_password if self._may_password_belong_to(written.text) else None
+        if separate is not None and separate != after_colon:
+            return _Login(written.text, None)
+        return _Login(name, after_colon)
 
-    def _separate_password_of(self, written_user: str) -> str | None:
-        """Return the separate password if it is meant for this user.
+    def _may_password_belong_to(self, written_user: str) -> bool:
+        """Return whether `_separate_password` counts when deciding what the colon in this user means.
 
-        A password from an option or a variable is meant for any user. The context's password file is meant only for
+        A password from an option or a variable counts for any user. The context's password file counts only for
         the context's user.
         """
-        is_in_option_or_variable = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
-        is_user_of_context = self.context is not None and self.context.user == written_user
-        return self._separate_password if is_in_option_or_variable or is_user_of_context else None
+        if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
+            return True
+        return self.context is not None and self.context.user == written_user
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
@@ -503,8 +526,9 @@ class Settings:
         Raises:
             CtlError: `config` if no password is configured.
         """
-        if self.password_in_user is not None:
-            return self.password_in_user
+        login = self._own_login
+        if login is not None and login.password is not None:
+            return login.password
         if self._separate_password is not None:
             return self._separate_password
         if self.password_of_etcdctl is not None:
@@ -578,6 +602,10 @@ def _has_undecodable_bytes(argument: str) -> bool:
     return not argument.isascii() and any("\ud800" <= character <= "\udfff" for character in argument)
 
 
+def _etcdctl_names_no_cluster() -> bool:
+    return not etcdctl.endpoints() and not etcdctl.uses_discovery()
+
+
 def _endpoints_of_etcdctl() -> _WrittenEndpoints:
     """Return the endpoints that etcdctl would use. There are none if it would look them up in DNS."""
     if named := etcdctl.endpoints():
@@ -587,7 +615,7 @@ def _endpoints_of_etcdctl() -> _WrittenEndpoints:
     return _WrittenEndpoints([etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL)
 
 
-def _is_current_of_raft_engine(config: ConfigFile) -> bool:
+def _is_current_context_of_raft_engine(config: ConfigFile) -> bool:
     """Return whether the current context is known to belong to a raft_engine cluster.
 
     A context without `engine` may be used with `--engine etcd`, so other evidence is needed: a setting that only

@@ -25,7 +25,7 @@ def check_writable(path: Path, *, replaces: bool = False, makes_directories: boo
     directory = path.absolute().parent
     if makes_directories:
         if os.path.lexists(directory) and not directory.is_dir():
-            raise _error(errno.EEXIST, directory)
+            raise _error(errno.EEXIST, directory)  # as `mkdir` would
         while not os.path.lexists(directory):
             directory = directory.parent
     if not stat.S_ISDIR(directory.stat().st_mode):

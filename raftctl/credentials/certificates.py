@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-_EARLIER: Final = dt.timedelta(hours=1)
+_BACKDATING: Final = dt.timedelta(hours=1)
 """Certificates are backdated by this time, because the clocks of other machines may be behind."""
 _COMMON_NAME_MAX: Final = 64
 """The length limit of a common name, in characters (RFC 5280, appendix A.1)."""
@@ -49,14 +49,14 @@ def new_authority(domain: str, days: int) -> Pair:
     The common name ends with a part of the key identifier, because a domain may have had several CAs.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-    suffix = f" CA {own.digest.hex()[:8]}"
+    key_identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    suffix = f" CA {key_identifier.digest.hex()[:8]}"
     name = _name(domain[: _COMMON_NAME_MAX - len(suffix)] + suffix)
     builder = _builder(name, name, key.public_key(), _after(days))
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     builder = builder.add_extension(_key_usage(signs_certificates=True), critical=True)
     builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(domain)]), critical=False)
-    builder = builder.add_extension(x509.AuthorityKeyIdentifier(own.digest, None, None), critical=False)
+    builder = builder.add_extension(x509.AuthorityKeyIdentifier(key_identifier.digest, None, None), critical=False)
     return _pair(builder.sign(key, hashes.SHA256()), key)
 
 
@@ -121,7 +121,7 @@ def _builder(
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_now() - _EARLIER)
+        .not_valid_before(_now() - _BACKDATING)
         .not_valid_after(not_after)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
     )

@@ -10,6 +10,7 @@ Source: docs/configuration.md (which cluster a command changes).
 
 from __future__ import annotations
 
+import enum
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,6 +27,14 @@ from raftctl.credentials.tokens import digest_of
 from raftctl.errors import CtlError
 
 
+class _Owner(enum.Enum):
+    """Whose a directory is, as seen from the cluster of some settings."""
+
+    THIS_CLUSTER = enum.auto()
+    OTHER_CLUSTER = enum.auto()
+    UNKNOWN = enum.auto()
+
+
 def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: bool = False) -> CertificateFolder:
     """Return the first of these: `--dir`, the named cluster's directory, `./certs`, the current context's directory.
 
@@ -39,20 +48,27 @@ def choose_folder(settings: Settings, directory: Path | None, *, may_be_absent: 
         CtlError: `other_cluster` if a cluster is named and something shows that the directory belongs to another one.
     """
     flags = settings.flags
-    is_typed = directory is not None
-    of_context = folder_beside(_authority(settings))
-    is_cluster_named = flags.context or flags.endpoint or (not is_typed and variable("CONTEXT"))
-    path = path_of(str(directory or FOLDER), "--dir", code="usage")
-    if not is_typed and of_context is not None and of_context.resolve() != path.resolve():
-        path = _choose_between(path, of_context, flags, may_be_absent=may_be_absent)
+    path = _chosen_path(settings, directory, may_be_absent=may_be_absent)
     folder = CertificateFolder(path, dry_run=flags.dry_run)
+
+    has_dir_option = directory is not None
+    is_named_by_option = bool(flags.context or flags.endpoint)
+    is_cluster_named = is_named_by_option or (not has_dir_option and bool(variable("CONTEXT")))
     if is_cluster_named and (folder.files() or folder.tokens_file.exists()):
-        _check_belongs(folder, settings, is_typed=is_typed)
+        _check_belongs(folder, settings, has_dir_option=has_dir_option)
     return folder
 
 
-def _choose_between(local: Path, of_context: Path, flags: Flags, *, may_be_absent: bool) -> Path:
-    """Choose between `./certs` and the context's directory. Warn if the user may expect the one that is not used."""
+def _chosen_path(settings: Settings, directory: Path | None, *, may_be_absent: bool) -> Path:
+    """Return the path of the directory, as `choose_folder` describes. Warn if the user may expect another one."""
+    flags = settings.flags
+    of_context = folder_beside(_authority(settings))
+    if directory is not None:
+        return path_of(str(directory), "--dir", code="usage")
+
+    local = path_of(str(FOLDER), "--dir", code="usage")
+    if of_context is None or of_context.resolve() == local.resolve():  # there is nothing to choose
+        return local
     if flags.context or flags.endpoint:
         return of_context
     if variable("CONTEXT"):
@@ -66,18 +82,18 @@ def _choose_between(local: Path, of_context: Path, flags: Flags, *, may_be_absen
     return local if may_be_for_new_cluster else of_context
 
 
-def _check_belongs(folder: CertificateFolder, settings: Settings, *, is_typed: bool) -> None:
+def _check_belongs(folder: CertificateFolder, settings: Settings, *, has_dir_option: bool) -> None:
     """Refuse a directory if something shows that it belongs to another cluster.
 
     If nothing shows whose directory it is, only warn, because a script may issue certificates before it adds
-    the cluster's context. Such a directory is trusted without a warning if it `is_typed` after `--dir`.
+    the cluster's context. A directory that the user has named with `--dir` is then trusted without a warning.
     """
-    belongs = _belongs(folder, settings)
-    if belongs:
+    owner = _owner_of(folder, settings)
+    if owner is _Owner.THIS_CLUSTER:
         return
-    if belongs is False:
+    if owner is _Owner.OTHER_CLUSTER:
         raise _other_cluster_error(folder, _cluster_in_words(settings), "it has another CA")
-    if is_typed:
+    if has_dir_option:
         return
     cluster = _cluster_in_words(settings)
     if sign := _sign_of_other_cluster(folder, settings):
@@ -95,12 +111,8 @@ def _other_cluster_error(folder: CertificateFolder, cluster: str, why: str) -> C
 
 
 def _sign_of_other_cluster(folder: CertificateFolder, settings: Settings) -> str:
-    """Return what shows that a directory is for another cluster, or "" if nothing does.
-
-    Call this only if `_belongs` has returned None. Then no CA can be compared, and the name that the cluster has
-    reported, if any, does not fit the directory's domain.
-    """
-    if folder.machines and reported_name(settings):
+    """Return what shows that a directory is for another cluster although no CA can be compared, or "" if nothing does."""
+    if folder.machines and (name := reported_name(settings)) and not is_name_of(name, _domain(folder)):
         return f"its machines are for cluster {folder.domain}"
     endpoints: set[object] = set()
     with suppress(CtlError):
@@ -116,7 +128,8 @@ def _owning_context_elsewhere(folder: CertificateFolder, endpoints: set[object])
     with suppress(CtlError):
         for name in read_config().contexts:
             other = Settings(Flags(context=name))
-            if _belongs(folder, other) and endpoints.isdisjoint(map(host_and_port, other.endpoints)):
+            owns_folder = _owner_of(folder, other) is _Owner.THIS_CLUSTER
+            if owns_folder and endpoints.isdisjoint(map(host_and_port, other.endpoints)):
                 return name
     return None
 
@@ -126,7 +139,7 @@ def cluster_of(folder: CertificateFolder, settings: Settings) -> str:
 
     The name that the nodes reported to the context is preferred, because a CA's domain may differ from it.
     """
-    reported = reported_name(settings) if _belongs(folder, settings) else ""
+    reported = reported_name(settings) if _owner_of(folder, settings) is _Owner.THIS_CLUSTER else ""
     return reported or _domain(folder)
 
 
@@ -166,20 +179,22 @@ def has_authority_of(folder: CertificateFolder, settings: Settings) -> bool | No
     return None
 
 
-def _belongs(folder: CertificateFolder, settings: Settings) -> bool | None:
-    """Return whether a directory belongs to the cluster of the settings, or None if nothing shows that.
+def _owner_of(folder: CertificateFolder, settings: Settings) -> _Owner:
+    """Return whether a directory belongs to the cluster of the settings.
 
-    The CA decides, because two clusters may have one name. Without a CA, the name or the caller's token does.
+    The CA decides, because two clusters may have one name. Without a CA, the name or the caller's token can show
+    that the directory is this cluster's, but not that it is another's.
     """
-    if (has_authority := has_authority_of(folder, settings)) is not None:
-        return has_authority
+    has_authority = has_authority_of(folder, settings)
+    if has_authority is not None:
+        return _Owner.THIS_CLUSTER if has_authority else _Owner.OTHER_CLUSTER
     with suppress(CtlError):
         name = reported_name(settings) or settings.context_name
         if name and is_name_of(name, _domain(folder)):
-            return True
+            return _Owner.THIS_CLUSTER
         if settings.token and digest_of(settings.token) in {line.digest for line in folder.tokens()}:
-            return True
-    return None
+            return _Owner.THIS_CLUSTER
+    return _Owner.UNKNOWN
 
 
 def is_name_of(name: str, domain: str) -> bool:

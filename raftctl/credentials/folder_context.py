@@ -62,13 +62,17 @@ def folders_of(settings: Settings) -> list[CertificateFolder]:
 def record_members(folder: CertificateFolder, before: Mapping[str, str], after: Mapping[str, str]) -> list[int]:
     """Record a change of members, and return the removed nodes. The arguments have the URLs by node id.
 
-    A cluster on other machines, such as the rehearsal of a restore, may share the CA. It is not the directory's cluster.
+    Nothing is recorded unless one of the members in `before` is a machine of this directory. A cluster on other
+    machines, such as the rehearsal of a restore, may share the CA.
     """
     places = {one.place for one in machines_of(folder).values()}
-    if not after or places.isdisjoint(map(host_and_port, before.values())):
+    is_own_cluster = any(host_and_port(url) in places for url in before.values())
+    if not after or not is_own_cluster:
         return []
     removed = {int(node): url for node, url in before.items() if node not in after}
     with changing_notes(folder) as notes:
-        notes.readmit([*map(int, after), *removed])  # a node that is removed again is not decommissioned yet
+        notes.readmit([int(node) for node in after])
         notes.removed |= removed
+        # An earlier removal of the same id may have left this mark, but the machine must be decommissioned anew.
+        notes.decommissioned -= set(removed)
     return [*removed]

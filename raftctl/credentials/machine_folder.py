@@ -23,9 +23,19 @@ _RAFT_BELOW: Final = 2000
 """By default, the raft port is this much below the management port, unless that would be a privileged port."""
 _UNPRIVILEGED: Final = 1024
 _TYPED: Final = re.compile(
-    r"(?:([0-9]{1,18})=)?(\[[^\]]+\]|[^:/=]+|[^/=]*::[^/=]*|(?:\w+:){7}\w+)(?::([0-9]{1,5})(?::([0-9]{1,5}))?)?"
+    r"""
+    (?: (?P<id> [0-9]{1,18} ) = )?
+    (?P<host>
+        \[ [^\]]+ \]        # an IPv6 address in brackets
+      | [^:/=]+             # a name or an IPv4 address
+      | [^/=]* :: [^/=]*    # a shortened IPv6 address
+      | (?: \w+ : ){7} \w+  # a full IPv6 address
+    )
+    (?: : (?P<port> [0-9]{1,5} ) (?: : (?P<raft_port> [0-9]{1,5} ) )? )?
+    """,
+    re.VERBOSE,
 )
-"""Matches `[ID=]HOST[:PORT[:RAFT-PORT]]`. HOST is a name, an IPv4 address, or an IPv6 address with or without brackets."""
+"""Matches `[ID=]HOST[:PORT[:RAFT-PORT]]`."""
 
 
 class Machine(NamedTuple):
@@ -126,10 +136,12 @@ def machine_in(folder: Path) -> Machine | None:
         return None
 
 
-def with_addresses(settings: str, machine: Machine) -> str:
+def with_addresses(toml_text: str, machine: Machine) -> str:
     """Return the text of a node.toml with the addresses of `machine`. Comments and other settings stay."""
-    document: Any = tomlkit.parse(as_plain_toml(settings))
-    wanted = parse_node_toml(settings_of("", machine, advertises="advertise" in document))
+    document: Any = tomlkit.parse(as_plain_toml(toml_text))
+    # Only the addresses of this fresh file are used, so the cluster's name does not matter.
+    fresh_text = settings_of(cluster="", machine=machine, advertises="advertise" in document)
+    wanted = parse_node_toml(fresh_text)
     for table in ("listen", "advertise"):
         if table in wanted:
             document.setdefault(table, tomlkit.table()).update(wanted[table])
@@ -138,15 +150,16 @@ def with_addresses(settings: str, machine: Machine) -> str:
     return tomlkit.dumps(document)
 
 
-def with_tuning(settings: str, others: Iterable[Path]) -> str:
+def with_tuning(toml_text: str, others: Iterable[Path]) -> str:
     """Return the text of a node.toml with the tuning settings of the other machines' directories.
 
     If those differ, the value from the most recently modified file is used.
     """
-    values = parse_settings(settings)
-    for path in sorted((place / SETTINGS_FILE for place in others if machine_in(place)), key=os.path.getmtime):
+    values = parse_settings(toml_text)
+    oldest_first = sorted((folder / SETTINGS_FILE for folder in others if machine_in(folder)), key=os.path.getmtime)
+    for path in oldest_first:
         values |= {name: value for name, value in parse_settings(read_text(path)).items() if name.startswith(TUNING)}
-    return marked_as_inherited(with_settings(settings, values))
+    return marked_as_inherited(with_settings(toml_text, values))
 
 
 def _is_address(host: str) -> bool:

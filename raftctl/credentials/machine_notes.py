@@ -105,6 +105,7 @@ def changing_notes(folder: CertificateFolder) -> Iterator[MachineNotes]:
 
 
 def how_to_give_up(folder: CertificateFolder, node: int) -> Advice:
+    """Return how to stop trying to disable the machine of a removed node."""
     return Advice(
         f"If its machine is gone for good, add this line to {folder.tokens_file}:", f"# decommissioned: node {node}"
     )

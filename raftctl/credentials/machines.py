@@ -1,11 +1,16 @@
-"""The machines for which a directory of certificates has nodes."""
+"""The machines for which a certificate folder has nodes.
+
+The *certificate folder* holds a cluster's CA and certificates. A *machine directory* lies beside it, and holds what
+one node needs, including its addresses. It may be missing on this computer.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
 from raftctl.config.file import ContextEntry, read_config
@@ -16,17 +21,20 @@ from raftctl.credentials.machine_folder import Machine, machine_in
 from raftctl.credentials.machine_notes import notes_of
 from raftctl.errors import CtlError
 
+_NAME_PREFIX_MAX: Final = 57
+"""With the dash and the hash of six digits, a fallback name has at most 64 characters."""
+
 
 def context_names(folder: CertificateFolder) -> list[str]:
-    """Return the possible names of a directory's context: the cluster's name, and a fallback if that name is taken."""
+    """Return the possible names of a certificate folder's context: the cluster's name, and a fallback if that name is taken."""
     with suppress(CtlError):
         path_hash = hashlib.sha256(os.fsencode(folder.path.resolve())).hexdigest()[:6]
-        return [folder.domain, f"{folder.domain[:57]}-{path_hash}"]
+        return [folder.domain, f"{folder.domain[:_NAME_PREFIX_MAX]}-{path_hash}"]
     return []
 
 
 def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
-    """Return the context that `cluster new` or `cluster apply` made for this copy of a directory."""
+    """Return the context that `cluster new` or `cluster apply` made for this copy of a certificate folder."""
     with suppress(CtlError):
         names = context_names(folder)
         authority = folder.certificate("ca").resolve()
@@ -42,8 +50,8 @@ def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
 def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
     """Return the machine of each node that has a certificate, by id.
 
-    The machine's directory has its addresses. Without that directory, the host comes from the certificate
-    and the port from the context, and the raft port is 0.
+    The addresses come from the node's machine directory. If there is none, they are guessed, and the raft port
+    is 0, which means unknown.
     """
     from_directories: dict[int, Machine] = {}
     for directory in folder.machines.values():
@@ -54,23 +62,30 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
 
 
 def _machines_without_directory(folder: CertificateFolder, from_directories: Mapping[int, Machine]) -> dict[int, Machine]:
-    """Return a machine for each other node, at an endpoint of the context whose host the node's certificate names.
+    """Guess the address of each node that has no machine directory.
 
-    If several nodes share a host, they get its endpoints in order: the highest id takes the last endpoint. A node
-    for which no endpoint is left gets the first host of its certificate, and the default port.
+    Such a node gets an unused endpoint of the context, on a host that its certificate names. If several nodes share a
+    host, the highest id takes the last endpoint, and so on downwards. So if there are too few endpoints, the lowest
+    ids go without.
     """
     taken_endpoints = {one.place for one in from_directories.values()}
     free_endpoints = [endpoint for endpoint in _endpoints(folder) if endpoint not in taken_endpoints]
     node_ids = set(folder.node_ids()) - from_directories.keys()
     machines = {}
     for node_id in sorted(node_ids, reverse=True):
-        certified_hosts = folder.hosts_of(f"node-{node_id}")
-        candidates = [(host, port) for host, port in free_endpoints if host in certified_hosts]
-        host, port = candidates[-1] if candidates else (certified_hosts[0], MANAGEMENT_PORT)
+        host, port = _last_endpoint_on(folder.hosts_of(f"node-{node_id}"), free_endpoints)
         free_endpoints = [endpoint for endpoint in free_endpoints if endpoint != (host, port)]
         host_in_url = f"[{host}]" if ":" in host else host
         machines[node_id] = Machine(node_id, host_in_url, port, raft_port=0)
     return machines
+
+
+def _last_endpoint_on(certified_hosts: Sequence[str], endpoints: Sequence[tuple[str, int]]) -> tuple[str, int]:
+    """Return the last endpoint on one of these hosts, or else the first host with the default port."""
+    for host, port in reversed(endpoints):
+        if host in certified_hosts:
+            return host, port
+    return certified_hosts[0], MANAGEMENT_PORT
 
 
 def machines_in_use(folder: CertificateFolder) -> list[Machine]:
@@ -80,6 +95,7 @@ def machines_in_use(folder: CertificateFolder) -> list[Machine]:
     """
     machines = machines_of(folder).values()
     former = notes_of(folder).former | _dropped_by_context(folder, machines)
+    # The machines are sorted by id, so a higher id replaces a lower one at the same place.
     latest_by_place = {one.place: one for one in machines if one.node_id not in former}
     return sorted(latest_by_place.values())
 
@@ -93,8 +109,9 @@ def can_be_services(machines: Collection[Machine]) -> bool:
 def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]) -> set[int]:
     """Return the nodes that count as removed because the context no longer lists their endpoints.
 
-    Version 0.5 left no other record of a removal. But a machine that a colleague has added is unlisted too, and has
-    a directory here. So a node with a directory counts only if the context has seen it as a member.
+    Version 0.5 recorded a removal only by dropping the endpoint from the context. So an unlisted node counts as
+    removed, unless a colleague has just added it. That is the case if it has a machine directory, and was not a member
+    when the context last reached the cluster.
     """
     context = context_of(folder)
     endpoints = _endpoints(folder)
@@ -102,7 +119,7 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
         return set()
     has_endpoint_without_machine = not {one.place for one in machines}.issuperset(endpoints)
     if has_endpoint_without_machine:
-        return set()
+        return set()  # that endpoint may lead to an unlisted node, so being unlisted proves nothing
     name, _entry = context
     reached = last_reached(name)
     member_at_url = reached.nodes if reached else {}
@@ -110,13 +127,18 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
     dropped = set()
     for one in unlisted:
         was_member = member_at_url.get(one.url) == one.node_id
-        if was_member or f"node-{one.node_id}" not in folder.machines:
+        is_newly_added = not was_member and _has_machine_directory(folder, one.node_id)
+        if not is_newly_added:
             dropped.add(one.node_id)
     return dropped
 
 
+def _has_machine_directory(folder: CertificateFolder, node_id: int) -> bool:
+    return f"node-{node_id}" in folder.machines
+
+
 def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:
-    """Return the host and port of each endpoint of the directory's context."""
+    """Return the host and port of each endpoint of the certificate folder's context."""
     context = context_of(folder)
     if context is None:
         return []

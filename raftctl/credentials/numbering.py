@@ -5,7 +5,8 @@ replace the whole earlier list if they evidently repeat it (see `_spare_ids`). O
 so that a script may name one machine at a time.
 
 In this module, an earlier machine is *unused* if its node has never been a member. Its id is *spare* if a
-corrected list no longer has the machine, so that a new host may take the id.
+corrected list no longer has the machine, so that a new host may take the id. A machine's *place* is its host
+and its management port.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def check_distinct(typed: Sequence[Machine]) -> None:
 
 
 def numbered(
-    typed: Sequence[Machine], present: Mapping[int, Machine], members: Collection[int]
+    typed: Sequence[Machine], earlier: Mapping[int, Machine], members: Collection[int]
 ) -> tuple[list[Machine], list[Machine]]:
     """Return the typed machines with their ids, and the earlier machines that are dropped.
 
@@ -42,27 +43,27 @@ def numbered(
 
     Args:
         typed: The machines of the command line. One that was typed without an id has the `node_id` 0.
-        present: The earlier machines, by id.
+        earlier: The earlier machines, by id.
         members: The ids that are or were members. Their machines are neither changed nor dropped.
     """
-    unused = {node_id: one for node_id, one in present.items() if node_id not in members}
+    unused = {node_id: one for node_id, one in earlier.items() if node_id not in members}
     typed_ids = {one.node_id for one in typed if one.node_id}
-    unclaimed_id_at = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
-    spare_ids = [] if typed_ids else _spare_ids(typed, unused, is_formed=bool(members))
-    highest_id = max([0, *present, *members, *typed_ids])
+    keepable_id_by_place = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
+    remaining_spare_ids = [] if typed_ids else _spare_ids(typed, unused, is_formed=bool(members))
+    highest_id = max([0, *earlier, *members, *typed_ids])
     machines = []
     for one in typed:
         if one.node_id:
             node_id = one.node_id
-        elif earlier_id := unclaimed_id_at.get(one.place):
+        elif earlier_id := keepable_id_by_place.get(one.place):
             node_id = earlier_id
-        elif spare_ids:
-            node_id = spare_ids.pop(0)
+        elif remaining_spare_ids:
+            node_id = remaining_spare_ids.pop(0)
         else:
             highest_id += 1
             node_id = highest_id
         machines.append(one._replace(node_id=node_id))
-    return machines, _dropped(unused, machines, spare_ids)
+    return machines, _dropped(unused, machines, remaining_spare_ids)
 
 
 def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_formed: bool) -> list[int]:
@@ -84,7 +85,9 @@ def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_fo
     return []
 
 
-def _dropped(unused: Mapping[int, Machine], machines: Sequence[Machine], spare_ids: Collection[int]) -> list[Machine]:
+def _dropped(
+    unused: Mapping[int, Machine], machines: Sequence[Machine], remaining_spare_ids: Collection[int]
+) -> list[Machine]:
     """Return the earlier machines whose spare id no host has taken, or whose address another node has taken."""
     taken_ids = {one.node_id for one in machines}
     taken_addresses = {address for one in machines for address in (one.management, one.raft)}
@@ -93,6 +96,6 @@ def _dropped(unused: Mapping[int, Machine], machines: Sequence[Machine], spare_i
         if node_id in taken_ids:
             continue
         has_lost_address = one.management in taken_addresses or one.raft in taken_addresses
-        if one.node_id in spare_ids or has_lost_address:
+        if one.node_id in remaining_spare_ids or has_lost_address:
             dropped.append(one)
     return dropped

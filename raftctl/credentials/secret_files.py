@@ -1,7 +1,7 @@
 """Writes keys, certificates and tokens. Several files are written together, and no file is ever left incomplete.
 
-All files are written under temporary names first, so that a full disk leaves the old files in place. An
-existing file is kept unless the caller asks to replace it. A replaced file keeps its owner, group and mode,
+All files are written as *drafts* under temporary names first, so that a full disk leaves the old files in place.
+An existing file is kept unless the caller asks to replace it. A replaced file keeps its owner, group and mode,
 and a link to it stays a link.
 """
 
@@ -24,7 +24,7 @@ from raftctl.text import listed
 
 SECRET: Final = 0o600
 PUBLIC: Final = 0o644
-_WITHOUT_LINKS: Final = frozenset({errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK})
+_WITHOUT_HARD_LINKS: Final = frozenset({errno.EPERM, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK})
 """The errors of file systems without hard links."""
 
 
@@ -83,7 +83,7 @@ def write(
 
 def _distinct_targets(files: Sequence[NewFile]) -> list[NewFile]:
     """Return the files with their links followed. If several paths lead to one file, the last of them counts."""
-    targets = [file._replace(path=_behind_link(file.path)) for file in files]
+    targets = [file._replace(path=_behind_symlink(file.path)) for file in files]
     by_real_path = {(os.path.realpath(file.path.parent), file.path.name): file for file in targets}
     return list(by_real_path.values())
 
@@ -124,7 +124,7 @@ def _write_together(files: Sequence[NewFile], first: Sequence[Callable[[], None]
                 directory.rmdir()  # removes the directory only if a failure left it empty
 
 
-def _behind_link(path: Path) -> Path:
+def _behind_symlink(path: Path) -> Path:
     """Return the file that a symbolic link leads to.
 
     Another user's link is followed only to that user's own files, so that the link cannot make root overwrite
@@ -144,7 +144,7 @@ def _write_draft(draft: Path, file: NewFile) -> None:
     draft.unlink(missing_ok=True)  # a killed process with the same pid may have left this file
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, file.mode)
     with os.fdopen(descriptor, "wb") as opened:
-        inherit(descriptor, file.path)
+        inherit(descriptor, file.path)  # the owner, group and mode of the file that it replaces
         write_synced(opened, file.contents)
 
 
@@ -160,7 +160,7 @@ def _put(draft: Path, path: Path, *, replaces: bool) -> None:
     try:
         os.link(draft, path)  # unlike a rename, this fails if the name is taken
     except OSError as error:
-        if error.errno not in _WITHOUT_LINKS:
+        if error.errno not in _WITHOUT_HARD_LINKS:
             raise
         if os.path.lexists(path):
             raise FileExistsError(errno.EEXIST, "exists", str(path)) from error

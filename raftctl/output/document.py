@@ -34,11 +34,11 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
     """Return data as JSON values. A field `x` with advice becomes the text of the advice, and a further field
     `x_commands` gets the argument list of each command.
 
-    Args:
-        aim: Adds the options of the cluster.
-
     The conversion has two passes, because msgspec's hook sees only a value, and cannot add a field beside it. The
     first pass puts a numbered mark in place of each advice. The second replaces the marks and adds the fields.
+
+    Args:
+        aim: Adds the options of the cluster.
     """
     all_advice: list[Advice] = []
 
@@ -90,7 +90,8 @@ def with_changed(plain: dict[str, Any]) -> dict[str, Any]:
 
 def document(kind: str, context: str | None, plain: object, warnings: Sequence[str], observed_at: str) -> dict[str, Any]:
     """Return the document for stdout. `plain` is the result of `with_advice`."""
-    former = FORMER_NAMES.get(kind.removesuffix("s"))
+    item_kind = kind.removesuffix("s")  # the kind of a list is the plural of its items' kind
+    former = FORMER_NAMES.get(item_kind)
     return {
         "schema": SCHEMA,
         "kind": kind,
@@ -135,8 +136,13 @@ def as_text(value: object, *, indent: int | None = 2) -> str:
     try:
         text = json.dumps(value, indent=indent, ensure_ascii=is_ascii, allow_nan=False)
     except ValueError:
-        return as_text(json.loads(json.dumps(value), parse_constant=lambda _name: None), indent=indent)
+        return as_text(_with_null_for_infinity(value), indent=indent)
     return re.sub(_CONTROL_CHARACTERS, lambda match: f"\\u{ord(match[0]):04x}", text)
+
+
+def _with_null_for_infinity(value: object) -> object:
+    """Return a value with None in place of each infinity and NaN, which JSON cannot hold."""
+    return json.loads(json.dumps(value), parse_constant=lambda _name: None)
 
 
 def now() -> str:

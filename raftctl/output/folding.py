@@ -10,12 +10,24 @@ import os
 import re
 from typing import Final
 
-_QUOTED: Final = r"""\$?'[^']*'|"[^"]*\""""
-_WORD: Final = rf"\S*?(?<![\w'\"])(?:{_QUOTED})\S*|\S+"
+_SINGLE_QUOTED: Final = r"\$?'[^']*'"
+_DOUBLE_QUOTED: Final = r'"[^"]*"'
+_WORD: Final = rf"""(?x:
+    \S*?                                       # what precedes a quoted string, such as `--name=`
+    (?<![\w'"])                                # a quote after a letter is an apostrophe, and opens no string
+    (?: {_SINGLE_QUOTED} | {_DOUBLE_QUOTED} )
+    \S*                                        # what follows it, such as a comma
+  | \S+                                        # any other word
+)"""
 """Matches a word. A quoted string counts as a part of one word, even if it contains spaces."""
 _OPTION: Final = r"--[a-z]\S*(?<![,;:.)])"
 """Matches a long option that does not end a clause, so that the next word may be its value."""
-_HEAD: Final = r" *(?:\d+\. |\[\d+/\d+\] |\S+(?: \S+)?  +|(?:fix|Note): )"
+_HEAD: Final = r"""(?x) [ ]* (?:
+    \d+ \. [ ]                  # `1. `
+  | \[ \d+ / \d+ \] [ ]         # `[2/5] `
+  | \S+ (?: [ ] \S+ )? [ ][ ]+  # a label of one or two words, padded like a column
+  | (?: fix | Note ) : [ ]
+)"""
 """Matches a number or a label at the start of a line. Continuation lines are aligned with the end of the match."""
 _COLOUR: Final = r"\x1b\[\d+m"
 
@@ -37,22 +49,24 @@ def folded(text: str, width: int, indent: str | None = None) -> str:
     """
     if isinstance(text, Verbatim):
         return text
-    return "\n".join(_folded(line, width, indent) for line in text.split("\n"))
+    return "\n".join(_folded_line(line, width, indent) for line in text.split("\n"))
 
 
 def folded_step(words: str, command: str, width: int, indent: str) -> str:
     """Return a step of advice: the words folded, and after them the command, which is never broken."""
     if _width(words + command) <= width:
         return words + command
-    lines = _folded(words.rstrip(), width, indent)
-    is_unchanged = lines == words  # no line was broken, and no space separates the words from the command
-    if is_unchanged or not command:
-        return lines + command
-    last_line = lines.rpartition("\n")[2]
-    if not words.strip() or _width(f"{last_line} {command}") <= width:
-        trailing_spaces = words.removeprefix(words.rstrip())
-        return lines + trailing_spaces + command
-    return f"{lines}\n{_indent_that_fits(indent, len(command), width)}{command}"
+    text = words.rstrip()
+    gap = words[len(text) :]
+    folded_text = _folded_line(text, width, indent)
+    if not command:
+        return folded_text
+    is_attached = not gap and folded_text == text  # nothing was broken, and no space precedes the command
+    last_line = folded_text.rpartition("\n")[2]
+    fits_on_last_line = _width(f"{last_line} {command}") <= width
+    if not text or is_attached or fits_on_last_line:
+        return folded_text + gap + command
+    return f"{folded_text}\n{_indent_that_fits(indent, len(command), width)}{command}"
 
 
 def _indent_that_fits(indent: str, piece_width: int, width: int) -> str:
@@ -60,7 +74,7 @@ def _indent_that_fits(indent: str, piece_width: int, width: int) -> str:
     return indent[: max(0, width - piece_width)]
 
 
-def _folded(line: str, width: int, indent: str | None) -> str:
+def _folded_line(line: str, width: int, indent: str | None) -> str:
     if _width(line) <= width:
         return line
     if indent is None:
@@ -95,17 +109,17 @@ def _with_tilde(line: str, width: int) -> str:
 def pieces(line: str) -> list[str]:
     """Return the parts of a line that must not be broken, each with the spaces before it."""
     parts: list[str] = []
-    before = ""
+    previous_word = ""
     for match in re.finditer(rf"\s*({_WORD})", line):
         word = re.sub(_COLOUR, "", match[1])
-        continues_clause = bool(before) and before[-1] not in ",;:.)"
-        is_next_option = word.startswith("--") and continues_clause and parts[-1].lstrip().startswith("--")
-        follows_option = re.fullmatch(_OPTION, before) is not None
-        if is_next_option or follows_option:
+        continues_clause = bool(previous_word) and previous_word[-1] not in ",;:.)"
+        extends_run_of_options = word.startswith("--") and continues_clause and parts[-1].lstrip().startswith("--")
+        is_option_value = re.fullmatch(_OPTION, previous_word) is not None
+        if extends_run_of_options or is_option_value:
             parts[-1] += match[0]
         else:
             parts.append(match[0])
-        before = word
+        previous_word = word
     return parts
 
 

@@ -39,7 +39,10 @@ def check_name(settings: Settings, cluster: str) -> None:
 
 
 def is_interactive(settings: Settings) -> bool:
-    """Return whether a person is asked to confirm plans. Only then may a plan offer more than was typed."""
+    """Return whether a person is asked to confirm plans.
+
+    Only then may a plan propose actions that the command line did not ask for, because the person can decline them.
+    """
     return not settings.flags.yes and settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()
 
 
@@ -81,7 +84,8 @@ def _why_not_asked(settings: Settings, cluster: str, *, needs_name: bool) -> str
 
 
 def _answer(output: Output, prompt: str) -> str:
-    sys.stderr.write(output.tone(folded(prompt, terminal_columns(sys.stderr) - len(" yes "), ""), Tone.STRONG) + " ")
+    width = terminal_columns(sys.stderr) - len(" yes ")  # leave room for the answer
+    sys.stderr.write(output.tone(folded(prompt, width, ""), Tone.STRONG) + " ")
     line = ""
     try:
         sys.stderr.flush()

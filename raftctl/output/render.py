@@ -128,6 +128,7 @@ class Output:
 
         Args:
             columns: The columns of the table for people.
+            pages: At least one page, even if the list is empty.
             ending: Returns the fields that the JSON document has besides `items`. It is called after the last
                 page.
 
@@ -147,13 +148,13 @@ class Output:
     def _write_pages_as_lines(self, kind: str, pages: Iterable[Page]) -> None:
         for page in pages:
             self._write_documents(kind, page.items)
-            if self.is_unread:
+            if self.is_stdout_lost:
                 return
 
     def _write_pages_as_names(self, pages: Iterable[Page]) -> None:
         for page in pages:
             self._write("\n".join([*cell_texts(page.names), ""]))
-            if self.is_unread:
+            if self.is_stdout_lost:
                 return
 
     def _write_pages_as_table(self, columns: Sequence[Column], pages: Iterable[Page]) -> None:
@@ -164,7 +165,7 @@ class Output:
                 text = text.partition("\n")[2]
             self._write(text)
             columns = widened(table)
-            if self.is_unread:
+            if self.is_stdout_lost:
                 return
 
     def _write_pages_as_document(self, kind: str, pages: Iterable[Page], ending: Callable[[], dict[str, object]]) -> None:
@@ -177,7 +178,7 @@ class Output:
                 separator = "," if has_items else ""
                 self._write(separator + ",".join(texts))
                 has_items = True
-            if self.is_unread:
+            if self.is_stdout_lost:
                 return
         closing = self._frame_of_items(kind, ending()).closing
         if not has_items:
@@ -232,9 +233,13 @@ class Output:
     def _aim_command(self, command: Command) -> Command:
         # The placeholder remains if the node is down, or too old to report its deployment.
         has_placeholder = command.options.get("config") == "node.toml"
-        if has_placeholder:
-            context = self._settings.context_or_none
-            return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
+        return self._with_shipped_paths(command) if has_placeholder else self._with_cluster_options(command)
+
+    def _with_shipped_paths(self, command: Command) -> Command:
+        context = self._settings.context_or_none
+        return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
+
+    def _with_cluster_options(self, command: Command) -> Command:
         is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
         if not is_raftctl or "help" in command.options:
             return command
@@ -303,7 +308,7 @@ class Output:
             self._handle_lost_output(lost)
 
     def _write(self, text: str) -> None:
-        if self.is_unread:
+        if self.is_stdout_lost:
             return  # the failure was reported already
         try:
             sys.stdout.write(text)
@@ -321,7 +326,7 @@ class Output:
         self.warn(f"{lost}; the exit code still reports the result of the command")
 
     @property
-    def is_unread(self) -> bool:
+    def is_stdout_lost(self) -> bool:
         """Whether standard output can no longer be written."""
         return self._lost_by is not None
 

@@ -118,7 +118,7 @@ def guarded() -> Iterator[None]:
 
 
 def write_bytes(data: bytes) -> None:
-    """Write raw bytes to standard output.
+    """Write raw bytes to standard output. This works only inside `guarded()`.
 
     Raises:
         OutputLostError: The output cannot be written.
@@ -131,7 +131,8 @@ def reopen_closed() -> None:
     """Open the standard streams that were closed at start, so that no other file gets their
     descriptor.
 
-    The streams are opened for reading only, so that every write fails.
+    Each such descriptor is opened for reading only, so that every write fails, even though its file object has the
+    mode `w`.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         try:

@@ -120,10 +120,10 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     below = [at for at, column in enumerate(table.columns) if column.below]
     spare = [at for at, column in enumerate(table.columns) if column.spare and not column.below]
     if not below and not spare:
-        return _by_rich(table, width, color=color)
+        return _fitted(table, width, color=color)
     left_out = _columns_to_leave_out(table, width, spare, below)
     rest = _without(table, below + left_out)
-    lines = [_unfolded(rest, width, color=color) if _fits(rest, width) else _by_rich(rest, width, color=color)]
+    lines = [_unfolded(rest, width, color=color) if _fits(rest, width) else _fitted(rest, width, color=color)]
     if left_out:
         titles = listed([table.columns[at].title for at in sorted(left_out)])
         lines.append(folded(f"(columns left out: {titles}; to see them, widen the terminal or pipe to cat)", width))
@@ -133,7 +133,7 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
 
 def _unfolded(table: Table, width: int, *, color: bool) -> str:
     """Return a table that fits the width as it is."""
-    return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _by_rich(table, width, color=color)
+    return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _fitted(table, width, color=color)
 
 
 def _columns_to_leave_out(table: Table, width: int, spare: list[int], below: list[int]) -> list[int]:
@@ -205,7 +205,13 @@ def _as_list(table: Table, width: int) -> str:
     """Return the rows, with the last cell of each row folded below its column title.
 
     If another cell takes more than half of the width, its column is not widened. The row continues on the
-    next line instead.
+    next line instead. For example:
+
+        KEY  VALUE
+        a    a long value that
+             is folded
+        a-key-that-is-very-long
+             its value
     """
     titles = [column.title for column in table.columns]
     rows = [titles, *(list(map(_text, row)) for row in table.rows)]
@@ -230,11 +236,18 @@ def _lines_of_row(row: Sequence[str], columns: Sequence[Column], leading_widths:
     yield folded((line + row[-1]).rstrip(), width, indent)
 
 
-def _by_rich(table: Table, width: int, *, color: bool) -> str:
-    """Return the table with its cells folded to fit, drawn by Rich. If the words do not fit, use a form without a grid."""
+def _fitted(table: Table, width: int, *, color: bool) -> str:
+    """Return the table with its cells folded to fit. If the words do not fit, use a form without a grid."""
     widths = _widths(table, width)
-    if widths is None:
-        return _as_records(table, width) if len(table.columns) > _LIST_COLUMNS_MAX else _as_list(table, width)
+    if widths is not None:
+        return _by_rich(table, widths, color=color)
+    if len(table.columns) > _LIST_COLUMNS_MAX:
+        return _as_records(table, width)
+    return _as_list(table, width)
+
+
+def _by_rich(table: Table, widths: Sequence[int], *, color: bool) -> str:
+    """Return the table as Rich draws it, with each cell folded to the width of its column."""
     from rich.console import Console  # noqa: PLC0415
     from rich.table import Table as RichTable  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -104,6 +104,8 @@ AWAITS_OPERATOR: Final = "needs_operator"
 """The error code of a step that is still waiting for a person to act."""
 AS_REQUESTED: Final = "as requested"
 """The cause of a rollback that `runs abort` begins."""
+_UNFINISHED: Final = "unfinished"
+"""The outcome that the cluster records for a run that has not ended."""
 _STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
@@ -233,7 +235,10 @@ class Runbook(abc.ABC):
 
     @property
     def goals(self) -> Collection[str]:
-        """The goals of the unfinished runs that this run replaces. It can continue only a run with its own `goal`."""
+        """The goals that this run supersedes: it replaces any unfinished run that has one of them.
+
+        The progress of a replaced run can be kept only if that run's goal equals `self.goal`.
+        """
         return [self.goal]
 
     def _goal_of(self, params: msgspec.Struct) -> str:
@@ -425,7 +430,7 @@ class Run:
             nodes=self.nodes_of(current),
             progress=shared(progress),
         )
-        self._lock.show(stage, can_wait=runbook.has_stopped_writes(self))
+        self._lock.set_stage(stage, can_wait=runbook.has_stopped_writes(self))
 
     def save(self) -> None:
         """Record the state in the middle of a step.
@@ -479,8 +484,13 @@ class Run:
         else:
             self.output.note(self.output.tone(title, Tone.STRONG))
 
-    def remember(self, outcome: str = "unfinished") -> None:
-        """Record the run in the cluster, if it has taken over another run or counts as a repair (see `past_runs.py`)."""
+    def remember(self, outcome: str = _UNFINISHED) -> None:
+        """Record the run in the cluster, if it has taken over another run or counts as a repair (see `past_runs.py`).
+
+        Args:
+            outcome: How the run has ended. A run that is still in progress leaves it out, and its final record
+                replaces that first one.
+        """
         runbook = self.runbook
         state = self.state
         counts_as_repair = self._counts_as_repair(outcome)
@@ -501,17 +511,20 @@ class Run:
         remember(self.session, entry)
 
     def _counts_as_repair(self, outcome: str) -> bool:
-        """Return whether a repair has begun to change something, or has ended as `done` or `digest_mismatch`."""
-        if self.state.is_attempt:
+        """Return whether the record names the run as a repair, which is the rebuild of a faulty node."""
+        if self.state.is_attempt:  # the repair has changed something, so it counts however it ends
             return True
         return self.state.repairs and outcome in {"done", "digest_mismatch"}
 
     def _may_record(self, outcome: str) -> bool:
-        """Return whether the run may write its record to the cluster, which only the holder of the lock may do."""
-        if isinstance(self._lock, NoLock):
+        """Return whether the run may try to write its record to the cluster now."""
+        if isinstance(self._lock, NoLock):  # a run that takes no lock leaves no record
             return False
         can_write_now = self._lock.is_held and not self.runbook.has_stopped_writes(self)
-        return can_write_now or outcome != "unfinished"
+        if can_write_now:
+            return True
+        # A run in progress can leave the record to its end. The end is the last chance, so the write is tried anyway.
+        return outcome != _UNFINISHED
 
     # -- waiting -----------------------------------------------------------------------------------
 
@@ -531,7 +544,7 @@ class Run:
         next_guard = Deadline(_GUARD_EVERY_S)
 
         def again_with_lock() -> bool:
-            if self._lock.is_taken:
+            if self._lock.has_tried_to_take:
                 self._lock.keep()
             if guarded and next_guard.is_over:
                 self._guard_request()
@@ -568,22 +581,22 @@ class Run:
 
         A failing rule is checked again while the cluster settles, with the full timeout for each node.
         """
-        observed = self._observe_progress(())
+        observed = self._observe_replication(full_timeout_for=())
         settling = Settling(self.session, observed)
         findings = self.overridden(rules(self, observed))
         if refusal(findings, "") is None:
             return findings
         # The first retry follows at once, as a node may only have been slow.
-        observed = self._observe_progress(ALL_NODES)
+        observed = self._observe_replication(full_timeout_for=ALL_NODES)
         findings = self.overridden(rules(self, observed))
         while refusal(findings, "") is not None and settling.again(observed):
-            if self._lock.is_taken:
+            if self._lock.has_tried_to_take:
                 self._lock.keep()
-            observed = self._observe_progress(ALL_NODES)
+            observed = self._observe_replication(full_timeout_for=ALL_NODES)
             findings = self.overridden(rules(self, observed))
         return findings
 
-    def _observe_progress(self, full_timeout_for: Container[int]) -> Observation:
+    def _observe_replication(self, full_timeout_for: Container[int]) -> Observation:
         """Return a poll in which a member is up only if it has stored a fresh entry.
 
         On an idle cluster, only a write reveals a disk that hangs. The write is a renewal of the lock, so a
@@ -594,7 +607,7 @@ class Run:
         observed = observe()
         quorum = observed.quorum
         has_spare_voter = quorum.reachable + quorum.heard > quorum.needed
-        if not self._lock.is_taken or not has_spare_voter:
+        if not self._lock.has_tried_to_take or not has_spare_voter:
             return observed
         self._lock.renew()
         return await_last_entry(observe(), observe)
@@ -691,10 +704,10 @@ class Run:
 
     # -- rollback ----------------------------------------------------------------------------------
 
-    def back(self, what: str, error: CtlError) -> CtlError:
+    def back(self, lead_in: str, error: CtlError) -> CtlError:
         """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted.
 
-        `error` is the cause of the rollback, and `what` introduces it in the message: "the step '…' failed".
+        `error` is the cause of the rollback, and `lead_in` introduces it in the message: "the step '…' failed".
         """
         begun = [step for step in reversed(self.runbook.steps()) if step.name in self.progress.begun]
         undoable = [step for step in begun if step.undo is not None]
@@ -704,34 +717,39 @@ class Run:
         try:
             gone_steps = self._why_gone_by_step(undoable)
             why_no_undo = self.runbook.why_no_undo(self) if undoable and not gone_steps else None
-        except CtlError as trouble:
-            return self._not_rolled_back(what, error, f"it is unknown whether a rollback is possible: {trouble.message}")
+        except CtlError as check_error:
+            obstacle = f"it is unknown whether a rollback is possible: {check_error.message}"
+            return self._end_not_rolled_back(lead_in, error, obstacle)
         if why_no_undo is not None:
-            return self._past_point_of_no_return(error, why_no_undo)
+            return self._end_past_point_of_no_return(error, why_no_undo)
 
         to_undo = [step for step in undoable if step.name not in gone_steps]
         if to_undo and not self.progress.undoing:
             try:
                 self._enter(to_undo[0], undo=True)  # if the undo is refused, the run can still be resumed or aborted
-            except CtlError as trouble:
-                return self._not_rolled_back(what, error, trouble.message)
+            except CtlError as guard_error:
+                return self._end_not_rolled_back(lead_in, error, guard_error.message)
 
         if begun:
             self.write("undoing", why=error.message)
         failures = self._undo_all(to_undo)
         if failures:
-            return self._after_failed_undos(what, error, failures)
-        return self._undone(what, error, undone=[step.title for step in to_undo], gone=sorted(set(gone_steps.values())))
+            return self._end_after_failed_undos(lead_in, error, failures)
+        undone_titles = [step.title for step in to_undo]
+        reasons_gone = sorted(set(gone_steps.values()))
+        return self._end_rolled_back(lead_in, error, undone=undone_titles, gone=reasons_gone)
 
-    def _after_failed_undos(self, what: str, error: CtlError, failures: Sequence[_FailedUndo]) -> CtlError:
+    def _end_after_failed_undos(self, lead_in: str, error: CtlError, failures: Sequence[_FailedUndo]) -> CtlError:
+        """End a run in which an undo has failed, or has found that the run can only be finished."""
         for failure in failures:
             if failure.error.code == "point_of_no_return":
-                return self._past_point_of_no_return(error, failure.error.message)
+                return self._end_past_point_of_no_return(error, failure.error.message)
         obstacles = "; ".join(f"the rollback of '{one.step.title}' also failed: {one.error.message}" for one in failures)
-        return self._not_rolled_back(what, error, obstacles + self._nodes_down())
+        return self._end_not_rolled_back(lead_in, error, obstacles + self._nodes_down())
 
-    def _not_rolled_back(self, what: str, error: CtlError, obstacle: str) -> CtlError:
-        return self.needs_attention(CtlError("needs_attention", f"{what} ({error.message}), and {obstacle}"))
+    def _end_not_rolled_back(self, lead_in: str, error: CtlError, obstacle: str) -> CtlError:
+        """Leave the run to the operator, because `obstacle` has kept the rollback from beginning or from finishing."""
+        return self.needs_attention(CtlError("needs_attention", f"{lead_in} ({error.message}), and {obstacle}"))
 
     def _undo_all(self, steps: Sequence[Step]) -> list[_FailedUndo]:
         """Undo steps, and return those whose undo failed.
@@ -769,8 +787,8 @@ class Run:
     def _record_undone(self, step: Step, *, after_failure: bool) -> None:
         """Record that an undo has succeeded.
 
-        After the failure of another undo, the record is only a note, because `undo_done` would also clear the failed
-        step. A resumed run then repeats this undo.
+        `undo_done` tells the journal that this step and all later steps are rolled back. That is false if the undo
+        of a later step has failed, so only a note is written then, and a resumed run repeats this undo.
         """
         if after_failure:
             self.write("note", step=step.name, message="rolled back")
@@ -791,7 +809,7 @@ class Run:
         observed = self.client.observe()
         return {name: why for name, why_gone in checks.items() if (why := why_gone(observed))}
 
-    def _undone(self, what: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
+    def _end_rolled_back(self, lead_in: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
         """End a run whose rollback is complete. `undone` has the titles of its steps, and `gone` says why it skipped others."""
         text = self._rollback_text(undone, gone)
         if error.code == "interrupted":
@@ -799,7 +817,7 @@ class Run:
         # The exit code of a refusal promises that nothing was changed, so it cannot be used after a change.
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
         if undone or gone or error.code == "aborted" or is_late_refusal:
-            return self.ended(restated(error, "undone", f"{what}: {error.message}; {text}"))
+            return self.ended(restated(error, "undone", f"{lead_in}: {error.message}; {text}"))
         return self.ended(error)  # there is no rollback to report, so the failure keeps its own code
 
     def _rollback_text(self, undone: Sequence[str], gone: Sequence[str]) -> str:
@@ -820,22 +838,31 @@ class Run:
                 return f"; but {node_list(down, 'is', 'are')} down or unreachable"
         return ""
 
-    def _past_point_of_no_return(self, error: CtlError, reason: str) -> CtlError:
+    def _end_past_point_of_no_return(self, error: CtlError, reason: str) -> CtlError:
         """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""
         self.write("no_way_back", why=reason)
-        self.is_abort_refused = error.code == "aborted" and error.message == AS_REQUESTED
+        self.is_abort_refused = _is_requested_abort(error)
         message = f"the run cannot be rolled back, because {reason}"
-        if not self.is_abort_refused:
+        if not self.is_abort_refused:  # a requested abort has no failure to report
             message = f"{error.message}; {message}"
+
+        securing_error = self._try_secure()
+        if securing_error is not None:
+            message += f"; {securing_error.message}"
+
+        if error.code == "digest_mismatch":  # differing data has an exit code of its own, which the run keeps
+            return self.ended(restated(error, error.code, message))
+        for_operator = CtlError("needs_attention", message, hint=error.hint, measured=error.measured)
+        return self.needs_attention(for_operator, way_back=False)
+
+    def _try_secure(self) -> CtlError | None:
+        """Let the runbook leave the cluster in a safe state. Return the error if that fails."""
         try:
             self._lock.keep()
             self.runbook.secure(self)
-        except CtlError as trouble:
-            message += f"; {trouble.message}"
-        if error.code == "digest_mismatch":
-            return self.ended(restated(error, error.code, message))
-        failed = CtlError("needs_attention", message, hint=error.hint, measured=error.measured)
-        return self.needs_attention(failed, way_back=False)
+        except CtlError as error:
+            return error
+        return None
 
     # -- the end -----------------------------------------------------------------------------------
 
@@ -859,13 +886,18 @@ class Run:
         hint = error.hint or self.runbook.attention_hint(self, way_back=way_back)
         if Command("runs resume", self.run_id) not in hint.commands:
             hint = Advice(hint, self.how_to_continue(way_back=way_back))
-        self.ended(CtlError("needs_attention", error.message))
+        self.ended(CtlError("needs_attention", error.message))  # the journal takes only the code and the message
         return restated(error, "needs_attention", error.message, hint)
 
     def ended(self, error: CtlError) -> CtlError:
         """Record in the journal that the run ends with `error`, and return that error."""
         self.write("run_ended", outcome=error.code, exit_code=int(error.exit_code), message=error.message)
         return error
+
+
+def _is_requested_abort(cause: CtlError) -> bool:
+    """Return whether the cause of a rollback is `runs abort`. A resumed rollback has the same code, but another message."""
+    return cause.code == "aborted" and cause.message == AS_REQUESTED
 
 
 def point_of_no_return(reason: str) -> CtlError:

@@ -3,8 +3,8 @@ after a crash.
 
 Each run has one file, with one JSON record per line. Each record is on disk before the run continues. A
 record contains its own SHA-256 and the SHA-256 of the previous record, so a changed, removed or added line is
-detected. Only the last line may be incomplete, after a crash during its write. The step of that line had not
-started. The line is cut off when the run is resumed. Rules:
+detected. Only the last line may be incomplete, after a crash during its write. The run had not continued
+beyond that line, so the line is cut off when the run is resumed. Rules:
 1. The process that has the file open for writing holds the file's lock, so only one process executes the run.
    The lock ends with the process.
 2. The file contains everything that the run needs, so the run can be resumed on another machine.
@@ -321,10 +321,10 @@ def read_runs() -> Iterator[RunFile]:
     """Return all runs, newest first."""
     folder = runs_path()
     runs = [read_run(path) for path in folder.glob("*.jsonl")] if folder.is_dir() else []
-    yield from sorted(runs, key=lambda run: (_began_at(run), run.run_id), reverse=True)
+    yield from sorted(runs, key=lambda run: (_start_time_for_sorting(run), run.run_id), reverse=True)
 
 
-def _began_at(run: RunFile) -> str:
+def _start_time_for_sorting(run: RunFile) -> str:
     """Return the start time as digits, with milliseconds. For a journal without a record, the time comes from the run id."""
     time_in_id = run.run_id[: len("20261126T115027Z")]
     digits = re.sub(r"\D", "", str(run.began_at or time_in_id))
@@ -351,14 +351,14 @@ def unfinished_runs(cluster: str | None, cluster_id: str) -> list[RunFile]:
     return [run for run in resumable if not is_running(run.path)]
 
 
-def naming_unfinished(error: CtlError, runs: Sequence[RunFile], stopped: Advice = NO_ADVICE) -> CtlError:
+def name_unfinished_run(error: CtlError, runs: Sequence[RunFile], fallback: Advice = NO_ADVICE) -> CtlError:
     """Put an unfinished run first in the hint of an error, because the run's steps may have caused the error.
 
     Args:
-        stopped: The advice for an unfinished run of another machine. It is used if no run of `runs` can be continued.
+        fallback: The advice for an unfinished run of another machine. It is used if no run of `runs` can be continued.
     """
     run = next((run for run in runs if run.next_commands), None)
-    hint = stopped if run is None else either(f"run {run.run_id} is unfinished", run.next_commands)
+    hint = fallback if run is None else either(f"run {run.run_id} is unfinished", run.next_commands)
     if not hint:
         return error
     is_already_advised = not set(hint.commands).isdisjoint(error.hint.commands)
@@ -406,7 +406,7 @@ def read_run(path: Path) -> RunFile:
 
 def _run_of(path: Path, data: bytes) -> RunFile:
     whole, newline, torn = data.rpartition(b"\n")
-    records, broken_at = _valid_records(whole.split(b"\n") if newline else [])
+    records, broken_at = _records_until_damage(whole.split(b"\n") if newline else [])
     began = _as_run_begun(records[0]) if records else RunBegun()
     if began is None:
         began = RunBegun()
@@ -423,12 +423,12 @@ def _run_of(path: Path, data: bytes) -> RunFile:
     )
 
 
-def _valid_records(lines: Sequence[bytes]) -> tuple[list[Record], int | None]:
+def _records_until_damage(lines: Sequence[bytes]) -> tuple[list[Record], int | None]:
     """Return the records before the first invalid line, and the number of that line, or None if all are valid."""
     records: list[Record] = []
     previous = _NO_DIGEST
     for number, line in enumerate(lines, start=1):
-        record = _valid_record(line, previous, number)
+        record = _record_if_intact(line, previous, number)
         if record is None:
             return records, number
         records.append(record)
@@ -450,7 +450,7 @@ def _as_run_begun(first: Record) -> RunBegun | None:
         return None
 
 
-def _valid_record(line: bytes, previous: str, number: int) -> Record | None:
+def _record_if_intact(line: bytes, previous: str, number: int) -> Record | None:
     """Return the record of a line, None if its digest, number or previous digest is wrong."""
     match = _LINE.match(line)
     if match is None:

@@ -65,10 +65,10 @@ _CLUSTER_UNWRITABLE: Final = frozenset(
 _TAKE_TRIES: Final = 5
 _RELEASE_TRIES: Final = 3
 _LONG_AGO: Final = dt.datetime.fromtimestamp(0, dt.UTC)
-"""The expiry time that `leave` writes, so that the lock is expired by any clock."""
+"""The expiry time that `expire_keeping_progress` writes, so that the lock is expired by any clock."""
 
 
-class HeldLock(msgspec.Struct, frozen=True):
+class StoredLock(msgspec.Struct, frozen=True):
     """The lock as it was read. `left_s` is the time until the lock expires, and is negative for an expired lock."""
 
     holder: Holder
@@ -83,7 +83,7 @@ class HeldLock(msgspec.Struct, frozen=True):
         )
 
     def blocking(self, cluster_id: str) -> LockHolder | None:
-        """Return the holder if the lock blocks a new run in this cluster."""
+        """Return a description of the holder, for a finding, if the lock blocks a new run in this cluster."""
         if self.left_s <= 0 or self._is_of_another_cluster(cluster_id) or is_over(self.holder.run):
             return None
         return LockHolder(str(self), self.advice())
@@ -145,7 +145,7 @@ class ClusterClock:
         return statistics.median(offsets_s)
 
 
-def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale: bool = False) -> HeldLock | None:
+def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale: bool = False) -> StoredLock | None:
     """Return the lock, even if it has expired, or None if the lock is free. The function only reads.
 
     Args:
@@ -158,17 +158,20 @@ def read_lock(client: ClusterClient, clock: ClusterClock | None = None, *, stale
         return None
     holder = decode_holder(value.value)
     clock = clock or ClusterClock(client)
-    return HeldLock(holder, value.revision, holder.left_s(clock.now()))
+    return StoredLock(holder, value.revision, holder.left_s(clock.now()))
 
 
-def release_finished(client: ClusterClient, held: HeldLock) -> None:
+def release_finished(client: ClusterClient, stored: StoredLock) -> None:
     """Release the lock of a run that has recorded its success, and died before it could release the lock itself."""
     with suppress(CtlError):  # if the release fails, the next run takes the lock
-        client.kv_delete(LOCK_KEY, revision=held.revision, request_id=secrets.token_hex(16))
+        client.kv_delete(LOCK_KEY, revision=stored.revision, request_id=secrets.token_hex(16))
 
 
 def is_over(run_id: str) -> bool:
-    """Return whether the run has ended on this machine. Without a quorum, such a run cannot release its lock."""
+    """Return whether the run has ended on this machine.
+
+    A run that ended without a quorum could not release its lock, so such a lock blocks nothing.
+    """
     try:
         run = find_run(run_id)
     except CtlError:
@@ -180,14 +183,14 @@ class ClusterLock:
     """The lock of one run. Not thread-safe.
 
     Args:
-        finishes: The lock's value when the plan was made, if this run continues the run in the lock. The lock is
-            then taken only if it still has this value.
+        predecessor: If this run takes over an unfinished run, the lock's value that the plan was made from. The
+            lock is then taken only if that value is unchanged, even with `force`.
         dead: The runs of this machine whose process is gone, and whose work this run does. Their locks are
             taken at once.
     """
 
     def __init__(
-        self, client: ClusterClient, run_id: str, command: str, finishes: Holder | None = None, dead: Collection[str] = ()
+        self, client: ClusterClient, run_id: str, command: str, predecessor: Holder | None = None, dead: Collection[str] = ()
     ) -> None:
         self._client = client
         self._clock = ClusterClock(client)
@@ -199,12 +202,13 @@ class ClusterLock:
         self._revision: int | None = None
         """The revision of the lock's key, or None while this run does not hold the lock."""
         self._renewed_at = 0.0
-        self._earlier_holder = finishes
+        self._predecessor = predecessor
         self._dead_runs = dead
         self._stage: Stage | None = None
-        self._has_unwritten_progress = False
-        self.is_taken = False
-        """Whether `take` has returned. Without a quorum, the lock may not be held even after `take`."""
+        self._must_write_soon = False
+        """Whether the next `keep` writes the lock even if no renewal is due."""
+        self.has_tried_to_take = False
+        """Whether `take` has returned. It may do so without the lock if the cluster accepts no writes: see `is_held`."""
         self._unknown_outcome: CtlError | None = None
         """The error of the last write if its outcome is unknown."""
 
@@ -227,7 +231,7 @@ class ClusterLock:
         tolerated = _CLUSTER_UNWRITABLE if resuming else {"writes_refused"}
         with ignoring(*tolerated):
             self._take(force=force, resuming=resuming)
-        self.is_taken = True
+        self.has_tried_to_take = True
 
     @property
     def is_held(self) -> bool:
@@ -240,52 +244,52 @@ class ClusterLock:
         process.
         """
         for _ in range(_TAKE_TRIES):
-            held = self._read()
-            if held is not None and held.holder.token == self._token:  # an earlier write succeeded, but its reply was lost
-                self._revision = held.revision
+            stored = self._read()
+            if stored is not None and stored.holder.token == self._token:
+                self._revision = stored.revision  # an earlier write succeeded, but its reply was lost
                 return
-            self._check_may_take(held, force=force, resuming=resuming)
-            if self._put(held.revision if held is not None else None):
+            self._check_may_take(stored, force=force, resuming=resuming)
+            if self._put(stored.revision if stored is not None else None):
                 return
         if (error := self._unknown_outcome) is not None:
             message = f"{error.message}; the cluster lock may have been acquired, and expires within {TTL_S:g} s"
             raise CtlError(error.code, message, hint=error.hint, rule_ids=["no-lock"])
         raise CtlError("locked", "other runs keep taking the cluster lock", hint="try again", rule_ids=["no-lock"])
 
-    def _check_may_take(self, held: HeldLock | None, *, force: bool, resuming: bool) -> None:
-        """Raise `locked` unless this run may take the lock as it was read. `held` is None if the lock is free."""
-        if self._earlier_holder is not None:
-            if held is None or held.holder != self._earlier_holder:
-                message = f"run {printable(self._earlier_holder.run)} has made progress since the plan was made"
+    def _check_may_take(self, stored: StoredLock | None, *, force: bool, resuming: bool) -> None:
+        """Raise `locked` unless this run may take the lock as it was read. `stored` is None if the lock is free."""
+        if self._predecessor is not None:
+            if stored is None or stored.holder != self._predecessor:
+                message = f"run {printable(self._predecessor.run)} has made progress since the plan was made"
                 raise CtlError("locked", message, unchanged=True, hint=see("status"), rule_ids=["no-lock"])
             return
-        if held is None or force:
+        if stored is None or force:
             return
-        if not self._may_replace(held, resuming=resuming):
-            raise self._locked(held)
+        if not self._may_replace(stored, resuming=resuming):
+            raise self._locked(stored)
 
-    def _read(self) -> HeldLock | None:
+    def _read(self) -> StoredLock | None:
         return read_lock(self._client, self._clock)
 
-    def _may_replace(self, held: HeldLock, *, resuming: bool) -> bool:
-        """Return whether this run may replace a held lock.
+    def _may_replace(self, stored: StoredLock, *, resuming: bool) -> bool:
+        """Return whether this run may replace the stored lock.
 
         A resumed run may replace its own lock: the journal's file lock guarantees that no other process of
         this machine is executing the run.
         """
-        if held.holder.run in self._dead_runs:
+        if stored.holder.run in self._dead_runs:
             return True
-        if resuming and self._is_leftover(held.holder):
+        if resuming and self._is_of_this_run(stored.holder):
             return True
         cluster_id = self._stage.cluster_id if self._stage is not None else ""
-        return held.blocking(cluster_id) is None
+        return stored.blocking(cluster_id) is None
 
-    def _locked(self, held: HeldLock) -> CtlError:
-        hint = Advice(held.advice(), "to take the lock now, add --override no-lock")
-        measured = msgspec.to_builtins(held.holder)
+    def _locked(self, stored: StoredLock) -> CtlError:
+        hint = Advice(stored.advice(), "to take the lock now, add --override no-lock")
+        measured = msgspec.to_builtins(stored.holder)
         del measured["stage"]
         return CtlError(
-            "locked", f"the cluster is locked by {held}", hint=hint, rule_ids=["no-lock"], measured={"no-lock": measured}
+            "locked", f"the cluster is locked by {stored}", hint=hint, rule_ids=["no-lock"], measured={"no-lock": measured}
         )
 
     def _put(self, revision: int | None, until: dt.datetime | None = None) -> bool:
@@ -321,19 +325,19 @@ class ClusterLock:
             return False  # the next read shows the holder
         self._revision = reply.revision
         self._renewed_at = begun
-        self._has_unwritten_progress = False
+        self._must_write_soon = False
         return True
 
-    def show(self, stage: Stage, *, can_wait: bool = False) -> None:
+    def set_stage(self, stage: Stage, *, can_wait: bool = False) -> None:
         """Set the progress that the lock shows.
 
         `take` or the next `keep` writes the progress. With `can_wait`, the progress waits for the next
         regular renewal.
         """
         if can_wait:
-            self._has_unwritten_progress = False
+            self._must_write_soon = False
         elif stage != self._stage:
-            self._has_unwritten_progress = True
+            self._must_write_soon = True
         self._stage = stage
 
     def keep(self) -> None:
@@ -343,7 +347,7 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if another run has taken the lock. The message names the new holder.
         """
-        if self._has_unwritten_progress or not self.is_held or self._is_renewal_due():
+        if self._must_write_soon or not self.is_held or self._is_renewal_due():
             self.renew()
 
     def _is_renewal_due(self) -> bool:
@@ -355,34 +359,34 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if the run has lost the lock.
         """
-        self._has_unwritten_progress = False
+        self._must_write_soon = False
         try:
             is_renewed = self._put(self._revision) if self.is_held else self._take_late()
             if is_renewed:
                 return
             # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
-            held = self._read()
-            if held is not None and held.holder.token == self._token:
-                self._adopt(held)
+            stored = self._read()
+            if stored is not None and stored.holder.token == self._token:
+                self._adopt(stored)
                 return
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
             self._renew_soon()  # nothing shows that the lock is lost, so the run continues (rule 2)
             return
-        raise self._lost_to(held)
+        raise self._lost_to(stored)
 
-    def _lost_to(self, held: HeldLock | None) -> CtlError:
+    def _lost_to(self, stored: StoredLock | None) -> CtlError:
         hint = either("when that run has ended", _continuing(self._run_id))
-        message = f"this run lost the cluster lock, which is held by {held or 'an unknown run'}"
+        message = f"this run lost the cluster lock, which is held by {stored or 'an unknown run'}"
         return CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
 
-    def _adopt(self, held: HeldLock) -> None:
+    def _adopt(self, stored: StoredLock) -> None:
         """Continue with a value that this process has written, although no reply has confirmed the write."""
-        self._revision = held.revision
+        self._revision = stored.revision
         self._renew_soon()  # the key was written at an unknown time
-        if held.holder.stage != self._stage:  # an earlier write took effect late
-            self._put(held.revision)
+        if stored.holder.stage != self._stage:  # an earlier write took effect late
+            self._put(stored.revision)
 
     def _renew_soon(self) -> None:
         """Make the next renewal due after a tenth of the usual interval."""
@@ -397,23 +401,23 @@ class ClusterLock:
     def release(self) -> None:
         """Release the lock if it is still ours. If the release fails, the lock expires."""
         if self._revision is None:  # there was no quorum to take over the lock of the dead process
-            self.release_leftover()
+            self.release_for_dead_process()
         else:
             self._release(lambda holder: holder.token == self._token)
 
-    def leave(self) -> None:
-        """Release the lock, but leave the progress of the unfinished run in the lock's key."""
+    def expire_keeping_progress(self) -> None:
+        """Free the lock by making it expire, so that its key keeps the progress of the unfinished run (rule 4)."""
         with suppress(CtlError):  # if the write fails, the lock expires
-            held = self._read()
-            if held is not None and self._is_leftover(held.holder):
-                self._put(held.revision, _LONG_AGO)
+            stored = self._read()
+            if stored is not None and self._is_of_this_run(stored.holder):
+                self._put(stored.revision, _LONG_AGO)
         self._revision = None
 
-    def release_leftover(self) -> None:
+    def release_for_dead_process(self) -> None:
         """Release the lock that a dead process of this run left on this machine."""
-        self._release(self._is_leftover)
+        self._release(self._is_of_this_run)
 
-    def _is_leftover(self, holder: Holder) -> bool:
+    def _is_of_this_run(self, holder: Holder) -> bool:
         """Return whether a process of this run on this machine wrote the lock, be it this process or a dead one."""
         return holder.run == self._run_id and holder.host == socket.gethostname()
 
@@ -423,9 +427,9 @@ class ClusterLock:
         """
         for _ in range(_RELEASE_TRIES):
             try:
-                held = self._read()
-                if held is not None and is_ours(held.holder):
-                    self._client.kv_delete(LOCK_KEY, revision=held.revision, request_id=secrets.token_hex(16))
+                stored = self._read()
+                if stored is not None and is_ours(stored.holder):
+                    self._client.kv_delete(LOCK_KEY, revision=stored.revision, request_id=secrets.token_hex(16))
                 break
             except CtlError as error:
                 if not error.outcome_unknown:
@@ -440,7 +444,7 @@ class NoLock(ClusterLock):
         return None
 
     def _put(self, *_arguments: object) -> bool:
-        self._revision = 0
+        self._revision = 0  # any revision but None makes `is_held` true
         return True
 
 
@@ -451,8 +455,8 @@ def current_run(session: Session, observed: Observation) -> RunSummary | None:
 
 
 def _run_in_lock(session: Session, observed: Observation) -> RunSummary | None:
-    held = visible_lock(session, observed)
-    return held.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if held is not None else None
+    stored = visible_lock(session, observed)
+    return stored.holder.summary(observed.cluster_id, dt.datetime.now(dt.UTC)) if stored is not None else None
 
 
 def _run_in_status(observed: Observation) -> RunSummary | None:
@@ -463,7 +467,7 @@ def _run_in_status(observed: Observation) -> RunSummary | None:
     return max(informed, key=lambda status: index_of(status.applied)).run
 
 
-def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
+def visible_lock(session: Session, observed: Observation) -> StoredLock | None:
     """Return the lock; None if it is free, or cannot be read. The lock is read once for each poll."""
     if observed.is_etcd and not observed.quorum.reached:
         return None
@@ -472,6 +476,6 @@ def visible_lock(session: Session, observed: Observation) -> HeldLock | None:
         if poll_of_cached_lock is not observed:
             lock = read_lock(session.client, stale=not observed.quorum.reached)
             session.seen_lock = observed, lock
-        return cast("HeldLock | None", lock)
+        return cast("StoredLock | None", lock)
     except CtlError:
         return None  # rules report a cluster that cannot answer

@@ -21,7 +21,7 @@ from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import RunFile, find_run
 from raftctl.session import Session
 
-_TEMPORARY_RULES: Final = TRANSIENT_RULES | {
+_RETRYABLE_RULES: Final = TRANSIENT_RULES | {
     "no-lock",
     "quorum-stays",
     "holders-without-target",
@@ -61,7 +61,7 @@ def reporting(session: Session, runbook: Runbook | None = None) -> Iterator[None
 
 def _fields_of(error: CtlError, file: RunFile | None, runbook: Runbook | None) -> dict[str, object]:
     last_step = _last_step(file) if file is not None else {}
-    retry = _may_pass_later(error, last_step)
+    retry = _may_succeed_later(error, last_step)
     fields: dict[str, object] = {
         "run": file.run_id if file is not None else None,
         "step": last_step.get("step"),
@@ -85,15 +85,16 @@ def _last_step(file: RunFile) -> Mapping[str, object]:
     return {}
 
 
-def _may_pass_later(error: CtlError, last_step: Mapping[str, object]) -> bool:
+def _may_succeed_later(error: CtlError, last_step: Mapping[str, object]) -> bool:
     """Return the field `retry`.
 
     If the run was refused, or a rule caused its rollback, all failed rules must be temporary. After any other
     rollback, the error's code is only `undone`, so the code of the failed step is checked too.
     """
     was_rolled_back = error.code == "undone"
-    if error.exit_code is ExitCode.REFUSED or (was_rolled_back and error.rule_ids):
-        return bool(error.rule_ids) and {*error.rule_ids} <= _TEMPORARY_RULES
+    was_stopped_by_rules = error.exit_code is ExitCode.REFUSED or (was_rolled_back and bool(error.rule_ids))
+    if was_stopped_by_rules:
+        return bool(error.rule_ids) and {*error.rule_ids} <= _RETRYABLE_RULES
     exit_code_of_step = EXIT_CODES.get(str(last_step.get("code")))
     if was_rolled_back and exit_code_of_step in _LASTING:
         return False

@@ -102,9 +102,10 @@ def why_too_soon(session: Session, observed: Observation, node: int | None) -> s
     """
     interval_s = session.flags.rebuild_interval_s
     try:
-        attempts = [one for one in read_past_runs(session, observed) if one.repaired == node] if interval_s else []
+        past = read_past_runs(session, observed) if interval_s else []  # without an interval, no rebuild is too soon
     except CtlError as error:
         return f"it is unknown when node {node} was last rebuilt: {error.message}"
+    attempts = [one for one in past if one.repaired == node]
     recent = _recent_attempt(session, observed, node, attempts, interval_s)
     if recent is None:
         return ""
@@ -139,7 +140,7 @@ def _is_ended_attempt(run: RunFile, cluster_id: str, node: int | None) -> bool:
     return is_of_node and run.outcome in {"done", "undone"} and bool(run.progress.facts.get("is_attempt"))
 
 
-def open_run(session: Session, observed: Observation) -> str | None:
+def latest_resumable_run_id(session: Session, observed: Observation) -> str | None:
     """Return the id of the latest of `open_runs` that can be resumed."""
     return next((run.run_id for run in open_runs(session, observed) if run.next_commands), None)
 
@@ -161,6 +162,7 @@ def _read(session: Session, consistency: str) -> list[PastRun]:
     if (found := find_key(session.client, PAST_RUNS_KEY, consistency)) is None:
         return []
     try:
+        # A time without a zone cannot be compared with the cluster's time.
         return [one for one in msgspec.json.decode(found.value, type=list[PastRun]) if one.at.tzinfo]
     except (msgspec.MsgspecError, ValueError, RecursionError):
         return []  # a value that cannot be decoded counts as no entries

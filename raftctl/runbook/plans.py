@@ -33,12 +33,12 @@ def sentences(steps: Sequence[Step], *, undo: bool) -> list[str]:
     return [printable(step.title[:1].lower() + step.title[1:]) for step in steps]
 
 
-def may_refuse(run: Run, observed: Observation, step: Step) -> bool:
-    """Return whether the rules of a run's next step may refuse to resume the run.
+def rules_can_block_resume(run: Run, observed: Observation, step: Step) -> bool:
+    """Return whether a failing rule of the run's next step should block `runs resume`.
 
-    They may not if the run keeps a node stopped, because a refusal would leave that node down although the cluster
-    may need it. Such a run resumes, the rule fails at its step, and the rollback starts the node. Nor may they
-    refuse a run that is being rolled back.
+    It should not if the run has left a node stopped, because a refusal would leave that node down although the
+    cluster may need it. Such a run resumes, the rule fails at its step, and the rollback starts the node. Nor should
+    it block a run that is being rolled back.
     """
     if run.progress.undoing:
         return False
@@ -78,7 +78,8 @@ def _findings_to_resume(run: Run, observed: Observation, steps: Sequence[Step]) 
     """Return the findings of the remaining steps, in their order. Only those of the next step can refuse."""
     findings: list[Finding] = []
     for step in steps:
-        if step is steps[0] and may_refuse(run, observed, step):
+        is_next = step is steps[0]
+        if is_next and rules_can_block_resume(run, observed, step):
             if step.rules is not None:
                 findings += run.judge(step.rules)
         else:

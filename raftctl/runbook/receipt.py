@@ -17,21 +17,31 @@ from raftctl.runbook.journal import Journal, RunFile, read_run
 from raftctl.session import Session
 from raftctl.text import printable
 
-_KEPT: Final = ("run", "command", "cluster", "context", "node", "operator", "reason", "overrides", "version")
+_FIELDS_FROM_BEGINNING: Final = (
+    "run",
+    "command",
+    "cluster",
+    "context",
+    "node",
+    "operator",
+    "reason",
+    "overrides",
+    "version",
+)
 
 
 def receipt_of(journal: Journal) -> dict[str, Any]:
     """Return the receipt of a run that is done."""
-    file = read_run(journal.path)
-    began = file.began
-    ended = file.records[-1]
+    run = read_run(journal.path)
+    began = run.began
+    ended = run.records[-1]
     return {
-        **{name: getattr(began, name) for name in _KEPT},
-        "began_at": file.began_at,
+        **{name: getattr(began, name) for name in _FIELDS_FROM_BEGINNING},
+        "began_at": run.began_at,
         "finished_at": ended["at"],
-        "attempts": 1 + sum(record["event"] == "run_resumed" for record in file.records),
+        "attempts": 1 + sum(record["event"] == "run_resumed" for record in run.records),
         **ended.get("receipt", {}),
-        "journal": {"path": str(journal.path), "records": len(file.records), "head_sha256": file.head},
+        "journal": {"path": str(journal.path), "records": len(run.records), "head_sha256": run.head},
     }
 
 
@@ -63,11 +73,11 @@ def check_receipt(run: RunFile) -> dict[str, Any] | None:
 def show_receipt(session: Session, runbook: Runbook, data: dict[str, Any], path: Path | None) -> None:
     """Print the receipt. `path` is the receipt's file, or None if the file could not be written."""
     lines = list(runbook.receipt_lines(data))
-    kept: dict[str, str | None] = {"path": None, "sha256": None}
+    receipt_file: dict[str, str | None] = {"path": None, "sha256": None}
     if path is not None:
-        kept = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
-        lines += [Detail(f"  receipt:   {path}"), Detail(f"  file hash: {kept['sha256']}")]
+        receipt_file = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
+        lines += [Detail(f"  receipt:   {path}"), Detail(f"  file hash: {receipt_file['sha256']}")]
     if session.output.is_brief:
         lines = [line for line in lines if not isinstance(line, Detail)]
     lines = [printable(line) if isinstance(line, str) else line for line in lines]
-    session.output.show("receipt", data | {"receipt": kept}, lines, names=[data["run"]])
+    session.output.show("receipt", data | {"receipt": receipt_file}, lines, names=[data["run"]])

@@ -4,7 +4,8 @@
     its directory is empty, or is an older copy           `RejoinBlank`
     its process is down, and its driver can start it      start it, and then choose
 
-`_must_start_first` recognises the last case, and `_needs_admission` decides between the other two.
+`_must_start_first` recognises the last case. `_must_continue_admission` and `_must_begin_admission` decide between
+the other two.
 
 An unfinished run keeps its procedure, because its own steps change how the node looks: an admitted node is no
 longer empty, and a wiped node may be fenced like an older copy. The choice protects no data. Each procedure
@@ -20,7 +21,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,7 +39,7 @@ from raftctl.output.prompt import Tier, is_interactive
 from raftctl.runbook import runner
 from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams, RejoinState
 from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
-from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_up
+from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_answering
 from raftctl.runbook.drivers.selection import driver_of
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.journal import RunFile, has_journal
@@ -58,6 +59,13 @@ _ENDPOINT_ONLY: Final = "http"
 """The driver that reaches a node only through its endpoint, and so cannot stop or start its process."""
 
 
+class _UnfinishedRun(NamedTuple):
+    """The latest unfinished run on the node. Both fields are empty if there is no such run."""
+
+    goal: str
+    progress: RunProgress
+
+
 def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     """Rebuild a node by the procedure that its state needs.
 
@@ -68,26 +76,39 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     observed = _observe(session, node, start_driver)
     keeping_vote = Rejoin(replace(params, blank=False))
     admitting = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
+    # Either runbook finds the runs of both procedures, because `goals` has the `goal` of each.
     dead = runner.dead_runs(session, admitting if params.blank else keeping_vote)
-    unfinished_goal, progress = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
+    unfinished = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
 
-    if _must_start_first(observed, params, start_driver, progress):
+    if _must_start_first(observed, params, start_driver, unfinished.progress):
         first = _StartFirst(replace(params, driver=start_driver))
         if runner.approve(session, first, dead.files) is None:
             return
         observed = first.start_process(session, observed.cluster)
 
-    # With `--blank`, a node that has data is not wiped, so the command may be a repeat of one that has admitted it.
-    may_follow_earlier_run = bool(unfinished_goal or dead.files or params.blank)
     doubt = ""
-    if may_follow_earlier_run and not progress.undoing:
-        doubt = printable(_doubt(session, observed, params, progress))
+    if _may_have_been_rebuilt(params, unfinished, dead.files):
+        doubt = printable(_doubt(session, observed, params, unfinished.progress))
 
-    continues_admission = unfinished_goal == admitting.goal and not doubt
-    must_admit = params.blank or _needs_admission(observed, node, progress, continues_admission=continues_admission)
+    if params.blank:
+        must_admit = True
+    elif unfinished.goal == admitting.goal and not doubt:
+        must_admit = _must_continue_admission(observed, node, unfinished.progress)
+    else:
+        must_admit = _must_begin_admission(observed, node, unfinished.progress)
     runbook = admitting if must_admit else keeping_vote
     runbook.doubt = doubt  # a doubt about the earlier rebuild makes either runbook start anew
     runner.start(session, runbook, dead._replace(observed=observed))
+
+
+def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, dead: Sequence[RunFile]) -> bool:
+    """Return whether the node's data may be the result of an earlier run, which then has to be checked."""
+    if unfinished.progress.undoing:  # a run that is being rolled back has no result
+        return False
+    if unfinished.goal or dead:
+        return True
+    # `--blank` never wipes a node that has data. But the command may repeat one that has already admitted the node.
+    return params.blank
 
 
 def _observe(session: Session, node: int, start_driver: str) -> Observation:
@@ -107,10 +128,8 @@ def _observe(session: Session, node: int, start_driver: str) -> Observation:
     return observed
 
 
-def _unfinished(
-    session: Session, observed: Observation, goals: Collection[str], dead: Sequence[RunFile]
-) -> tuple[str, RunProgress]:
-    """Return the goal and the progress of the latest unfinished run on the node. Both are empty if there is none.
+def _unfinished(session: Session, observed: Observation, goals: Collection[str], dead: Sequence[RunFile]) -> _UnfinishedRun:
+    """Return the latest unfinished run on the node.
 
     A run whose journal is not on this machine is known only from the cluster's lock. Otherwise the run is the
     first of `dead`, the journals of the dead runs that no later run has taken over.
@@ -119,17 +138,21 @@ def _unfinished(
     if held is not None and not has_journal(held.holder.run):
         stage = held.holder.stage
         if stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in goals:
-            return stage.goal, stage.progress
+            return _UnfinishedRun(stage.goal, stage.progress)
     if dead:
-        return runbook_of(dead[0].began).goal, dead[0].progress
-    return "", RunProgress()
+        return _UnfinishedRun(runbook_of(dead[0].began).goal, dead[0].progress)
+    return _UnfinishedRun("", RunProgress())
 
 
 def _must_start_first(observed: Observation, params: RejoinParams, start_driver: str, progress: RunProgress) -> bool:
     """Return whether the node's process is started before the choice. `progress` is that of the unfinished run."""
-    if start_driver == _ENDPOINT_ONLY or params.blank or progress.undoing:
+    can_start_process = start_driver != _ENDPOINT_ONLY
+    if not can_start_process or params.blank or progress.undoing:
         return False
-    is_stopped_by_run = params.driver != _ENDPOINT_ONLY and "stop" in progress.begun and "start" not in progress.done
+    # A run that has stopped the process starts it again itself.
+    run_controls_process = params.driver != _ENDPOINT_ONLY
+    is_between_stop_and_start = "stop" in progress.begun and "start" not in progress.done
+    is_stopped_by_run = run_controls_process and is_between_stop_and_start
     return _is_down(observed, params.node) and not is_stopped_by_run
 
 
@@ -163,7 +186,8 @@ def _doubt_from_reading(session: Session, params: RejoinParams) -> str:
     if problems:
         return f"its log fails a check: {problems[0]}"
     is_log_unchecked = problems is None
-    if is_log_unchecked and not params.blank:  # `--blank` never wipes, so it cannot start anew
+    # An unchecked log is a reason to wipe the node again. `--blank` never wipes, so it accepts such a log.
+    if is_log_unchecked and not params.blank:
         return "its version cannot check its log"
     digest = session.client.digests([node], None, wait_s=_READ_S)[node]
     return f"its data fails a check: {digest.message}" if isinstance(digest, CtlError) else ""
@@ -176,28 +200,26 @@ def _is_down(observed: Observation, node: int) -> bool:
     return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
 
 
-def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, continues_admission: bool) -> bool:
-    """Return whether the node must be admitted with a new incarnation, which `RejoinBlank` does.
-
-    `progress` is that of the unfinished run, if there is one. `continues_admission` says whether that run is a
-    `RejoinBlank` whose result is not in doubt.
-    """
+def _must_continue_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
+    """Return whether `RejoinBlank` stays the procedure, given the `progress` of such a run that is not in doubt."""
     status = observed.status(node)
-    if status is None:
-        return continues_admission
-    if continues_admission and _is_admission_under_way(status, progress):
+    if status is None or progress.undoing:  # a rollback must be finished in any case
         return True
-    if not continues_admission and _is_wipe_under_way(status, progress):
-        return False
+    # The admission itself gives the node a vote, so having one does not show that the run has finished.
+    if _has_incarnation_of_run(status, progress):
+        return True
     return has_lost_vote(observed, node)
 
 
-def _is_admission_under_way(status: NodeStatus, progress: RunProgress) -> bool:
-    """Return whether an unfinished `RejoinBlank` must go on, even if the node seems to have its vote.
+def _must_begin_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
+    """Return whether the node must be admitted with a new incarnation, if there is no admission to continue.
 
-    A node with the run's incarnation owes that vote to the run, and a rollback must be finished in any case.
+    `progress` is empty, or is that of an unfinished `Rejoin` or of an admission whose result is in doubt.
     """
-    return progress.undoing or _has_incarnation_of_run(status, progress)
+    status = observed.status(node)
+    if status is None or _is_wipe_under_way(status, progress):
+        return False
+    return has_lost_vote(observed, node)
 
 
 def _is_wipe_under_way(status: NodeStatus, progress: RunProgress) -> bool:
@@ -270,7 +292,7 @@ class _StartFirst(Rejoin):
             except HungProcessError as error:
                 raise CtlError("refused", error.message, hint=error.hint, rule_ids=["identity"]) from error
             except CtlError as error:
-                if status_if_up(session.client, node) is None:  # a process with a stopped engine can be rebuilt
+                if status_if_answering(session.client, node) is None:  # a process with a stopped engine can be rebuilt
                     raise self._does_not_start(run, error) from error
             return _await_verdict_of_leader(session, node)
 

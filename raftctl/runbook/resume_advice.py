@@ -12,7 +12,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run, Step
 from raftctl.runbook.journal import RunFile, either
-from raftctl.runbook.plans import may_refuse, steps_left
+from raftctl.runbook.plans import rules_can_block_resume, steps_left
 from raftctl.runbook.registry import runbook_of
 from raftctl.session import Session
 
@@ -45,7 +45,7 @@ def how_to_end(session: Session, observed: Observation, file: RunFile) -> Advice
 
 def _refusals(run: Run, observed: Observation, next_step: Step) -> list[Finding]:
     """Return the rules that would refuse to resume the run."""
-    if not may_refuse(run, observed, next_step) or next_step.rules is None:
+    if not rules_can_block_resume(run, observed, next_step) or next_step.rules is None:
         return []
     return [one for one in run.overridden(next_step.rules(run, observed)) if one.verdict.refuses]
 

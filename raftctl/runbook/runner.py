@@ -3,7 +3,12 @@
 The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a run, the
 completed steps are read from the journal, and the runbook carries out or rolls back the remaining steps.
 
-A *dead run* is an unfinished run whose journal is on this machine, and whose process is gone.
+A command learns of other runs from three sources:
+
+- This machine's journals. A *dead run* is an unfinished run whose journal is here, and whose process is gone.
+- The cluster's lock. If it has the steps of an unfinished run with the same goal, a new run may continue these
+  steps. That run is `Planned.earlier`.
+- The cluster's record of the run that is in progress or has stopped, whatever its goal. That is the `cluster_run`.
 
 A script may repeat its command whatever happened to the last attempt. So `start` first looks for
 an unfinished run with the same goal, and `decide` says what follows:
@@ -46,7 +51,7 @@ from raftctl.runbook.journal import (
     RunBegun,
     RunFile,
     find_run,
-    naming_unfinished,
+    name_unfinished_run,
     restated,
     unfinished_runs,
 )
@@ -58,7 +63,7 @@ from raftctl.runbook.receipt import check_receipt, receipt_of, show_receipt, wri
 from raftctl.runbook.registry import runbook_of
 from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps.goal import LEADER_CHANGED
-from raftctl.runbook.takeover import Planned, Takeover, plan_run
+from raftctl.runbook.takeover import EarlierRun, Planned, plan_run
 from raftctl.session import Session
 from raftctl.text import by_count, listed, printable
 
@@ -162,9 +167,8 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
         session.members_before_run = dead[0].began.addresses if dead else {}
 
         without_successor = not_taken_over(dead, past)
-        resumable = []
-        if without_successor and _can_be_resumed_by(session, runbook, observed, without_successor[0]):
-            resumable.append(without_successor[0].run_id)
+        # Only the latest of these runs is ever resumed.
+        resumable = [file.run_id for file in without_successor[:1] if _can_be_resumed_by(session, runbook, observed, file)]
         holds = bool(past) and runbook.still_holds(observed)
         course, run_id, why = decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
 
@@ -172,8 +176,11 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
             if not session.flags.dry_run:
                 _release_lock_of(session, observed, run_id)
             _show_unchanged(session, runbook, observed.cluster, run_id, why)
+        elif course is Course.RESUME and session.flags.dry_run:
+            _attach_to_run(session, run_id)
+            rehearse(session, find_run(run_id), undo=False, typed=runbook)
         elif course is Course.RESUME:
-            _go_on(session, run_id, undo=False, typed=runbook)
+            _continue_run(session, run_id, is_abort=False, typed=runbook)
         else:
             replaced = without_successor if course is Course.TAKE_OVER else []
             planned = approve(session, runbook, replaced)
@@ -254,15 +261,15 @@ def approve(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> 
         explain_runbook(session, planned.observed, runbook, planned.plan)
         return None
 
-    other_run = None
+    cluster_run = None
     if planned.earlier is None:  # the plan starts from the first step
         _check_not_too_soon(session, runbook, planned.observed)
-        other_run = current_run(session, planned.observed)
+        cluster_run = current_run(session, planned.observed)
 
     if session.flags.dry_run:
-        _show_dry_run(session, runbook, planned, other_run)
+        _show_dry_run(session, runbook, planned, cluster_run)
         return None
-    _confirm(session, runbook, planned, other_run)
+    _confirm(session, runbook, planned, cluster_run)
     return planned
 
 
@@ -272,7 +279,7 @@ def _check_not_too_soon(session: Session, runbook: Runbook, observed: Observatio
         raise CtlError("refused", why, unchanged=True, hint=Advice("then", runbook.command))
 
 
-def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, other_run: RunSummary | None) -> None:
+def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, cluster_run: RunSummary | None) -> None:
     """Print the plan, and then raise the error that would refuse a real run, if there is one.
 
     The plan is the result of a dry run, so it is printed even for a caller who lacks the role.
@@ -282,65 +289,65 @@ def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, other_ru
         plan = _with_broken_tools(_imagined_run(session, runbook, planned), plan)
     error = refusal(plan.findings, plan.what)
     if error is None:
-        _warn_of_stopped_run(session, planned, other_run)
+        _warn_of_stopped_run(session, planned, cluster_run)
     show_plan(session, runbook, plan)
     _check_role(session, runbook, planned.observed, plan.what)
     if error is not None:
-        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, other_run)
+        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, cluster_run)
 
 
-def _confirm(session: Session, runbook: Runbook, planned: Planned, other_run: RunSummary | None) -> None:
+def _confirm(session: Session, runbook: Runbook, planned: Planned, cluster_run: RunSummary | None) -> None:
     """Check the caller's role, announce the plan, and get it confirmed. Raise the refusal if a rule fails."""
     plan = planned.plan
     error = refusal(plan.findings, plan.what)
     if error is None:
-        _warn_of_stopped_run(session, planned, other_run)
+        _warn_of_stopped_run(session, planned, cluster_run)
     _check_role(session, runbook, planned.observed, plan.what)
     announce_plan(session, plan)
     if error is not None:
-        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, other_run)
+        raise _with_other_runs(session, _brief_refusal(session, error, plan), planned, cluster_run)
     warn_of(session, plan.findings)
     session.confirm(plan.tier, plan.what, plan.cluster)
 
 
-def _warn_of_stopped_run(session: Session, planned: Planned, other_run: RunSummary | None) -> None:
-    stopped = _if_stopped(other_run, planned)
+def _warn_of_stopped_run(session: Session, planned: Planned, cluster_run: RunSummary | None) -> None:
+    stopped = _stopped_run_left_behind(cluster_run, planned)
     if stopped is not None:
         session.output.warn(printable(f"{stopped.text}; starting a new run replaces the cluster's record of that run"))
 
 
-def _with_other_runs(session: Session, error: CtlError, planned: Planned, other_run: RunSummary | None) -> CtlError:
+def _with_other_runs(session: Session, error: CtlError, planned: Planned, cluster_run: RunSummary | None) -> CtlError:
     """Return the refusal of a plan, extended by the unfinished runs that may be its cause."""
     unfinished = open_runs(session, planned.observed)
-    how_to_finish = _to_finish(_if_stopped(other_run, planned))
-    extended = naming_unfinished(error, unfinished, how_to_finish)
-    other_id = _id_of_other_run(other_run, planned)
+    how_to_finish = _advice_to_finish(_stopped_run_left_behind(cluster_run, planned))
+    extended = name_unfinished_run(error, unfinished, how_to_finish)
+    other_id = _run_to_name_in_refusal(cluster_run, planned)
     extended.fields = {"other_run": other_id} if other_id else {}
     return extended
 
 
-def _if_stopped(other: RunSummary | None, planned: Planned) -> RunSummary | None:
-    """Return the cluster's current run if that run has stopped, and the plan does not take it over."""
-    if other is None or other.running or other.id in planned.took_over:
+def _stopped_run_left_behind(cluster_run: RunSummary | None, planned: Planned) -> RunSummary | None:
+    """Return the cluster's run if that run has stopped, and the plan does not take it over."""
+    if cluster_run is None or cluster_run.running or cluster_run.id in planned.took_over:
         return None
-    return other
+    return cluster_run
 
 
-def _id_of_other_run(other: RunSummary | None, planned: Planned) -> str | None:
-    """Return the id of the run that the plan continues, or else of the cluster's current run."""
+def _run_to_name_in_refusal(cluster_run: RunSummary | None, planned: Planned) -> str | None:
+    """Return the id of the run whose steps the plan continues, or else of the cluster's run."""
     if planned.earlier is not None:
         return planned.earlier.lock.holder.run
-    return other.id if other is not None else None
+    return cluster_run.id if cluster_run is not None else None
 
 
 def _imagined_run(session: Session, runbook: Runbook, planned: Planned) -> Run:
     """Return the run that a plan would begin, without a journal and a lock."""
     inherited = planned.earlier.progress if planned.earlier else RunProgress()
-    progress = msgspec.structs.replace(inherited, facts=_facts_of(planned))
+    progress = msgspec.structs.replace(inherited, facts=_initial_facts(planned))
     return Run(session, runbook, progress, session.flags.override)
 
 
-def _facts_of(planned: Planned) -> Facts:
+def _initial_facts(planned: Planned) -> Facts:
     """Return the facts with which a run begins."""
     of_plan = facts_of(planned.plan.state) if planned.plan.state is not None else {}
     inherited = planned.earlier.progress.facts if planned.earlier is not None else {}
@@ -348,13 +355,17 @@ def _facts_of(planned: Planned) -> Facts:
 
 
 def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_ids: Sequence[str]) -> None:
-    """Carry out a confirmed plan. `replaced_ids` has the dead runs whose lock the new run may take at once."""
-    observed, plan, earlier, took_over = planned  # `earlier` is the unfinished run that this run continues, if any
+    """Carry out a confirmed plan as a new run.
+
+    The new run inherits the steps of `planned.earlier`, if there is such a run, and closes all runs in
+    `planned.took_over`. If one of the dead runs in `replaced_ids` holds the lock, the new run may take it at once.
+    """
+    observed, plan, earlier, took_over = planned
     session.deadline.lift()
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     with closing(journal):
-        facts = _facts_of(planned)
+        facts = _initial_facts(planned)
         if took_over:
             facts["took_over"] = took_over
         if _is_repair(session, runbook, observed):
@@ -370,7 +381,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
             _try_tools(run)
             _take_lock(session, lock, observed, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
-            lock.release_leftover()
+            lock.release_for_dead_process()
             ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted", unchanged=True)
             raise run.ended(ended) from trouble
         if not lock.is_held:
@@ -379,7 +390,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
             )
         _record_takeover(run)
         if run.progress.undoing:
-            _undo(run, lock, journal, why="the interrupted run had already begun its rollback")
+            _finish_rollback(run, journal, lock, why="the interrupted run had already begun its rollback")
         else:
             _execute(run, journal, lock)
 
@@ -410,13 +421,13 @@ def _is_repair(session: Session, runbook: Runbook, observed: Observation) -> boo
     return session.flags.is_fix or status is None or status.is_damaged or not observed.is_up(runbook.node)
 
 
-def _to_finish(stopped: RunSummary | None) -> Advice:
+def _advice_to_finish(stopped: RunSummary | None) -> Advice:
     if stopped is None:
         return NO_ADVICE
     return Advice(printable(stopped.text), Advice("to finish it", command_of(stopped.command)))
 
 
-def _inherit(run: Run, earlier: Takeover) -> None:
+def _inherit(run: Run, earlier: EarlierRun) -> None:
     """Write the steps of an earlier run into the journal of the run that finishes the earlier run."""
     by = f"by run {printable(earlier.lock.holder.run)}"
     for step in earlier.progress.begun:
@@ -455,24 +466,26 @@ def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile
     starting = Starting(session)
     settling = None  # its time begins with the first wait
     with_full_timeout = False
-    observed = session.seen or _observe(session, runbook, starting, None, fully=False)  # the command may have polled
+    # The command may have polled already.
+    observed = session.seen or _observe(session, runbook, starting, None, with_full_timeout=False)
     planned = _first_plan(session, runbook, observed, replaced)
 
     while (failed := _failed_rules(planned.plan)) and not session.deadline.is_over:
-        had_full_timeout = with_full_timeout or _has_waited_for_all(session, observed)
-        needs_slow_poll = not had_full_timeout and any(node.status is None for node in observed.nodes)
-        with_full_timeout = had_full_timeout or needs_slow_poll
-        if not needs_slow_poll:
-            if session.flags.dry_run:
-                break
+        with_full_timeout = with_full_timeout or _took_full_timeout(session, observed)
+        has_silent_node = any(node.status is None for node in observed.nodes)
+        if has_silent_node and not with_full_timeout:
+            with_full_timeout = True  # the node may only be slow, so poll again without a pause
+        elif session.flags.dry_run:
+            return planned  # a dry run does not wait for its rules
+        else:
             settling = settling or Settling(session, observed)
             if not _wait_for_rules(runbook, failed, observed, settling, starting):
-                break
+                return planned
 
-        observed = _observe(session, runbook, starting, planned.observed, fully=with_full_timeout)
+        observed = _observe(session, runbook, starting, planned.observed, with_full_timeout=with_full_timeout)
         next_plan = _next_plan(session, runbook, observed, planned, replaced)
-        if next_plan is None:
-            break
+        if next_plan is None:  # the time has run out
+            return planned
         planned = next_plan
     return planned
 
@@ -481,7 +494,7 @@ def _failed_rules(plan: Plan) -> list[Finding]:
     return [item for item in plan.findings if item.verdict.refuses]
 
 
-def _has_waited_for_all(session: Session, observed: Observation) -> bool:
+def _took_full_timeout(session: Session, observed: Observation) -> bool:
     """Return whether a poll took the full timeout unasked, as it does if no node of raft_engine answers."""
     return not observed.statuses and session.settings.engine is not Engine.ETCD
 
@@ -502,7 +515,7 @@ def _wait_for_rules(
 
 
 def _observe(
-    session: Session, runbook: Runbook, starting: Starting, previous: Observation | None, *, fully: bool
+    session: Session, runbook: Runbook, starting: Starting, previous: Observation | None, *, with_full_timeout: bool
 ) -> Observation:
     """Poll all nodes. If none answers, a runbook that awaits starting nodes polls again while `starting` has time.
 
@@ -511,12 +524,12 @@ def _observe(
     Raises:
         CtlError: No node answers, and the runbook needs a node that answers.
     """
-    slow = ALL_NODES if fully else ()
+    full_timeout_for = ALL_NODES if with_full_timeout else ()
     while True:
         try:
             if runbook.needs_nodes:
-                return session.observe(full_timeout_for=slow, last=previous)
-            return session.unless_cut_short(session.client.observe(full_timeout_for=slow), previous)
+                return session.observe(full_timeout_for=full_timeout_for, last=previous)
+            return session.unless_cut_short(session.client.observe(full_timeout_for=full_timeout_for), previous)
         except CtlError as error:
             may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
             if not may_start or not starting.again():
@@ -557,8 +570,8 @@ def _planning_error(session: Session, runbook: Runbook, observed: Observation, e
     """Return an error that planning raised, extended by the unfinished runs that may be its cause."""
     run = current_run(session, observed)
     is_in_the_way = run is not None and not run.running and run.command != str(runbook.command)
-    advice = _to_finish(run) if is_in_the_way else NO_ADVICE
-    return naming_unfinished(error, open_runs(session, observed), advice)
+    advice = _advice_to_finish(run) if is_in_the_way else NO_ADVICE
+    return name_unfinished_run(error, open_runs(session, observed), advice)
 
 
 def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
@@ -646,10 +659,10 @@ def _execute(run: Run, journal: Journal, lock: ClusterLock) -> None:
         signals.ignore_all()
         run.remember("done")
         run.write("run_ended", outcome="done", exit_code=0, receipt=run.runbook.receipt(run))
-    _finish(run.session, run.runbook, journal)
+    _deliver_receipt(run.session, run.runbook, journal)
 
 
-def _finish(session: Session, runbook: Runbook, journal: Journal, *, is_new: bool = True) -> None:
+def _deliver_receipt(session: Session, runbook: Runbook, journal: Journal, *, is_new: bool = True) -> None:
     """Write and show the receipt of a finished run. `is_new` is false if an earlier command finished the run."""
     data = receipt_of(journal)
     try:
@@ -682,7 +695,7 @@ def _releasing(run: Run, journal: Journal, lock: ClusterLock) -> Iterator[None]:
     except CtlError as error:
         run.output.note(f"journal: {journal.path}")
         if error.code == "needs_attention":
-            lock.leave()
+            lock.expire_keeping_progress()
         else:
             run.remember(error.code)
             lock.release()
@@ -702,7 +715,7 @@ def resume(session: Session, run_id: str) -> None:
             was finished.
     """
     with reporting(session):
-        _go_on(session, run_id, undo=False)
+        _continue_run(session, run_id, is_abort=False)
 
 
 def abort(session: Session, run_id: str) -> None:
@@ -712,7 +725,7 @@ def abort(session: Session, run_id: str) -> None:
         CtlError: As for `resume`; `needs_attention` if an undo is not possible.
     """
     with reporting(session):
-        _go_on(session, run_id, undo=True)
+        _continue_run(session, run_id, is_abort=True)
 
 
 def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | None = None) -> None:
@@ -721,7 +734,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     Raises:
         CtlError: The run would be refused now.
     """
-    _check_receipt(file)
+    _require_matching_receipt(file)
     if file.outcome not in RESUMABLE:
         _check_ended_as_asked(file, undo=undo)
     runbook = typed or runbook_of(file.began)
@@ -775,27 +788,29 @@ def _show_rehearsal(run: Run, file: RunFile, plan: Plan) -> None:
     show_plan(run.session, run.runbook, plan, fields)
 
 
-def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None = None) -> None:
-    """Resume or abort a run.
+def _attach_to_run(session: Session, run_id: str) -> None:
+    """Make the session work on an existing run: lift the command's deadline, and name the run in its changes."""
+    session.deadline.lift()
+    session.changes.check_with = Command("runs show", run_id)
+    session.changes.run = run_id
+
+
+def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbook | None = None) -> None:
+    """Resume or abort a run in its own journal.
 
     `typed` is the runbook if the run's own command was typed again. That command then needs its usual
     confirmation.
     """
-    session.deadline.lift()
-    session.changes.check_with = Command("runs show", run_id)
-    session.changes.run = run_id
-    if typed is not None and session.flags.dry_run:
-        rehearse(session, find_run(run_id), undo=False, typed=typed)
-        return
+    _attach_to_run(session, run_id)
     journal, file = Journal.reopen(run_id)
     session.changes.reason = session.flags.reason or file.began.reason or ""
     with closing(journal):
         runbook = typed or runbook_of(file.began)
-        _check_receipt(file)
+        _require_matching_receipt(file)
         lock_type = _lock_type(runbook, file.progress.facts, Observation(nodes=()))
         if file.outcome not in RESUMABLE:  # the run has ended, but may have died before it released its lock
-            lock_type(session.client, journal.run_id, runbook.name).release_leftover()
-            _report_ended(session, runbook, journal, file, undo=undo)
+            lock_type(session.client, journal.run_id, runbook.name).release_for_dead_process()
+            _report_ended(session, runbook, journal, file, undo=is_abort)
             return
 
         observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
@@ -806,29 +821,41 @@ def _go_on(session: Session, run_id: str, *, undo: bool, typed: Runbook | None =
         _check_steps(run, file)
         if (ending := _ending_elsewhere(run, observed)) is not None:
             journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
-            lock.release_leftover()
-            _report_ended(session, runbook, journal, find_run(run_id), undo=undo)
+            lock.release_for_dead_process()
+            _report_ended(session, runbook, journal, find_run(run_id), undo=is_abort)
             return
 
-        goes_back = undo or progress.undoing
-        plan = rest_of(run, _what(runbook, file, undo=goes_back), _tier(file), undo=goes_back)
-        _check_role(session, runbook, observed, plan.what)
-        announce_plan(session, plan)
-        _check_rest(run, plan)
-        if typed is not None:
-            session.confirm(plan.tier, plan.what, plan.cluster)
-        if not goes_back:
-            _try_tools(run)
+        goes_back = is_abort or progress.undoing
+        _approve_rest(run, file, observed, goes_back=goes_back, needs_confirmation=typed is not None)
 
         # The lock is taken with the run's progress in it. Only its holder may record that the run continues.
         run.show_progress()
         lock.take(force="no-lock" in session.flags.override, resuming=True)
         run.write("run_resumed", operator=operator_and_host(), version=__version__, undo=goes_back)
         _record_takeover(run)
-        if goes_back:
-            _undo(run, lock, journal, why=None if undo else _why_undone(file))
+        if is_abort:
+            _abort_as_requested(run, journal, lock)
+        elif goes_back:
+            _finish_rollback(run, journal, lock, why=_why_undone(file))
         else:
             _execute(run, journal, lock)
+
+
+def _approve_rest(run: Run, file: RunFile, observed: Observation, *, goes_back: bool, needs_confirmation: bool) -> None:
+    """Announce the remaining steps of a run, and check that they may begin.
+
+    Raises:
+        CtlError: The caller lacks the role or does not confirm, a rule fails, or a tool does not work.
+    """
+    session = run.session
+    plan = rest_of(run, _what(run.runbook, file, undo=goes_back), _tier(file), undo=goes_back)
+    _check_role(session, run.runbook, observed, plan.what)
+    announce_plan(session, plan)
+    _check_rest(run, plan)
+    if needs_confirmation:
+        session.confirm(plan.tier, plan.what, plan.cluster)
+    if not goes_back:
+        _try_tools(run)
 
 
 def _overrides(session: Session, file: RunFile) -> list[str]:
@@ -873,7 +900,7 @@ def _report_ended(session: Session, runbook: Runbook, journal: Journal, file: Ru
         _show_undone(session, journal, message, changed=False)
     elif file.outcome == "done":
         session.output.note(f"run {file.run_id} has already finished, with this result:")
-        _finish(session, runbook, journal, is_new=False)
+        _deliver_receipt(session, runbook, journal, is_new=False)
     else:
         _show_unchanged(session, runbook, file.began.cluster, file.run_id, str(file.records[-1].get("message")))
 
@@ -902,7 +929,7 @@ def _already_ended(file: RunFile) -> CtlError:
     return CtlError("refused", f"run {file.run_id} has already ended ({file.outcome})", hint=hint, rule_ids=["run-open"])
 
 
-def _check_receipt(file: RunFile) -> None:
+def _require_matching_receipt(file: RunFile) -> None:
     """Check that the receipt, if any, matches the journal. A receipt is written last, so its journal must be complete.
 
     Raises:
@@ -962,19 +989,24 @@ def _why_undone(file: RunFile) -> str:
     return next(str(record["why"]) for record in reversed(file.records) if record["event"] == "undoing")
 
 
-def _undo(run: Run, lock: ClusterLock, journal: Journal, *, why: str | None) -> None:
-    """Roll a run back.
+def _finish_rollback(run: Run, journal: Journal, lock: ClusterLock, *, why: str) -> None:
+    """Finish a rollback that began earlier for the reason `why`.
 
-    If `why` is None, the operator asked for the rollback, so a complete rollback is a success. Otherwise `why`
-    is the failure that began the rollback earlier, and an error is raised even after a complete rollback.
+    Raises:
+        CtlError: Always, because the run has not reached its goal. The code is `undone` after a complete rollback.
     """
     with _releasing(run, journal, lock):
         signals.ignore_all()
-        if why is not None:
-            ended = run.back("finished the rollback of a run that had failed", CtlError("aborted", why))
-            if ended.code == "undone":
-                ended.add_hint("to start again", run.runbook.command)
-            raise ended
+        ended = run.back("finished the rollback of a run that had failed", CtlError("aborted", why))
+        if ended.code == "undone":
+            ended.add_hint("to start again", run.runbook.command)
+        raise ended
+
+
+def _abort_as_requested(run: Run, journal: Journal, lock: ClusterLock) -> None:
+    """Roll a run back because the operator has asked for it. A complete rollback is then a success."""
+    with _releasing(run, journal, lock):
+        signals.ignore_all()
         ended = run.back("the run was aborted", CtlError("aborted", AS_REQUESTED))
         if ended.code != "undone":
             raise ended

@@ -28,7 +28,7 @@ _WORD: Final = re.compile(
     re.DOTALL | re.VERBOSE,
 )
 """Matches one word of a command, together with its quotes and backslashes."""
-_OPERATOR: Final = re.compile(
+_POSSIBLE_OPERATOR: Final = re.compile(
     r"""
       &&? | \|\|? | \|& | ;;?    # what separates two commands
     | [()]                       # a subshell
@@ -37,8 +37,8 @@ _OPERATOR: Final = re.compile(
     """,
     re.DOTALL | re.VERBOSE,
 )
-"""Matches a word that a shell would not pass to the program."""
-_NO_ARGUMENT: Final = re.compile(
+"""Matches a word that a shell would not pass to the program. Such a word gets a warning."""
+_CERTAIN_OPERATOR: Final = re.compile(
     r"""
       && | \|\| | \|&    # what separates two commands
     | &>.*               # a redirection of both outputs
@@ -47,15 +47,15 @@ _NO_ARGUMENT: Final = re.compile(
     """,
     re.VERBOSE,
 )
-"""Operators that no program takes as an argument."""
+"""Operators that no program takes as an argument. A command with such a word is refused."""
 _BARE_REDIRECTION: Final = re.compile(r"\d*(?:<|>>?)")
 """Matches `<`, `>`, `2>>` and the like, whose file is the next word."""
 _EXPANSION: Final = re.compile(r"\$[A-Za-z_{(]|`")
 """Matches the start of a variable, or of a command whose output a shell would insert."""
 _SINGLE_QUOTED: Final = re.compile(r"'[^']*'")
-_WITH_SHELL: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish"})
+_SHELL_PROGRAMS: Final = frozenset({"ssh", "sh", "bash", "dash", "zsh", "ksh", "fish"})
 """Programs that pass their arguments to a shell, which then expands the arguments."""
-JOINS_WORDS: Final = frozenset({"ssh", "autossh", "pdsh", "clush"})
+REMOTE_SHELL_PROGRAMS: Final = frozenset({"ssh", "autossh", "pdsh", "clush"})
 """Programs that send all following words, including operators, to the shell of another machine."""
 _DOUBLED: Final = re.compile(r"\{\{-?\s*(\.[^{}]*|[A-Za-z][A-Za-z0-9_-]*)\s*-?\}\}")
 """A name in doubled braces, as in a Go template: `{{.State}}` or `{{ node }}`."""
@@ -89,7 +89,7 @@ def _needs_shell(word: str, following: str) -> bool:
         return True
     if _BARE_REDIRECTION.fullmatch(word) and following.startswith(("/", "~")):
         return True
-    return _NO_ARGUMENT.fullmatch(word) is not None
+    return _CERTAIN_OPERATOR.fullmatch(word) is not None
 
 
 def split_template(template: str, names: Collection[str], kind: str, where: str, *, is_command: bool = True) -> list[str]:
@@ -98,6 +98,7 @@ def split_template(template: str, names: Collection[str], kind: str, where: str,
     Args:
         names: The placeholders that the template may use.
         kind: What the error calls a placeholder.
+        is_command: False for a text that is never run. Only its placeholders are checked.
 
     Raises:
         CtlError: `config` if the template is malformed, needs a shell, or has an unknown placeholder.
@@ -136,8 +137,8 @@ def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[
         names: The known placeholders.
     """
     words = _WORD.findall(template)
-    shell_words = [word for word in _local_words(words) if _OPERATOR.fullmatch(word) or _ends_command(word)]
-    has_shell = any(word.rpartition("/")[2] in _WITH_SHELL for word in words)
+    shell_words = [word for word in _local_words(words) if _POSSIBLE_OPERATOR.fullmatch(word) or _ends_command(word)]
+    has_shell = any(word.rpartition("/")[2] in _SHELL_PROGRAMS for word in words)
     if not has_shell:
         shell_words += [word for word in words if _has_expansion(word)]
     if shell_words:
@@ -145,6 +146,14 @@ def doubts_about(template: str, names: Collection[str], where: str) -> Iterator[
     between_words = _WORD.sub("", template.strip())
     if "\n" in between_words:
         yield f"{where}: all lines are run as one command; if you want that, write it on one line"
+    yield from _doubts_about_braces(template, names, where)
+
+
+def _doubts_about_braces(template: str, names: Collection[str], where: str) -> Iterator[str]:
+    """Yield a warning for each name in doubled braces that may be meant for a Go template or as a placeholder.
+
+    For example, the program gets `{.State}` for `{{.State}}`, so the warning suggests `{{{{.State}}}}`.
+    """
     for doubled in _DOUBLED.finditer(template):
         word = doubled[1].strip()
         if word.startswith(".") or word in names:
@@ -162,7 +171,7 @@ def _has_expansion(word: str) -> bool:
 
 def _local_words(words: list[str]) -> Iterator[str]:
     """Yield the words up to a program that sends the rest to another machine."""
-    return itertools.takewhile(lambda word: word.rpartition("/")[2] not in JOINS_WORDS, words)
+    return itertools.takewhile(lambda word: word.rpartition("/")[2] not in REMOTE_SHELL_PROGRAMS, words)
 
 
 def _ends_command(word: str) -> bool:

@@ -26,14 +26,14 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from raftctl.errors import CtlError
-from raftctl.runbook.shell_syntax import JOINS_WORDS
+from raftctl.runbook.shell_syntax import REMOTE_SHELL_PROGRAMS
 
 _SHELLS: Final = frozenset({"sh", "bash", "dash", "zsh", "ksh"})
 _TAKES_SCRIPT: Final = _SHELLS | {"su", "runuser", "flock"}
 """Programs that pass the argument of `-c` to a shell."""
 _SCRIPT_OPTION: Final = re.compile(r"-[A-Za-z]*c|--command")
 """Matches `--command`, `-c`, or a group of options that ends in `c`, such as `-ec`."""
-_STARTS_SHELL: Final = _SHELLS | JOINS_WORDS | {"fish", "csh", "tcsh", "su", "runuser", "eval"}
+_STARTS_SHELL: Final = _SHELLS | REMOTE_SHELL_PROGRAMS | {"fish", "csh", "tcsh", "su", "runuser", "eval"}
 """Programs and builtins that make a shell read their arguments once more."""
 _ANY_SHELL_STARTER: Final = "|".join(sorted(_STARTS_SHELL))
 _NESTED: Final = re.compile(
@@ -68,9 +68,10 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
         CtlError: `config` if two shells would read a value and interpret it.
     """
     filled = fill(words, values, lambda text: _ParameterQuoter(text, where))
-    # A parameter that is the whole command of `ssh` is a script, so it is not quoted.
-    is_last_word_whole_command = _remote_command(words) == words[-1:]
-    if is_last_word_whole_command and _PLACEHOLDER.fullmatch(words[-1]):
+    # A parameter that is the whole command of `ssh` is a script, so it is not quoted. For `sh -c`,
+    # `_ParameterQuoter._unquoted` does the same.
+    is_remote_command_one_word = len(_remote_command(words)) == 1
+    if is_remote_command_one_word and _PLACEHOLDER.fullmatch(words[-1]):
         filled[-1] = words[-1].format_map(values)
     return filled
 
@@ -113,7 +114,7 @@ def _first_joined_word(words: Sequence[str]) -> int:
     Such a program joins all following words with spaces, so these words must be quoted as one script.
     """
     for at, word in enumerate(words):
-        if word.rpartition("/")[2] in JOINS_WORDS:
+        if word.rpartition("/")[2] in REMOTE_SHELL_PROGRAMS:
             return at + 1
     return len(words)
 
@@ -138,7 +139,8 @@ def _script_of_shell(words: Sequence[str], shell_at: int) -> int | None:
     while at < len(words) and words[at].startswith(("-", "+")):
         letters = "" if words[at].startswith("--") else words[at]
         has_script = has_script or "c" in letters
-        at += 1 + letters.lower().count("o")  # each `o` takes the name of a setting
+        value_count = letters.lower().count("o")  # each `-o` or `-O` takes the name of a setting as a further word
+        at += 1 + value_count
     return at if has_script else None
 
 
@@ -216,7 +218,10 @@ class _ParameterQuoter(_Quoter):
         super().__init__(text)
         self._where = where
         self._is_one_parameter = _PLACEHOLDER.fullmatch(text) is not None
-        """Whether the whole script is one parameter, which then runs as it was given."""
+        """Whether the whole script is one parameter, which then runs as it was given.
+
+        The script of `ssh` includes the host, so `fill_parameters` handles that case.
+        """
 
     def _for_two_shells(self, name: str, value: str) -> str:
         if found := _INTERPRETED.search(value.lstrip("-")):

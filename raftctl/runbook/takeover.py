@@ -41,24 +41,26 @@ from raftctl.errors import ignoring
 from raftctl.output.prompt import Tier
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.journal import RunFile, has_journal
-from raftctl.runbook.lock import HeldLock, visible_lock
+from raftctl.runbook.lock import StoredLock, visible_lock
 from raftctl.runbook.plans import sentences, steps_left
 from raftctl.runbook.state import State, shared, state_of
 from raftctl.session import Session
 from raftctl.text import printable
 
-_OF_A_CHANGED_MEMBER: Final = frozenset({"node_not_found", "refused"})
+_CHANGED_MEMBER_ERRORS: Final = frozenset({"node_not_found", "refused"})
 """The errors that planning raises for a member that a run has removed, or has added but not started."""
+_NO_TARGET: Final = 0
+"""The target of the rule `no-lock` if the rule is not about one node. No node has this id."""
 _TAKEN_OVER_MAX: Final = 10
 """A run records at most this many ids of the runs that it replaces."""
 _NEED_A_QUORUM: Final = frozenset({"one-leader", "config-settled", "others-healthy", "snapshot-or-log"})
 """Rules that cannot hold without a quorum. They are dropped if only the earlier run's nodes are missing."""
 
 
-class Takeover(msgspec.Struct, frozen=True):
+class EarlierRun(msgspec.Struct, frozen=True):
     """The lock of an earlier run, and the progress with which the new run begins."""
 
-    lock: HeldLock
+    lock: StoredLock
     progress: RunProgress
 
     @property
@@ -79,7 +81,7 @@ class Planned(NamedTuple):
 
     observed: Observation
     plan: Plan
-    earlier: Takeover | None
+    earlier: EarlierRun | None
     took_over: list[str]
 
 
@@ -91,57 +93,63 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, dead: Se
     """
     held = visible_lock(session, observed)
     if held is None:
-        return Planned(observed, _fresh_plan(session, runbook, observed, None), None, _taken_over(dead, None))
+        plan = _fresh_plan(session, runbook, observed, blocker=None)
+        return Planned(observed, plan, earlier=None, took_over=_replaced_ids(dead, replaced=None))
 
-    dead_run = next((file for file in dead if file.run_id == held.holder.run), None)
-    blocker = _blocker(observed, held, dead_run)
-    replaced = _replaced_run(runbook, observed, held, dead_run)
-    took_over = _taken_over(dead, replaced)
-    earlier = _to_continue(session, runbook, observed, replaced)
-    if earlier is None:  # there is no progress to keep
-        return Planned(observed, _fresh_plan(session, runbook, observed, blocker), None, took_over)
+    dead_journal = next((journal for journal in dead if journal.run_id == held.holder.run), None)
+    blocker = _blocker(observed, held, dead_journal)
 
-    # An earlier run could be continued. But a start from the first step is preferred if its rules hold.
-    fresh = None
-    with ignoring(*_OF_A_CHANGED_MEMBER):
-        fresh = _fresh_plan(session, runbook, observed, blocker)
+    # The new run may replace the run in the lock. If it does, it may also be able to keep that run's progress.
+    replaced = _replaced_run(runbook, observed, held, dead_journal)
+    replaced_ids = _replaced_ids(dead, replaced)
+    resumable = _resumable_run(session, runbook, observed, replaced)
+    if resumable is None:
+        plan = _fresh_plan(session, runbook, observed, blocker)
+        return Planned(observed, plan, earlier=None, took_over=replaced_ids)
+
+    # Even so, a start from the first step is preferred if its rules hold.
+    fresh = _fresh_plan_if_possible(session, runbook, observed, blocker)
     if fresh is not None and _may_start_anew(session, runbook, fresh):
-        return Planned(observed, fresh, None, took_over)
+        return Planned(observed, fresh, earlier=None, took_over=replaced_ids)
 
-    lock_rule = no_lock(observed, 0, blocker)
-    if dead_run is None and not observed.quorum.reached:
+    lock_rule = no_lock(observed, _NO_TARGET, blocker)
+    holder_may_be_alive = dead_journal is None and not observed.quorum.reached
+    if holder_may_be_alive:
         lock_rule = _perhaps_in_progress(lock_rule, held)
-    plan = _finishing_plan(session, runbook, observed, earlier, fresh, lock_rule)
-    return Planned(observed, plan, earlier, took_over)
+    plan = _finishing_plan(session, runbook, observed, resumable, fresh, lock_rule)
+    return Planned(observed, plan, earlier=resumable, took_over=replaced_ids)
 
 
-def _blocker(observed: Observation, held: HeldLock, dead_run: RunFile | None) -> LockHolder | None:
-    """Return the lock's holder if it is known to block a new run. `dead_run` is as for `_replaced_run`."""
-    if dead_run is not None:
+def _blocker(observed: Observation, held: StoredLock, dead_journal: RunFile | None) -> LockHolder | None:
+    """Return the lock's holder if it is known to block a new run."""
+    if dead_journal is not None:  # the holder has died on this machine
         return None
     if not observed.quorum.reached:  # no run can renew its lock, so the expiry time says nothing
         return None
     return held.blocking(observed.cluster_id)
 
 
-def _replaced_run(runbook: Runbook, observed: Observation, held: HeldLock, dead_run: RunFile | None) -> Takeover | None:
+def _replaced_run(
+    runbook: Runbook, observed: Observation, held: StoredLock, dead_journal: RunFile | None
+) -> EarlierRun | None:
     """Return the run in the lock if the new run replaces it.
 
-    `dead_run` is its journal, if the run has died on this machine. The progress then comes from that journal. It
+    `dead_journal` is its journal, if the run has died on this machine. The progress then comes from that journal. It
     comes from the lock only if this machine has no journal of the run.
     """
     stage = held.holder.stage
     if stage is None or stage.cluster_id != observed.cluster_id or stage.goal not in runbook.goals:
         return None
-    if dead_run is not None:
-        return Takeover(held, dead_run.progress)
-    if has_journal(held.holder.run):
+    if dead_journal is not None:
+        return EarlierRun(held, dead_journal.progress)
+    if has_journal(held.holder.run):  # a journal outranks the lock, and this one is not that of a dead, unfinished run
         return None
-    # Commands are never taken from the lock, where they could only be forged.
-    return Takeover(held, shared(stage.progress))
+    # Any client can write the lock. `shared` drops the facts that never leave their machine, such as the command of a
+    # process, because in the lock they could only be forged.
+    return EarlierRun(held, shared(stage.progress))
 
 
-def _taken_over(dead: Sequence[RunFile], replaced: Takeover | None) -> list[str]:
+def _replaced_ids(dead: Sequence[RunFile], replaced: EarlierRun | None) -> list[str]:
     """Return the ids of the runs that the new run replaces, and of the runs that those had replaced."""
     runs = [(file.run_id, file.progress) for file in dead]
     if replaced is not None:
@@ -152,12 +160,14 @@ def _taken_over(dead: Sequence[RunFile], replaced: Takeover | None) -> list[str]
     return list(dict.fromkeys(ids))[-_TAKEN_OVER_MAX:]
 
 
-def _to_continue(session: Session, runbook: Runbook, observed: Observation, replaced: Takeover | None) -> Takeover | None:
+def _resumable_run(
+    session: Session, runbook: Runbook, observed: Observation, replaced: EarlierRun | None
+) -> EarlierRun | None:
     """Return the replaced run with the progress that the new run could keep, or None if the new run must start anew."""
     if replaced is None or replaced.stage.goal != runbook.goal:
         return None
     progress = runbook.inherit(session, observed, replaced.progress)
-    return None if progress is None else Takeover(replaced.lock, progress)
+    return None if progress is None else EarlierRun(replaced.lock, progress)
 
 
 def _fresh_plan(session: Session, runbook: Runbook, observed: Observation, blocker: LockHolder | None) -> Plan:
@@ -167,23 +177,32 @@ def _fresh_plan(session: Session, runbook: Runbook, observed: Observation, block
     return msgspec.structs.replace(plan, findings=findings, node=plan.node or runbook.node)
 
 
+def _fresh_plan_if_possible(
+    session: Session, runbook: Runbook, observed: Observation, blocker: LockHolder | None
+) -> Plan | None:
+    """Return the plan that starts from the first step, or None if the earlier run's change of a member rules one out."""
+    with ignoring(*_CHANGED_MEMBER_ERRORS):
+        return _fresh_plan(session, runbook, observed, blocker)
+    return None
+
+
 def _may_start_anew(session: Session, runbook: Runbook, fresh: Plan) -> bool:
     """Return whether to start from the first step although an earlier run could be continued."""
     if runbook.rebuilds and session.flags.is_fix:
         return False  # that would be one more attempt, and `doctor --fix` limits them
     if any(item.rule == "no-lock" and item.verdict is Verdict.OVERRIDDEN for item in fresh.findings):
-        return False
+        return False  # the rule has found signs of an unfinished run, and an override does not remove them
     return not any(item.verdict.refuses for item in fresh.findings)
 
 
-def _perhaps_in_progress(lock_rule: Finding, held: HeldLock) -> Finding:
+def _perhaps_in_progress(lock_rule: Finding, held: StoredLock) -> Finding:
     why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"
     hint = "if the run's process is gone, add --override no-lock"
     return unknown(lock_rule.rule, why, lock_rule.threshold, hint=hint, overridable=True)
 
 
 def _finishing_plan(
-    session: Session, runbook: Runbook, observed: Observation, earlier: Takeover, fresh: Plan | None, lock_rule: Finding
+    session: Session, runbook: Runbook, observed: Observation, earlier: EarlierRun, fresh: Plan | None, lock_rule: Finding
 ) -> Plan:
     """Return the plan of the steps that the earlier run has left.
 
@@ -196,7 +215,7 @@ def _finishing_plan(
     broken = {lock_rule.rule, *_rules_broken_by(earlier, runbook, observed)}
     kept = [] if fresh is None else [item for item in fresh.findings if item.rule not in broken]
     remaining = steps_left(Run(session, runbook, progress), undo=progress.undoing)
-    findings = [*kept, *_same_driver(runbook, observed, stage, remaining), lock_rule]
+    findings = [*kept, *_changed_driver_findings(runbook, observed, stage, remaining), lock_rule]
     rules = {item.rule for item in findings}
     overrides = [rule for rule in session.flags.override if rule in rules]
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
@@ -211,7 +230,7 @@ def _finishing_plan(
     )
 
 
-def _rules_broken_by(earlier: Takeover, runbook: Runbook, observed: Observation) -> set[str]:
+def _rules_broken_by(earlier: EarlierRun, runbook: Runbook, observed: Observation) -> set[str]:
     """Return the rules that cannot hold because of the earlier run's own steps."""
     broken = set(runbook.broken_rules(observed, earlier.progress))
     if not observed.quorum.reached and _lacks_only_nodes_of(earlier.stage, observed):
@@ -224,7 +243,9 @@ def _lacks_only_nodes_of(stage: Stage, observed: Observation) -> bool:
     return observed.absences.keys() <= set(stage.nodes)
 
 
-def _same_driver(runbook: Runbook, observed: Observation, stage: Stage, remaining: Sequence[Step]) -> list[Finding]:
+def _changed_driver_findings(
+    runbook: Runbook, observed: Observation, stage: Stage, remaining: Sequence[Step]
+) -> list[Finding]:
     """Return a finding if a remaining step has a different driver than in the earlier run.
 
     The finding is a refusal if the new driver cannot continue from the node's state. Otherwise it is a
@@ -273,6 +294,9 @@ def _why_driver_cannot_continue(step: Step, earlier_driver: str, status: NodeSta
 def _with_driver(runbook: Runbook, stage: Stage, node: int, driver: str) -> Advice:
     """Return the command that finishes a run with the run's own driver, whichever driver the context has."""
     command = command_of(stage.command)
-    if isinstance(command, Command) and (runbook.node is not None or command.options.get("driver") == driver):
-        return Advice("finish it", command.with_options(driver=driver))
+    if isinstance(command, Command):
+        # `--driver` applies to every node, so it fits only a run on one node, or a run that was given that option.
+        option_is_enough = runbook.node is not None or command.options.get("driver") == driver
+        if option_is_enough:
+            return Advice("finish it", command.with_options(driver=driver))
     return Advice(f"set the driver of node {node} to {driver} in the context, then finish the run", command)

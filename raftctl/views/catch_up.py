@@ -14,12 +14,12 @@ _INSTALLED: Final = 0.9
 """The fractions of the progress bar at which the phases of a catch-up end, as on the status page."""
 
 
-def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: int = 1) -> None:
+def show_catch_up(bar: ProgressBar, observed: Observation, target: int, required_index: int = 1) -> None:
     """Show the present phase: snapshot transfer, installation of the snapshot, or log entries.
 
     Args:
-        until: The index of an entry that the node must apply. The bar ends there if the leader's log is shorter,
-            or if there is no leader. The `until` of `ProgressBar.update`, in contrast, is a fraction of the bar.
+        required_index: The index of an entry that the node must apply. The bar ends there if the leader's log is
+            shorter, or if there is no leader.
     """
     status = observed.status(target)
     replication = observed.replication(target)
@@ -30,6 +30,6 @@ def show_catch_up(bar: ProgressBar, observed: Observation, target: int, until: i
         bar.update(replication.snapshot_sent_bytes, replication.snapshot_size_bytes, "bytes sent", until=_SENT)
     elif replication is not None and replication.state == Flow.REPLICATE:
         applied = index_of(status.applied) if status is not None else 0
-        log_end = index_of(observed.leader.last_log) if observed.leader is not None else until
+        log_end = index_of(observed.leader.last_log) if observed.leader is not None else required_index
         replicated = index_of(replication.matching)
-        bar.update(min(replicated, applied), max(log_end, until), "entries applied")
+        bar.update(min(replicated, applied), max(log_end, required_index), "entries applied")

@@ -52,7 +52,8 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
 
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
     is_local = len(set(hosts)) <= 1 and all(map(is_loopback, hosts))
-    if not (wide or observed.is_etcd or is_local):
+    shows_hosts = not (wide or observed.is_etcd or is_local)
+    if shows_hosts:
         add_column(Column("HOST", spare=2), hosts)
 
     versions = [printable(node.status.application) if node.status else "" for node in observed.nodes]
@@ -64,9 +65,9 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
     add_column(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
 
     if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
-        columns.extend(Column(title, right=True) for title in ("SYNC", "RTT", "DATA", "LOG", "FREE"))
-        for row, node in zip(rows, observed.nodes, strict=True):
-            row += [*_durations(observed, node), *_sizes(node.status)]
+        cells_by_node = [[*_durations(observed, node), *_sizes(node.status)] for node in observed.nodes]
+        for position, title in enumerate(("SYNC", "RTT", "DATA", "LOG", "FREE")):
+            add_column(Column(title, right=True), [cells[position] for cells in cells_by_node])
     return Table(columns, rows)
 
 
@@ -116,7 +117,7 @@ def _sizes(status: NodeStatus | None) -> list[str]:
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
     row: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    row += _positions(status) if status is not None else ["-"] * 6  # TERM, and the five positions before LAG
+    row += _positions(status) if status is not None else ["-"] * len(_POSITIONS)  # with TERM, but without LAG
     row.append(_lag(observed, node))
     if wide:
         replication = _replication_to(observed, node)
@@ -276,8 +277,9 @@ def _tolerance(quorum: Quorum) -> str:
     not_asked = f"{quorum.unknown} not polled in time"
     if quorum.is_lost:
         return f"{quorum.needed} needed. NO QUORUM: writes are impossible"
-    if quorum.heard and quorum.takes_writes:
-        return f"writes work: the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
+    heard_only_by_leader = quorum.heard
+    if heard_only_by_leader and quorum.takes_writes:
+        return f"writes work: the leader reaches {counted(heard_only_by_leader, 'voter')} that this machine cannot"
     if not quorum.reached:
         return f"{not_asked}, so it is unknown whether writes are possible"
     return tolerates(quorum.tolerance) + (f" ({not_asked})" if quorum.unknown else "")
@@ -365,7 +367,7 @@ def _with_advice(node: NodeReport) -> Mapping[str, object] | None:
     return {**raw, "alarms": alarms}
 
 
-def node_names(observed: Observation) -> list[int]:
+def node_ids(observed: Observation) -> list[int]:
     return [node.node_id for node in observed.nodes if node.node_id is not None]
 
 

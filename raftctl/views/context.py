@@ -15,13 +15,15 @@ _IN_TABLE: Final = frozenset({"member", "driver"})
 def context_view(data: Mapping[str, Any]) -> list[Table | str]:
     """Return the text for the JSON data of a context. Settings that are not set are left out."""
     settings = {key: value for key, value in data.items() if key != "nodes"}
-    view: list[Table | str] = [*_lines(settings | {"endpoints": ", ".join(data["endpoints"])})]
+    settings["endpoints"] = ", ".join(data["endpoints"])
+    view: list[Table | str] = [*_lines(settings)]
     nodes = dict(sorted(data["nodes"].items(), key=lambda item: int(item[0])))
     if nodes:
         view += ["", _table(nodes)]
     for node_id, node in nodes.items():
-        if more := _lines({key: value for key, value in node.items() if key not in _IN_TABLE}, indent="  "):
-            view += ["", f"node {node_id}:", *more]
+        not_in_table = {key: value for key, value in node.items() if key not in _IN_TABLE}
+        if lines := _lines(not_in_table, indent="  "):
+            view += ["", f"node {node_id}:", *lines]
     return view
 
 

@@ -34,11 +34,16 @@ _ERASE_BELOW: Final = "\x1b[J"
 _TITLES: Final = ("NODE", "ROLE", "STATE", "TERM", "APPLIED", "/S", "LAG", "CONTACT")
 _NARROW: Final = 72
 """A terminal that is narrower than this shows only numbers."""
-
+_SPARE_WIDTH_FOR_NOTE: Final = 8
+"""The title NOTE is shown only if more columns than this are left beside the numbers."""
+_SPARE_WIDTH_FOR_HISTORY: Final = 20
+"""LAG OVER TIME is shown only if more columns than this are left beside the numbers."""
+_HISTORY_WIDTH_MAX: Final = 30
 
 _FULL_RATE: Final = 10.0
+"""The smallest rate that fills a bar."""
 _FULL_LAG: Final = 100.0
-"""The smallest values that fill a bar, so that a lag of one entry is not conspicuous."""
+"""The smallest lag that fills a bar, so that a lag of one entry is not conspicuous."""
 
 _QUIT: Final = "q: quit"
 _NOTE_INDENT: Final = " " * 6
@@ -110,7 +115,7 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
     history_width = _history_width(width, spare_width)
     if history_width:
         head += "  " + "LAG OVER TIME".ljust(history_width)
-    if spare_width > 8:
+    if spare_width > _SPARE_WIDTH_FOR_NOTE:
         head += "  NOTE"
 
     table_lines: list[Line] = [(head, Tone.STRONG)]
@@ -126,9 +131,9 @@ def _table(sample: Sample, sampler: Sampler, width: int, *, unicode: bool) -> li
 
 def _history_width(width: int, spare_width: int) -> int:
     """Return the width of the column LAG OVER TIME, or 0 to leave it out. It takes at most half of the spare width."""
-    if width < _NARROW or spare_width <= 20:
+    if width < _NARROW or spare_width <= _SPARE_WIDTH_FOR_HISTORY:
         return 0
-    return min(30, spare_width // 2)
+    return min(_HISTORY_WIDTH_MAX, spare_width // 2)
 
 
 def _with_note(row: str, note: str, width: int) -> list[str]:
@@ -168,12 +173,12 @@ class Screen:
 
     def __init__(self, *, color: bool) -> None:
         self._color = color
-        self._on_sigterm: Any = None
+        self._previous_sigterm_handler: Any = None
         self._terminal_settings: list[Any] | None = None
         """The terminal settings to restore; None if standard input is not a terminal."""
 
     def __enter__(self) -> Self:
-        self._on_sigterm = signal.signal(signal.SIGTERM, signals.interrupt)
+        self._previous_sigterm_handler = signal.signal(signal.SIGTERM, signals.interrupt)
         sys.stdout.write(_ENTER)
         sys.stdout.flush()
         with contextlib.suppress(OSError, ValueError, termios.error):
@@ -186,7 +191,7 @@ class Screen:
             termios.tcsetattr(sys.stdin.fileno(), termios.TCSAFLUSH, self._terminal_settings)
         sys.stdout.write(_LEAVE)
         sys.stdout.flush()
-        signal.signal(signal.SIGTERM, self._on_sigterm)
+        signal.signal(signal.SIGTERM, self._previous_sigterm_handler)
 
     def wait(self, seconds: float) -> bool:
         """Wait for the next sample; return whether `q` was typed."""

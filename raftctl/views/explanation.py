@@ -61,7 +61,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     changed: bool
 
 
-_ANSWERED = {
+_CONFIRMATION_OF_TIER = {
     "mild": "no confirmation",
     "moderate": "asks for confirmation, or needs --yes",
     "severe": "asks for the cluster's name, or needs --yes --confirm",
@@ -74,7 +74,7 @@ def explained(explanation: Explanation) -> list[Part]:
     tier = explanation.tier
     view: list[Part] = [
         Cell(f"{explanation.what[:1].upper()}{explanation.what[1:]}", Tone.STRONG),
-        Cell(f"danger: {tier} ({_ANSWERED[tier]})", _TONES[tier]),
+        Cell(f"danger: {tier} ({_CONFIRMATION_OF_TIER[tier]})", _TONES[tier]),
         "",
         *(Labelled("  ", line) for line in explanation.effect),
         "",
@@ -99,14 +99,14 @@ def _quorum_table(cases: Sequence[Case]) -> Table:
 
 
 def _quorum_row(case: Case) -> list[Cell | str]:
-    number = case.count
-    if not number.voters:
+    count = case.count
+    if not count.voters:
         then = Cell("no voters", Tone.BAD)
-    elif number.failure_tolerance < 0:
-        then = Cell(f"WRITES STOP: {-number.failure_tolerance} too few up", Tone.BAD)
+    elif count.failure_tolerance < 0:
+        then = Cell(f"WRITES STOP: {-count.failure_tolerance} too few up", Tone.BAD)
     else:
-        then = Cell(tolerates(number.failure_tolerance), Tone.GOOD if number.failure_tolerance else Tone.WARN)
-    return [case.when, str(number.voters), str(number.needed), str(number.up), then]
+        then = Cell(tolerates(count.failure_tolerance), Tone.GOOD if count.failure_tolerance else Tone.WARN)
+    return [case.when, str(count.voters), str(count.needed), str(count.up), then]
 
 
 def _elections_table(elections: Sequence[Elections]) -> Table:
@@ -122,5 +122,6 @@ def _elections_table(elections: Sequence[Elections]) -> Table:
 def _line_of_data(one: DataToSend) -> str:
     size = f"at least {human_bytes(one.bytes_min)}" if one.bytes_min is not None else ""
     entries = f"{one.entries} entries" if one.entries is not None else ""
-    amount = " and ".join(part for part in (size, entries) if part) or "everything; the amount is unknown without a leader"
+    known_amounts = [part for part in (size, entries) if part]
+    amount = " and ".join(known_amounts) if known_amounts else "everything; the amount is unknown without a leader"
     return f"data to send to node {one.to}: {amount} ({printable(one.why)})"

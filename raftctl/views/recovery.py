@@ -39,23 +39,24 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     return [*lines, *_next_steps(choice, written)]
 
 
-def _next_steps(choice: Choice, written: str) -> list[Part]:
+def _next_steps(choice: Choice, plan_file: str) -> list[Part]:
     others = [report for report in choice.survivors if report is not choice.chosen]
     reports = [choice.chosen, *others]
     served_class = next((report.served_class for report in reports if report.served_class), None)
     new_cluster = EngineCommand(
-        "new-cluster", config="node.toml", plan=written, confirm=choice.cluster, state_machine=served_class
+        "new-cluster", config="node.toml", plan=plan_file, confirm=choice.cluster, state_machine=served_class
     )
-    start_commands = Advice(*(_site(choice, report).service("start") for report in reports))
-    has_services = bool(start_commands)  # only a service has a command that starts it
+    sites = [_site(choice, report) for report in reports]
+    start_commands = Advice(*(site.service("start") for site in sites))
+    has_services = any(site.deployment.is_service for site in sites)
     install = Command("cluster apply", package=DIR) if has_services else None
-    follow_plan = Advice(*(_to_follow(choice, report, new_cluster, written) for report in reports))
+    new_cluster_advice = Advice(*(_new_cluster_advice(choice, report, new_cluster, plan_file) for report in reports))
     return [
-        f"The plan is in {written}. Next:",
-        Labelled("  1. ", follow_plan),
+        f"The plan is in {plan_file}. Next:",
+        Labelled("  1. ", new_cluster_advice),
         Labelled("  2. ", Advice("start these nodes", start_commands)),
         Labelled("  3. ", Advice("start an empty node in place of each lost one", install)),
-        Labelled("  4. ", Command("recover finish", written, add=_to_add(choice))),
+        Labelled("  4. ", Command("recover finish", plan_file, add=_to_add(choice))),
     ]
 
 
@@ -70,26 +71,25 @@ def _site(choice: Choice, report: Report) -> Site:
     return Site(report.deployment or guessed, address)
 
 
-def _to_follow(choice: Choice, report: Report, command: Command, plan: str) -> Advice:
-    """Return how a survivor carries out the plan.
-
-    Neither a pod nor the user of a service can read the operator's files, so they get the plan on stdin. For a
-    service whose report names no deployment, as before 0.5.0, the plan is copied to a file of that user instead.
-    """
+def _new_cluster_advice(choice: Choice, report: Report, command: Command, plan_file: str) -> Advice:
+    """Return how a survivor runs `command`, which needs the plan from the operator's `plan_file`."""
     site = _site(choice, report)
     node = f"node {report.node_id}"
-    if site.pod:
-        return Advice(f"{node}, with a copy of {plan} beside kubectl", site.fit(_with_plan_on_stdin(command, plan)))
-    if not site.deployment.is_service:
+    if site.pod:  # a pod cannot read the operator's files
+        return Advice(
+            f"{node}, with a copy of {plan_file} beside kubectl", site.fit(_with_plan_on_stdin(command, plan_file))
+        )
+    if not site.deployment.is_service:  # the command reads the file itself
         return Advice(f"on the machine of {node}", site.fit(command))
-    if report.deployment is not None:
-        return Advice(node, site.fit(_with_plan_on_stdin(command, plan)))
-    copy = site.typed(["sudo", "install", "-o", SERVICE_USER, "/dev/stdin", "/run/raft-plan.json"]).reading(plan)
+    if report.deployment is not None:  # the user of a service cannot read the operator's files either
+        return Advice(node, site.fit(_with_plan_on_stdin(command, plan_file)))
+    # The report names no deployment, so the service is older than 0.5.0. It gets a copy that belongs to its user.
+    copy = site.typed(["sudo", "install", "-o", SERVICE_USER, "/dev/stdin", "/run/raft-plan.json"]).reading(plan_file)
     return Advice(node, copy, "then", site.fit(command.with_options(plan="/run/raft-plan.json")))
 
 
-def _with_plan_on_stdin(command: Command, plan: str) -> Command:
-    return command.with_options(plan="-").reading(plan)
+def _with_plan_on_stdin(command: Command, plan_file: str) -> Command:
+    return command.with_options(plan="-").reading(plan_file)
 
 
 def _to_add(choice: Choice) -> list[str]:
@@ -117,9 +117,9 @@ def _notes(choice: Choice, report: Report) -> Iterator[str]:
         yield f"log differs from entry {choice.forks[report.node_id]} onwards"
     if report.log is not None and not report.log.is_complete:
         yield "its log is damaged after this entry"
-    if not report.has_whole_log:
+    if not report.has_vote_and_log:
         yield "lost entries that it acknowledged"
-    elif not report.keeps_promises:
+    elif not report.is_sound:
         yield "its data is damaged"
 
 

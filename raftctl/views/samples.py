@@ -108,7 +108,8 @@ def _node_sample(observed: Observation, before: Observation | None, passed_s: fl
     status_before = None
     if node is not None:
         replication = observed.replication(node)
-        if replication is None or replication.is_measured:
+        is_lag_unknown = replication is not None and not replication.is_measured  # the leader knows no entry of the node
+        if not is_lag_unknown:
             lag = observed.lag(node)
         if before is not None:
             status_before = before.status(node)

@@ -161,7 +161,7 @@ def test_a_damaged_row_hides_neither_members_nor_the_committed_entry(copy_of, in
         read_report(json.dumps(report).encode(), "") for report in (inspected(spoiled, 14), inspected(copy_of("saved"), 0))
     )
     assert (damaged.committed, damaged.configurations) == (whole.committed, whole.configurations)
-    assert (damaged.has_state, damaged.has_whole_log) == (False, True)
+    assert (damaged.has_state, damaged.has_vote_and_log) == (False, True)
 
 
 def test_the_intact_keys_of_the_only_copy_are_saved_on_request(copy_of, tmp_path, capsys):

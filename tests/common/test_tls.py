@@ -309,7 +309,7 @@ def test_openssl_finds_the_same_certificates_in_a_regular_file(authority, data):
     text = b"".join(data.draw(st.lists(pieces, max_size=5)))
     found = pem.certificates_in(text)
     assert len(found) == text.count(b"BEGIN")
-    if found and pem.is_regular(text):
+    if found and pem.is_readable_by_openssl(text):
         (authority.folder / "drawn").write_bytes(text)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(authority.folder / "drawn")

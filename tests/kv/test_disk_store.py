@@ -31,7 +31,7 @@ from raft_engine.kv.connections import raise_translated
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import REMEMBERED_MAX
-from raft_engine.management.store_reads import fetch
+from raft_engine.management.store_reads import prefetch
 from raft_engine.storage.files import NO_SPACE_ADVICE, Files
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.kv.database_files import execute
@@ -518,7 +518,7 @@ async def test_after_a_slow_read_only_keys_on_the_disk_are_read_in_a_thread(open
     in_thread = []
     monkeypatch.setattr(store, "get", in_thread.append)
     for key in (b"key1", b"new", b"key2"):
-        await fetch(store, key)
+        await prefetch(store, key)
     assert in_thread == [b"key2"]
 
 

@@ -20,7 +20,7 @@ from tests.management.secured import TOKENS, secured
 from tests.messages import mentions
 
 WIPE = {"confirm_node": 1, "confirm_cluster": "demo", "recover_until": {"term": 7, "node_id": 1, "index": 13}}
-CHANGES = [row for row in ENDPOINTS if row.mutates and not row.is_call and row.path != "/v1/new-cluster"]
+CHANGES = [row for row in ENDPOINTS if row.mutates and not row.is_method_call and row.path != "/v1/new-cluster"]
 
 
 def as_admin(**more: str) -> dict[str, str]:
@@ -142,8 +142,8 @@ async def test_a_changed_token_file_is_a_line_with_names_and_without_tokens(node
     before = secured()
     kept = tuple(token for token in before.tokens if token.role is not Role.READ)
     renewed = Token(Role.WRITE, "shop", bytes(32))
-    node.audit.change_access(before, before)
-    node.audit.change_access(before, Security(before.hosts, (*kept, renewed)))
+    node.audit.record_access(before, before)
+    node.audit.record_access(before, Security(before.hosts, (*kept, renewed)))
     await node.audit.close()
     [line] = node.audited
     assert ("access", ["write shop"], ["read read"], []) == tuple(

@@ -14,7 +14,7 @@ from raft_engine.management import admission, revocation
 from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.http import connection, server
-from raft_engine.management.http.fast_path import MORE, FastPath
+from raft_engine.management.http.fast_path import INCOMPLETE, FastPath
 from raft_engine.management.http.parser import ParsingConnection
 from raft_engine.management.routes.calls import routes
 from raft_engine.types.reply import Reply
@@ -127,7 +127,7 @@ def test_a_node_without_a_store_leaves_keys_to_the_parser(node):
 
 
 def test_the_beginning_of_a_call_is_not_whole(lane):
-    assert all(lane.find(call()[:length], 0) is MORE for length in range(12, len(call())))
+    assert all(lane.find(call()[:length], 0) is INCOMPLETE for length in range(12, len(call())))
 
 
 def test_calls_need_only_the_roles_that_the_fast_path_checks():

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.http import connection, fast_path
-from raft_engine.management.http.fast_path import MORE, Request
+from raft_engine.management.http.fast_path import INCOMPLETE, Request
 from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused
@@ -101,7 +101,7 @@ def test_an_escaped_key_is_unescaped(lane):
 
 @pytest.mark.parametrize("length", range(12, len(PUT)))
 def test_the_beginning_of_a_request_is_not_whole(lane, length):
-    assert lane.find(PUT[:length], 0) is MORE
+    assert lane.find(PUT[:length], 0) is INCOMPLETE
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from urllib.parse import unquote_to_bytes
 import httptools
 import pytest
 
-from raft_engine.management.http.fast_path import MORE
+from raft_engine.management.http.fast_path import INCOMPLETE
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import (
     parse_count,
@@ -64,7 +64,7 @@ def test_the_short_way_takes_only_what_the_long_way_reads_the_same(lane):
     def read(data: bytes) -> None:
         nonlocal taken
         found = lane.find(data, 0)
-        if found is None or found is MORE:
+        if found is None or found is INCOMPLETE:
             return
         taken += 1
         parsed = Parsed(data[: found.end])
@@ -86,9 +86,9 @@ def test_a_head_that_comes_in_pieces_is_taken_as_it_is_whole(lane):
     for request in REQUESTS[:4]:
         whole = lane.find(request, 0)
         assert whole is not None
-        assert whole is not MORE
+        assert whole is not INCOMPLETE
         for length in range(len(b"PUT /v1/kv/"), whole.end):
-            assert lane.find(request[:length], 0) is MORE, request[:length]
+            assert lane.find(request[:length], 0) is INCOMPLETE, request[:length]
 
 
 @pytest.mark.parametrize(

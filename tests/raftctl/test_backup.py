@@ -20,7 +20,7 @@ from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.storage.backup_format import file_name
 from raftctl.actions import backup_target
 from raftctl.actions.backup_retention import Retention, Stored
-from raftctl.actions.backup_target import FREED_BYTES, PartFile, Target
+from raftctl.actions.backup_target import FREED_BYTES, Target, UnfinishedFile
 from raftctl.checks.backup_rules import age_check, sources
 from raftctl.checks.health import Condition
 from raftctl.cluster.models import KeyValueCounts, LogId, Membership, NodeStatus, Replication
@@ -190,7 +190,7 @@ def test_a_target_that_cannot_be_replaced_says_why_and_leaves_nothing(tmp_path, 
     def refuse(*_):
         raise OSError(number, os.strerror(number))
 
-    part = PartFile(tmp_path / "x.part")
+    part = UnfinishedFile(tmp_path / "x.part")
     monkeypatch.setattr(Path, "replace", refuse)
     with pytest.raises(CtlError) as error:
         part.finish(tmp_path / "x")
@@ -251,10 +251,10 @@ def test_a_wrong_date_neither_keeps_a_backup_for_ever_nor_ends_it_early(ages, ex
 
 
 def test_an_unfinished_file_has_one_writer_and_is_private(tmp_path):
-    part = PartFile(tmp_path / "x.part")
+    part = UnfinishedFile(tmp_path / "x.part")
     part.append(b"abc")
     with pytest.raises(CtlError) as caught:
-        PartFile(tmp_path / "x.part")
+        UnfinishedFile(tmp_path / "x.part")
     assert caught.value.code == "locked"
     with pytest.raises(CtlError, match="backup needs"):
         part.need(2**60)
@@ -268,7 +268,7 @@ def test_a_backup_whose_directory_cannot_be_synced_is_not_reported_as_missing(tm
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(backup_target, "sync_directory", fail)
-    part = PartFile(tmp_path / "x.part")
+    part = UnfinishedFile(tmp_path / "x.part")
     part.append(b"abc")
     with pytest.raises(CtlError, match="x was saved, but a power failure may lose it") as caught:
         part.finish(tmp_path / "x")
@@ -280,7 +280,7 @@ def test_a_backup_whose_directory_cannot_be_synced_is_not_reported_as_missing(tm
 def test_a_node_on_the_same_disk_never_waits_for_much(tmp_path, monkeypatch):
     synced = [0]
     monkeypatch.setattr(backup_target, "write_behind", lambda descriptor: synced.append(os.fstat(descriptor).st_size))
-    part = PartFile(tmp_path / "x.part")
+    part = UnfinishedFile(tmp_path / "x.part")
     data = os.urandom(5 * WRITE_BEHIND_BYTES + 1)
     part.append(data)
     assert (synced[-1], part.size) == (len(data) - 1, len(data))

@@ -540,7 +540,7 @@ def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
 def test_a_revocation_that_missed_a_node_names_that_node(cluster, raftctl, monkeypatch, tmp_path, on_node_3):
     (tmp_path / "tokens").write_text(f"{TokenLine('admin', 'ann', bytes(32))}\n")
     monkeypatch.setattr(command, "_own_folder", lambda _session: tmp_path)
-    monkeypatch.setattr(command, "_has_tokens_file", lambda *_: {1: True, 2: True, 3: False})
+    monkeypatch.setattr(command, "_uses_admins_tokens", lambda *_: {1: True, 2: True, 3: False})
     cluster.settings = {1: {"clients": [ADMIN]}, 2: {"clients": [ADMIN]}, 3: {"clients": on_node_3}}
     evidence = found(raftctl)["tokens"]["evidence"]
     assert evidence.startswith("the tokens on node 3 differ")

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftctl.actions.etcd.snapshot import save
-from raftctl.client.etcd.alarms import alarms_of, code_of
+from raftctl.client.etcd.alarms import alarms_of, node_and_code
 from raftctl.client.etcd.messages import Member, header_of, members_of, status_of
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.etcd.protobuf import decode, encode
@@ -54,7 +54,7 @@ def test_alarms_of_silent_and_removed_members_are_reported_by_one():
     found = [(alarm.node, alarm.code) for alarm in alarms_of(status, numbers, {7}, include_absent=True)]
     assert found == [(1, "nospace"), (2, "corrupt"), (None, "leftover"), (None, "corrupt")]
     assert [alarm.node for alarm in alarms_of(status, numbers, {7}, include_absent=False)] == [1]
-    assert [code_of(member, name.lower(), numbers) for member, name in status.alarms] == found
+    assert [node_and_code(member, name.lower(), numbers) for member, name in status.alarms] == found
 
 
 def test_a_number_stays_with_its_name():

@@ -205,7 +205,7 @@ def test_a_lock_that_was_lost_stops_the_run_where_it_is(toy, cluster, clock):
     assert "needs_attention" == the_run().outcome
     assert KEY in cluster.keys
     assert 6 == ended(resume).exit_code
-    lock.ClusterLock(session().client, "other", "rejoin-node").release_leftover()
+    lock.ClusterLock(session().client, "other", "rejoin-node").release_for_dead_process()
     resume()
     assert "done" == the_run().outcome
 

@@ -88,7 +88,7 @@ def test_a_clone_without_keys_needs_an_access_file(raftctl, sent, monkeypatch):
     assert sent[1].files.keys() == {"ca.crt", "tokens", "node.toml"}
     assert mentions(raftctl("cert client eve --role read", code=3).err, "ca.key", "secret store")
     compared = []
-    monkeypatch.setattr(doctor, "_has_tokens_file", lambda _session, _nodes, lines: compared.extend(lines or ()) or {})
+    monkeypatch.setattr(doctor, "_uses_admins_tokens", lambda _session, _nodes, lines: compared.extend(lines or ()) or {})
     raftctl("doctor", code=4)
     assert "bob" in {line.name for line in compared}
 

@@ -30,6 +30,7 @@ def clients_in(text: str) -> list[TokenLine]:
 
 def revoked_in(text: str) -> set[str]:
     """Return the ids of the credentials that a tokens file records as revoked."""
+    # A record is either the id of a token, or the whole line of a certificate.
     records = "\n".join(re.findall(rf"^[ \t]*{REVOKED}(.*)", text, re.MULTILINE))
     token_ids = re.findall(rf"^{ID.pattern}\b", records, re.MULTILINE)
     certificate_ids = [one.id for one in clients_in(records)]
@@ -52,8 +53,15 @@ def unknown_to(sent: str, present: str) -> list[TokenLine]:
     mentioned = clients_in(uncommented)
     mentioned_credentials = {_credential(one) for one in mentioned}
     owners_with_new_line = {owner_of(one.host) for one in mentioned if one.host and one not in admitted}
-    covered = mentioned_credentials | owners_with_new_line
-    return [one for one in admitted if one.id not in revoked and _credential(one) not in covered]
+
+    def is_known(client: TokenLine) -> bool:
+        is_revoked = client.id in revoked
+        has_same_credential = _credential(client) in mentioned_credentials
+        # A line for all certificates of an owner has the owner's name as its host.
+        is_replaced_by_specific_line = _credential(client) in owners_with_new_line
+        return is_revoked or has_same_credential or is_replaced_by_specific_line
+
+    return [one for one in admitted if not is_known(one)]
 
 
 def _credential(client: TokenLine) -> str | bytes:

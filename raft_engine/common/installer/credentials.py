@@ -6,6 +6,10 @@ since removed, the sender must have an older copy of the files. This test needs 
 The machine learns of revocations from before its installation through the `# revoked:` comments in the tokens
 file. Versions before 0.5 wrote no such comment for a token. So if a line dates from those versions and the machine
 lacks it, the token may have been revoked, and is reported too.
+
+The machine's *history* is stored as one list with two kinds of string. A *name*, such as
+"admin credential 1a2b3c4d of alice", stands for a credential that the machine has had, or a certificate that it
+has seen revoked. A bare *id*, such as "1a2b3c4d", stands for a revocation.
 """
 
 from __future__ import annotations
@@ -81,7 +85,11 @@ def intended(request: Request, settings: Settings) -> dict[str, str]:
 
 
 def credentials_in(text: str, prefix: str = "") -> set[str]:
-    """Return a name for each certificate or client in a file. With `prefix`, only clients whose line begins with it count."""
+    """Return a name for each certificate or client in a file.
+
+    Args:
+        prefix: A regular expression. Only the clients whose line begins with it count.
+    """
     clients = re.findall(rf"^[ \t]*{prefix}{_CLIENT_LINE}", text, re.MULTILINE)
     client_names = {f"{role} credential {digest or host} of {owner}".lower() for role, owner, digest, host in clients}
     return client_names | set(_certificates_in(text))
@@ -91,13 +99,15 @@ def _certificates_in(text: str) -> dict[str, bytes]:
     """Return the certificates of a file by their names, in the file's order."""
     without_space = "".join(text.split())
     bodies = _CERTIFICATE.findall(without_space)
-    encoded = [base64.b64decode(body + "=") for body in bodies]
-    return {f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}": der for der in encoded}
+    decoded = [base64.b64decode(body + "=") for body in bodies]  # the pattern admits a body that lacks one "="
+    return {f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}": der for der in decoded}
 
 
-def _revocations_in(text: str) -> set[str]:
-    """Return the ids of all that a tokens file records as revoked, and also the names of such certificates."""
-    return credentials_in(text, REVOKED) | revoked_in(text)
+def _history_from_comments(text: str) -> set[str]:
+    """Return what the `# revoked:` comments of a tokens file add to the history."""
+    names = credentials_in(text, REVOKED)
+    ids = revoked_in(text)
+    return names | ids
 
 
 def put_credentials(request: Request, in_use: Settings, remembered: Collection[str], changes: Changes) -> CredentialHistory:
@@ -108,8 +118,8 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
         remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
     """
     report = changes.report
-    ever_had = set(remembered)
-    gained = set[str]()
+    history = set(remembered)
+    added_to_history = set[str]()
     for setting, sent in intended(request, report.settings).items():
         update = _update_of(setting, sent, report.settings, in_use)
         path = update.path
@@ -119,22 +129,26 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
             report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
             continue
 
-        ever_had |= update.old | _revocations_in(update.present)
-        gained |= _revocations_in(update.text) | update.new
-
-        returning = _removed_earlier(update, ever_had)
+        history |= update.old | _history_from_comments(update.present)
+        added_to_history |= _history_from_comments(update.text) | update.new
         if setting == "security.tokens":
-            revocations = _revocations_in_force(ever_had, update.present)
-            report.revocations = sorted(revocations)
+            report.revocations = sorted(_revoked_ids_in_force(history, update.present))
             report.clients = [str(client) for client in clients_in(update.text)]
-            returning |= _revoked_clients(update, revocations)
-        elif setting == "tls.ca":
-            returning |= _outdated_authority_list(update)
-        report.revoked += sorted(returning)
+        report.revoked += sorted(_returning(setting, update, history))
 
         if changes.put(path, update.text, _difference(update.old, update.new)):
             report.changes_credentials = True
-    return CredentialHistory(before=sorted(ever_had), after=sorted(ever_had | gained))
+    return CredentialHistory(before=sorted(history), after=sorted(history | added_to_history))
+
+
+def _returning(setting: str, update: _Update, history: set[str]) -> set[str]:
+    """Return the names of all that an update would bring back after it was removed, revoked or superseded."""
+    removed = _removed_earlier(update, history)
+    if setting == "security.tokens":
+        return removed | _clients_admitted_again(update, _revoked_ids_in_force(history, update.present))
+    if setting == "tls.ca" and (dropped := _dropped_latest_authority(update)) is not None:
+        return removed | {f"list of CAs without the newer {dropped}"}
+    return removed
 
 
 def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings) -> _Update:
@@ -145,11 +159,11 @@ def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings) ->
     return _Update(path, present, text, old=credentials_in(present), new=credentials_in(text))
 
 
-def _removed_earlier(update: _Update, ever_had: set[str]) -> set[str]:
+def _removed_earlier(update: _Update, history: set[str]) -> set[str]:
     """Return the credentials that an update adds, although the machine once had them and has removed them."""
     if not update.old:  # the present file is empty or lost, so what it lacks was not removed on purpose
         return set()
-    return (update.new - update.old) & ever_had
+    return (update.new - update.old) & history
 
 
 def _check_shares_authority(update: _Update) -> None:
@@ -161,20 +175,17 @@ def _check_shares_authority(update: _Update) -> None:
         )
 
 
-def _outdated_authority_list(update: _Update) -> set[str]:
-    """Return a name for the new list of CAs if it drops the machine's youngest CA, or else an empty set."""
+def _dropped_latest_authority(update: _Update) -> str | None:
+    """Return the name of the machine's youngest CA if the new list of CAs lacks it, or else None."""
     if update.old <= update.new:
-        return set()
+        return None
     latest = _latest_authority(update.present)
-    return set() if latest in update.new else {f"list of CAs without the newer {latest}"}
+    return None if latest in update.new else latest
 
 
-def _revocations_in_force(ever_had: set[str], present: str) -> set[str]:
-    """Return the ids that the machine knows as revoked, except those that its tokens file `present` admits.
-
-    `ever_had` holds each credential under a descriptive name, so a bare id in it can only come from a revocation.
-    """
-    revoked_ids = {one for one in ever_had if ID.fullmatch(one)}
+def _revoked_ids_in_force(history: set[str], present: str) -> set[str]:
+    """Return the ids that the machine knows as revoked, except those that its tokens file `present` admits."""
+    revoked_ids = {one for one in history if ID.fullmatch(one)}
     return revoked_ids - {one.id for one in clients_in(present)}
 
 
@@ -206,7 +217,7 @@ def _may_replace(path: Path) -> bool:
     return path.exists() and SERVICE_USER in {path.owner(), path.group()}
 
 
-def _revoked_clients(update: _Update, revocations: set[str]) -> set[str]:
+def _clients_admitted_again(update: _Update, revocations: set[str]) -> set[str]:
     """Return the names of the clients that a new tokens file admits, although they were or may have been revoked."""
     # A merge of two copies can leave both a client's line and its revocation in the file.
     newly_revoked = revoked_in(update.text) - revoked_in(update.present)

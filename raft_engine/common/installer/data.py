@@ -17,7 +17,7 @@ from raft_engine.common.installer.settings import Settings
 from raft_engine.common.installer.software import require_space
 from raft_engine.common.service_layout import SERVICE_DATA, SERVICE_UNIT, SERVICE_USER
 
-_STATE: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
+_DEFAULT_DIRECTORY: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
 _DROP_IN: Final = UNITS / f"{SERVICE_UNIT}.d/data.conf"
 _IDENTITY: Final = "identity.json"
 _INCOMING: Final = ".incoming"
@@ -52,10 +52,12 @@ def _has_data(request: Request, directory: Path) -> bool:
         InstallError: The directory belongs to another node.
     """
     identity = identity_in(directory)
-    with suppress(KeyError):
+    try:
         check_node(request, identity["cluster"], identity["node_id"], directory)
+        # `birth` says how far the node is in forming its cluster.
         return bool(identity["log_created"] or identity["birth"] == "started")
-    return any(directory.glob("log/*"))
+    except KeyError:  # the identity is missing or damaged
+        return any(directory.glob("log/*"))
 
 
 def boot_count_in(directory: Path) -> int:
@@ -66,9 +68,12 @@ def boot_count_in(directory: Path) -> int:
 
 
 def directory_of(settings: Settings) -> Path:
-    """Return where `data_dir` leads, once the installation has made its link."""
+    """Return where `data_dir` leads.
+
+    If it names a missing entry of `ETC`, `put_data` will link that entry to the default directory.
+    """
     path = ETC / str(settings.get("data_dir"))
-    return _STATE if _needs_link(path) else path.resolve()
+    return _DEFAULT_DIRECTORY if _needs_link(path) else path.resolve()
 
 
 def _needs_link(path: Path) -> bool:
@@ -126,26 +131,29 @@ def _names_in(directory: Path) -> set[str]:
     return {one.name for one in directory.glob("*")} - {"lost+found"}
 
 
-def why_astray(request: Request, target: Path) -> str:
-    """Return a sentence if the node's data is still in the default directory, and is not in `target`."""
+def why_data_is_elsewhere(request: Request, target: Path) -> str:
+    """Return a sentence if the node's data is in the default directory and not in `target`, or else an empty string."""
     with suppress(InstallError):  # the data of another node is not missed
-        if not _has_data(request, target) and _has_data(request, _STATE):
+        if not _has_data(request, target) and _has_data(request, _DEFAULT_DIRECTORY):
             return (
-                f"data_dir leads to {target}, but the node's data is in {_STATE}; "
-                f"correct data_dir, mount its volume, or empty {_STATE} to give that data up"
+                f"data_dir leads to {target}, but the node's data is in {_DEFAULT_DIRECTORY}; "
+                f"correct data_dir, mount its volume, or empty {_DEFAULT_DIRECTORY} to give that data up"
             )
     return ""
 
 
 def put_access(target: Path, changes: Changes) -> None:
-    """Add the changes after which the service may write to this directory, and no longer depends on an earlier one."""
+    """Add the changes after which the service may write to this directory.
+
+    Outside the default directory, that takes a systemd drop-in. A drop-in for an earlier directory is replaced or emptied.
+    """
     changes.add(
         f"prepare {target} for the user {SERVICE_USER}",
         partial(target.mkdir, parents=True, exist_ok=True),
         partial(target.chmod, 0o700),
         partial(run, "chown", "-R", f"{SERVICE_USER}:", target),
     )
-    if not target.is_relative_to(_STATE.resolve()):
+    if not target.is_relative_to(_DEFAULT_DIRECTORY.resolve()):
         # systemd reads a path in double quotes with backslash escapes, as JSON writes it, and expands a single `%`.
         quoted = json.dumps(str(target), ensure_ascii=False).replace("%", "%%")
         changes.put(_DROP_IN, f"[Service]\nReadWritePaths={quoted}\n")
@@ -156,34 +164,49 @@ def put_access(target: Path, changes: Changes) -> None:
 def put_data(request: Request, settings: Settings, changes: Changes, cleanup: ExitStack, *, is_new: bool) -> None:
     """Add the changes that give the service its directory, and move the data of a node that ran in the foreground.
 
-    `cleanup` holds the lock of data that will be moved.
+    Only a new service gets such data, only from the caller's own directory, and only into an empty directory.
+
+    Args:
+        cleanup: Holds the lock of data that will be moved.
+        is_new: Whether the service is installed for the first time.
+
+    Raises:
+        InstallError: The node has data in some user's directory, and that data may not be moved.
     """
     path = ETC / settings["data_dir"]
     target = directory_of(settings)
     if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))
     source = _foreground_data(request)
-    changes.report.has_data = _has_data(request, target)
-    if is_new:
-        _put_first_data(request, source, target, changes, cleanup)
-    elif not changes.report.has_data and (elsewhere := _data_elsewhere(request, source)) is not None:
-        raise _cannot_move(elsewhere, target)
+    target_has_data = _has_data(request, target)
+    changes.report.has_data = target_has_data
+    elsewhere = None if target_has_data else _data_elsewhere(request, source)
+    if elsewhere is not None:
+        may_move = is_new and elsewhere == source and _names_in(target) <= {_INCOMING}
+        if not may_move:
+            raise _cannot_move(elsewhere, target)
+        _put_move(source, target, changes, cleanup)
+    elif is_new:
+        _put_first_directory(request, source, target, changes)
 
 
-def _put_first_data(request: Request, source: Path, target: Path, changes: Changes, cleanup: ExitStack) -> None:
-    """Add the changes that prepare the directory `target` of a new service, with the data in `source` if there is any."""
-    must_move = not changes.report.has_data and _must_move(request, source, target)
-    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*")) if must_move else 0
+def _put_move(source: Path, target: Path, changes: Changes, cleanup: ExitStack) -> None:
+    """Add the changes that give a new service the directory `target`, with the data in `source`."""
+    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*"))
     require_space(target, _SPACE_BYTES + moved_bytes)
+    _lock(source, cleanup)
+    changes.report.has_data = True
+    changes.add(f"move the data from {source} to {target}", partial(_move, source, target))
+    put_access(target, changes)
 
-    sentence = f"move the data from {source} to {target}"
-    if must_move:
-        _lock(source, cleanup)
+
+def _put_first_directory(request: Request, source: Path, target: Path, changes: Changes) -> None:
+    """Add the changes that give a new service the directory `target`, and finish an interrupted move from `source`."""
+    require_space(target, _SPACE_BYTES)
+    is_move_interrupted = (target / _INCOMING).exists()
+    if is_move_interrupted:
         changes.report.has_data = True
-        changes.add(sentence, partial(_move, source, target))
-    elif (target / _INCOMING).exists():  # a move was killed, and only its second step is left
-        changes.report.has_data = True
-        changes.add(sentence, partial(_move, None, target))
+        changes.add(f"move the data from {source} to {target}", partial(_finish_move, target))
     else:
         _check_only_for_node(request, target)
     put_access(target, changes)
@@ -199,22 +222,6 @@ def _foreground_data(request: Request) -> Path:
     caller = os.environ.get("SUDO_USER", "")  # without sudo, a bare `~` is the home of the present user
     home = ROOT / os.path.expanduser(f"~{caller}").lstrip("/")  # noqa: PTH111 (never raises)
     return Path(request.directory or home / _folder_name(request), "data").resolve()
-
-
-def _must_move(request: Request, source: Path, target: Path) -> bool:
-    """Return whether the directory `target` of a new service, which has no data, gets the data in `source`.
-
-    Only the data in the caller's own directory, `source`, is moved, and only into an empty directory.
-
-    Raises:
-        InstallError: The node has data in `source` or in some user's home, and that data may not be moved.
-    """
-    elsewhere = _data_elsewhere(request, source)
-    if elsewhere is None:
-        return False
-    if elsewhere == source and _names_in(target) <= {_INCOMING}:
-        return True
-    raise _cannot_move(elsewhere, target)
 
 
 def _data_elsewhere(request: Request, source: Path) -> Path | None:
@@ -238,23 +245,27 @@ def _lock(source: Path, cleanup: ExitStack) -> None:
         raise InstallError(f"a node is running on {source}; stop it, so that its data can be moved") from None
 
 
-def _move(source: Path | None, target: Path) -> None:
-    """Move data into a directory that may be the root of a volume. After a crash, a second call finishes the move.
+def _move(source: Path, target: Path) -> None:
+    """Move data into a directory that may be the root of a volume, by way of `.incoming` inside that directory.
 
-    The data first goes to `.incoming` inside the target, and from there into the target itself. The source keeps its
-    name until `.incoming` is complete. So while the source exists, the move starts over; once it is gone, `source` is
-    None, and only the second step is left. A source on another file system is copied, and stays as `data.moved`.
+    The source keeps its name until `.incoming` is complete. So after a crash, the move starts over if the source still
+    exists, and otherwise needs only `_finish_move`. A source on another file system is copied, and stays as `data.moved`.
     """
     incoming = target / _INCOMING
     target.mkdir(0o700, parents=True, exist_ok=True)
-    if source is not None:
-        shutil.rmtree(incoming, ignore_errors=True)
-        try:
-            source.rename(incoming)
-        except OSError:
-            shutil.copytree(source, incoming, symlinks=True)
-            run("sync", "--file-system", incoming)
-            source.rename(source.with_suffix(".moved"))
+    shutil.rmtree(incoming, ignore_errors=True)
+    try:
+        source.rename(incoming)
+    except OSError:
+        shutil.copytree(source, incoming, symlinks=True)
+        run("sync", "--file-system", incoming)
+        source.rename(source.with_suffix(".moved"))
+    _finish_move(target)
+
+
+def _finish_move(target: Path) -> None:
+    """Move the data from `.incoming` into `target` itself."""
+    incoming = target / _INCOMING
     for entry in list(incoming.iterdir()):
         entry.rename(target / entry.name)
     incoming.rmdir()

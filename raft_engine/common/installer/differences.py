@@ -68,12 +68,17 @@ def _without_secrets(value: object) -> object:
     """
     if isinstance(value, list):
         return [_without_secrets(one) for one in value]
-    return re.sub(r"(?<=://).*@|^[^/]*:[^/]*@", "***@", value) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    login_after_scheme = r"(?<=://).*@"
+    login_without_scheme = r"^[^/]*:[^/]*@"
+    return re.sub(f"{login_after_scheme}|{login_without_scheme}", "***@", value)
 
 
 def release_of(version: str) -> list[int]:
     """Return the numbers with which a version begins."""
-    return [int(number) for number in re.split("[^0-9.]", version)[0].split(".") if number]
+    digits_and_dots = re.split("[^0-9.]", version)[0]
+    return [int(number) for number in digits_and_dots.split(".") if number]
 
 
 def supports_repair_timer(version: str) -> bool:

@@ -3,9 +3,13 @@
 Four sets of settings are involved:
 
 - `present`: what the machine's node.toml holds before the installation.
-- `sent`: what the request asks for.
-- `wanted`: `sent` with the edits that were made on the machine. This is `Report.settings`.
+- `requested`: what the request asks for.
+- `wanted`: `requested` with the edits that were made on the machine. This is `Report.settings`.
 - `written`: what node.toml holds afterwards. It lacks the changes in `wanted` that wait for the restart.
+
+The machine's record keeps two more sets for the next installation. `Record.sent` is the baseline: a setting in
+node.toml that differs from it counts as an edit on the machine. `Record.pending` keeps the requested settings for
+as long as some of them wait for the restart.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from raft_engine.common.installer.credentials import intended
-from raft_engine.common.installer.data import check_move, directory_of, put_access, why_astray
+from raft_engine.common.installer.data import check_move, directory_of, put_access, why_data_is_elsewhere
 from raft_engine.common.installer.differences import shown
 from raft_engine.common.installer.machine import Changes, InstallError, Report, Request, text_of
 from raft_engine.common.installer.origins import origins_after, replaced_settings
@@ -40,51 +44,37 @@ def plan_settings(
 ) -> tuple[Settings, Record]:
     """Add the change of node.toml that is due. Return the settings and the record that the machine then has."""
     report = changes.report
-    sent = _choose_settings(request, present, record, software, report)
-    if not sent:
+    has_file = bool(text_of(SETTINGS_FILE))
+    requested = _requested_settings(request, record, present)
+    if not has_file and "node.toml" not in request.files:
+        raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
+    wanted = merged(present, requested, record.sent)
+    report.settings = wanted
+
+    is_unreadable = has_file and not present
+    why_refused = "it is not TOML" if is_unreadable else _why_refused(request, wanted, software)
+    if why_refused:
+        _check_requested(request, requested, software)
+        # So the edits on the machine are at fault. Its file stays as it is, but the credentials are still installed.
+        # The later steps read their settings from the report, and need even those that an edit has deleted.
+        report.settings = requested | wanted
+        report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_refused}); correct that file")
+        return present, record
+    _report_kept_edits(wanted, requested, report)
+    _report_readmitted_certificates(present, wanted, report)
+
+    if not requested:
         return present, record
     if present and not borrow_packages(software.built):  # without tomlkit, an existing file cannot be edited
         return present, record
-    written = _put_settings(request, present, service, changes)
+    _check_data_directory(request, present, wanted, service, report)
+    written = _plan_node_toml(request, present, wanted, service, changes)
     if present:
-        _report_replaced_settings(request, record, present, report)
-    if "node.toml" in request.files:
-        record = replace(record, origins=origins_after(request, record, present, sent))
-    elif not record.pending:  # no new settings were sent, and none were waiting
-        return written, record
-    return written, _with_sent(record, sent, written, report.settings)
+        _report_replaced_settings(request, record, present, wanted, report)
+    return written, _record_after(request, record, present=present, requested=requested, wanted=wanted, written=written)
 
 
-def _choose_settings(
-    request: Request, present: Settings, record: Record, software: Software, report: Report
-) -> Settings | None:
-    """Enter the wanted settings into the report, and return those that were sent.
-
-    Return None if edits on the machine have made its file invalid. That file then stays as it is, and the
-    credentials are still installed.
-    """
-    text = text_of(SETTINGS_FILE)
-    sent = _sent_settings(request, record, present)
-    if not text and "node.toml" not in request.files:
-        raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
-    wanted = merged(present, sent, record.sent)
-    report.settings = wanted
-    is_unreadable = bool(text) and not present
-    why_wanted_refused = "it is not TOML" if is_unreadable else _why_refused(request, wanted, software)
-    if not why_wanted_refused:
-        _report_kept_edits(wanted, sent, report)
-        _report_readmitted_certificates(present, wanted, report)
-        return sent
-
-    # The fault is in the request if the sent settings are refused even without the machine's edits.
-    if why_sent_refused := _why_refused(request, sent, software):
-        raise InstallError(f"the node would not start with these files ({why_sent_refused}); correct them")
-    report.settings = sent | wanted
-    report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_wanted_refused}); correct that file")
-    return None
-
-
-def _sent_settings(request: Request, record: Record, present: Settings) -> Settings:
+def _requested_settings(request: Request, record: Record, present: Settings) -> Settings:
     """Return the settings that a request asks for.
 
     A request without a node.toml repeats the settings that the machine was sent last. If the record has none, it
@@ -101,8 +91,14 @@ def _why_refused(request: Request, settings: Settings, software: Software) -> st
     return why_invalid(settings, intended(request, settings), software.built)
 
 
-def _report_replaced_settings(request: Request, record: Record, present: Settings, report: Report) -> None:
-    differences = replaced_settings(request, record, present, report.settings)
+def _check_requested(request: Request, requested: Settings, software: Software) -> None:
+    """Refuse the request if the node would not start with its settings, even without the machine's edits."""
+    if why := _why_refused(request, requested, software):
+        raise InstallError(f"the node would not start with these files ({why}); correct them")
+
+
+def _report_replaced_settings(request: Request, record: Record, present: Settings, wanted: Settings, report: Report) -> None:
+    differences = replaced_settings(request, record, present, wanted)
     report.differences += differences
     report.replaces += map(str, differences)
     report.changes += [str(one) for one in differences if one.is_pending]
@@ -114,26 +110,32 @@ def _report_readmitted_certificates(present: Settings, wanted: Settings, report:
     report.revoked += [f"certificate {one}" for one in present.get("tls.refuse", ()) if one not in still_refused]
 
 
-def _report_kept_edits(wanted: Settings, sent: Settings, report: Report) -> None:
+def _report_kept_edits(wanted: Settings, requested: Settings, report: Report) -> None:
     report.kept += [
-        f"{name} is {shown(wanted.get(name))} in {SETTINGS_FILE}, instead of {shown(sent.get(name))}"
-        for name in differing(wanted, sent)
+        f"{name} is {shown(wanted.get(name))} in {SETTINGS_FILE}, instead of {shown(requested.get(name))}"
+        for name in differing(wanted, requested)
     ]
 
 
-def _put_settings(request: Request, present: Settings, service: Service, changes: Changes) -> Settings:
-    """Add the change of node.toml that is due, and return the settings that the file then has."""
-    report = changes.report
-    wanted = report.settings
+def _check_data_directory(request: Request, present: Settings, wanted: Settings, service: Service, report: Report) -> None:
+    """Check that the wanted `data_dir` leads to the node's data.
+
+    A `data_dir` that misses the data is an error if this request sets it. If it is set already, it is only
+    reported as a problem.
+    """
     old_directory = directory_of(present or wanted)
     new_directory = directory_of(wanted)
-    changes_directory = old_directory != new_directory
     check_move(request, old_directory, new_directory, is_running=service.is_running)
-    if why := why_astray(request, new_directory):
-        # A `data_dir` that misses the data is an error if this request sets it, and a problem if it is set already.
-        if changes_directory or not present:
+    if why := why_data_is_elsewhere(request, new_directory):
+        is_set_by_request = not present or old_directory != new_directory
+        if is_set_by_request:
             raise InstallError(why)
         report.problems.append(why)
+
+
+def _plan_node_toml(request: Request, present: Settings, wanted: Settings, service: Service, changes: Changes) -> Settings:
+    """Add the change of node.toml that is due, and return the settings that the file then has."""
+    report = changes.report
     if not present:
         changes.put(SETTINGS_FILE, as_plain_toml(request.files["node.toml"]))
         return wanted
@@ -141,8 +143,9 @@ def _put_settings(request: Request, present: Settings, service: Service, changes
     gets_all_now = not report.problems and (request.switches or service.is_to_start(request))
     if gets_all_now:
         written = wanted
-        if changes_directory and not service.is_new:
-            put_access(new_directory, changes)
+        moves_directory = directory_of(present) != directory_of(wanted)
+        if moves_directory and not service.is_new:
+            put_access(directory_of(wanted), changes)
     else:
         written = _without_restart(request, present, wanted)
     put_settings(present, written, changes)
@@ -170,11 +173,17 @@ def _without_restart(request: Request, present: Settings, wanted: Settings) -> S
     return overlaid(present, {"tls.refuse": wanted.get("tls.refuse")})
 
 
-def _with_sent(record: Record, sent: Settings, written: Settings, wanted: Settings) -> Record:
-    """Return the record that remembers these settings as the latest that were sent.
+def _record_after(
+    request: Request, record: Record, *, present: Settings, requested: Settings, wanted: Settings, written: Settings
+) -> Record:
+    """Return the record that remembers the requested settings."""
+    if "node.toml" in request.files:
+        record = replace(record, origins=origins_after(request, record, present, requested))
+    elif not record.pending:  # no new settings were sent, and none were waiting
+        return record
 
-    A difference between node.toml and `Record.sent` counts as an edit on the machine. So a setting that waits for
-    the restart keeps its old value in `Record.sent`, and its new value goes to `Record.pending`.
-    """
-    waiting = {name: written.get(name) for name in differing(written, wanted)}
-    return replace(record, sent=overlaid(sent, waiting), pending=sent if waiting else {})
+    # A setting that waits for the restart keeps its old value in node.toml. The baseline must keep that value too,
+    # or the next installation would take it for an edit on the machine.
+    old_values = {name: written.get(name) for name in differing(written, wanted)}
+    baseline = overlaid(requested, old_values)
+    return replace(record, sent=baseline, pending=requested if old_values else {})

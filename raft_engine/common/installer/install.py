@@ -4,6 +4,9 @@ Every change is atomic or can be repeated, so a second call finishes one that wa
 
 A running node gets new software, and settings that need a restart, only with the request that precedes its restart.
 Until then, it survives a crash or a reboot with what it has.
+
+The *record* (record.py) is a file in which the installer notes what it has installed on the machine. The functions
+named `put_…` change nothing themselves, but add to `Changes`, which `install` carries out once all checks have passed.
 """
 
 from __future__ import annotations
@@ -66,7 +69,8 @@ def install(request: Request) -> Report:
         cleanup.callback(os.umask, old_umask)
         lock = os.open(ETC.parent, os.O_RDONLY)
         cleanup.callback(os.close, lock)
-        fcntl.flock(lock, fcntl.LOCK_EX)  # an installation goes on after its connection has dropped
+        # An installation goes on after its connection has dropped, so a second one must wait for it.
+        fcntl.flock(lock, fcntl.LOCK_EX)
         service = observe_service()
         if request.disables:
             return disable(request, service)
@@ -110,11 +114,13 @@ def _current_record(request: Request, service: Service) -> Record:
     """Return the record of this node, with what has happened since it was written."""
     record = load_record()
     present = present_settings()
-    if known_settings := record.sent | present:
+    known_settings = record.sent | present
+    if known_settings:
         check_node(request, known_settings.get("cluster"), known_settings.get("node_id"), SETTINGS_FILE)
     record = _with_interrupted_writes(record, present)
     # Once the node works after a restart with the latest change, there is nothing left to roll back.
-    works_after_restart = request.is_up and service.is_running and service.invocation != record.outdated
+    was_restarted = service.invocation != record.outdated  # `outdated` is the id of the process before that change
+    works_after_restart = request.is_up and service.is_running and was_restarted
     if works_after_restart or not request.keeps_previous:
         return replace(record, previous=None)
     return record
@@ -125,7 +131,7 @@ def _with_interrupted_writes(record: Record, present: Settings) -> Record:
 
     Otherwise they would be taken for edits on the machine. `present` is what node.toml holds.
     """
-    if not record.sent or not present:  # an edit is a difference between the two, so there is none to mistake
+    if not record.sent or not present:  # on a first installation, or without a node.toml, nothing looks like an edit
         return replace(record, writing={})
     already_written = {name: value for name, value in record.writing.items() if present.get(name) == value}
     return replace(record, sent=overlaid(record.sent, already_written), writing={})
@@ -137,63 +143,78 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     No change is made yet, except that new software is built. The changes create the user, save an unfinished record,
     install the files and the software, save the final record, and then start the service and set the timers.
 
-    Each step that receives `changes` also fills in its part of `changes.report`, which later steps read.
+    Each step that receives `changes` also fills in its part of `changes.report`, which later steps read:
+    `plan_settings` sets `settings` and `at_restart`, both it and `put_credentials` add to `revoked`, and `put_data`
+    sets `has_data`. These steps may also add to `problems`.
     """
     changes = Changes()
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
     _put_user(changes)
-    unfinished_at = len(changes.actions)  # the record belongs to the service's user, so it cannot be written earlier
+    unfinished_at = len(changes.actions)  # the earliest place at which the record can be saved
 
-    # These steps set the report's `settings`, `at_restart`, `revoked` and `has_data`, and may add to its `problems`.
-    new_settings, record_after = plan_settings(request, record, service, software, present, changes)
+    new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
     credentials_before, credentials_after = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
 
-    # A node that the cluster does not have may run only if it has no data.
-    may_run = not report.problems and (request.is_member or not report.has_data)
+    may_run = _may_run(request, report)
     report.starts = may_run and service.is_to_start(request)
-    is_upgrade = current_environment() != software.wanted.resolve()
-    will_switch = _put_software(request, record, software, changes, is_upgrade=is_upgrade)
+    software_differs = current_environment() != software.wanted.resolve()
+    will_switch = _put_software(request, record, software, changes, software_differs=software_differs)
 
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
-    needing_restart = [name for name in changed_values if not name.startswith(RELOADED)]
-    if needing_restart or (will_switch and is_upgrade):
-        record_after = _with_restart_due(request, record_after, service, present, needing_restart)
-    report.needs_restart = _needs_restart(service, report, outdated_invocation=record_after.outdated, is_upgrade=is_upgrade)
+    record_with_restart = _with_restart_if_due(
+        request, record_with_settings, service, present, changed_values, gets_other_software=will_switch and software_differs
+    )
+    final_record = replace(record_with_restart, credentials=credentials_after, is_complete=True)
+    report.needs_restart = _needs_restart(
+        service, report, outdated_invocation=final_record.outdated, software_differs=software_differs
+    )
 
-    record_after = replace(record_after, credentials=credentials_after, is_complete=True)
-    unfinished = _unfinished_record(record, record_after, changed_values, credentials_before)
-    _put_record(unfinished, record_after, service, changes, unfinished_at)
-
-    _put_service(request, record_after, service, changes, may_run=may_run)
+    unfinished_record = _unfinished_record(record, final_record, changed_values, credentials_before)
+    _put_records(unfinished_record, final_record, service, changes, unfinished_at)
+    _put_service(request, final_record, service, changes, may_run=may_run)
     put_timers(request, changes)
     return changes
 
 
-def _with_restart_due(
-    request: Request, record: Record, service: Service, present: Settings, needing_restart: list[str]
-) -> Record:
-    """Return the record that marks the running process as outdated, and says what a rollback would put back.
+def _may_run(request: Request, report: Report) -> bool:
+    """Return whether the node may run. A node that the cluster does not have may run only if it has no data."""
+    return not report.problems and (request.is_member or not report.has_data)
 
-    `needing_restart` names the changed settings that take effect only at a restart.
+
+def _with_restart_if_due(
+    request: Request,
+    record: Record,
+    service: Service,
+    present: Settings,
+    changed_values: Settings,
+    *,
+    gets_other_software: bool,
+) -> Record:
+    """Return the record, unchanged unless the software or a setting changes that takes effect only at a restart.
+
+    The record then marks the running process as outdated, and says what a rollback would put back.
     """
+    restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
+    if not restart_settings and not gets_other_software:
+        return record
     if not request.keeps_previous or not present:
         return replace(record, outdated=service.invocation, previous=None)
-    return replace(record, outdated=service.invocation, previous=previous_of(record, present, needing_restart))
+    return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings))
 
 
-def _needs_restart(service: Service, report: Report, *, outdated_invocation: str, is_upgrade: bool) -> bool:
+def _needs_restart(service: Service, report: Report, *, outdated_invocation: str, software_differs: bool) -> bool:
     """Return whether the node is running with other software or settings than the intended ones.
 
     `outdated_invocation` is systemd's id of the process that ran when either was last changed.
     """
     started_before_change = service.invocation == outdated_invocation
-    return service.is_running and (is_upgrade or bool(report.at_restart) or started_before_change)
+    return service.is_running and (software_differs or bool(report.at_restart) or started_before_change)
 
 
 def _put_service(request: Request, record: Record, service: Service, changes: Changes, *, may_run: bool) -> None:
@@ -225,39 +246,49 @@ def _put_user(changes: Changes) -> None:
         changes.add(f"create the user {SERVICE_USER}", useradd)
 
 
-def _put_software(request: Request, record: Record, software: Software, changes: Changes, *, is_upgrade: bool) -> bool:
+def _put_software(request: Request, record: Record, software: Software, changes: Changes, *, software_differs: bool) -> bool:
     """Add the switch to the intended software, unless it must wait for the node's restart. Return whether it was added."""
     report = changes.report
-    may_switch_now = not is_upgrade or request.switches or report.starts
+    may_switch_now = not software_differs or request.switches or report.starts
     will_switch = may_switch_now and not report.problems
-    if is_upgrade:
-        _report_version(request, software, report, will_switch=will_switch)
+    if software_differs:
+        _check_and_report_version(request, software, report, will_switch=will_switch)
     if will_switch:
-        switch(software.wanted, software.built, changes, all_links=not record.is_complete)
+        switch(software.wanted, software.built, changes, repairs_half_switch=not record.is_complete)
     return will_switch
 
 
-def _put_record(unfinished: Record, after: Record, service: Service, changes: Changes, unfinished_at: int) -> None:
+def _put_records(unfinished: Record, final: Record, service: Service, changes: Changes, unfinished_at: int) -> None:
     """Add the writes of the record before and after the changes, and the reloads of systemd and the node.
 
-    `unfinished` is saved before the action at position `unfinished_at`, so the next installation can tell that this one
-    was killed, and which values it was writing. `after` is saved last, when the node has been told of the changes.
-    If nothing changes except the origins of the settings, the record is saved without a reload or a line in the report.
+    `unfinished` is saved as early as possible, so the next installation can tell that this one was killed, and which
+    values it was writing. `final` is saved last, when the node has been told of the changes.
+
+    Each operator has a copy of the cluster's directory, and `Record.origins` says which copies had each setting. If
+    nothing else changes, the record is saved without a reload or a line in the report.
+
+    Args:
+        unfinished_at: The position among the actions at which `unfinished` is saved. The record belongs to the
+            service's user, so this is just after the action that creates that user.
     """
-    stored = load_record()
-    changes.report.is_copy_behind = after.origins != stored.origins
-    differs_beyond_origins = replace(after, origins=stored.origins) != stored
-    if changes.actions or differs_beyond_origins:
+    stored = load_record()  # as it is in the file, without the corrections of `_current_record`
+    origins_differ = final.origins != stored.origins
+    changes.report.is_copy_behind = origins_differ
+    if changes.actions or _differ_beyond_origins(final, stored):
         changes.actions.insert(unfinished_at, unfinished.save)
         changes.actions.append(partial(run, "systemctl", "daemon-reload"))
         if service.is_running:
             changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
-        changes.add(f"write {RECORD_FILE}", after.save)
-    elif changes.report.is_copy_behind:
-        changes.actions.append(after.save)
+        changes.add(f"write {RECORD_FILE}", final.save)
+    elif origins_differ:
+        changes.actions.append(final.save)  # unlike `changes.add`, this adds no line to the report
 
 
-def _report_version(request: Request, software: Software, report: Report, *, will_switch: bool) -> None:
+def _differ_beyond_origins(one: Record, other: Record) -> bool:
+    return replace(one, origins={}) != replace(other, origins={})
+
+
+def _check_and_report_version(request: Request, software: Software, report: Report, *, will_switch: bool) -> None:
     """Add the change of the version to the report.
 
     Raises:

@@ -29,30 +29,36 @@ class InstallError(Exception):
 class Request:
     """What a machine should have. The fields are sent between versions, so their names must not change.
 
-    A request installs the node, unless `rolls_back` or `disables` selects another action.
+    The *node directory* holds the files for one node. The *operator's directory* holds those of the whole cluster,
+    and each operator may have a copy of their own. The fields fall into four groups:
+
+    - The action is to install the node, unless `rolls_back` or `disables` selects another one.
+    - What to install: `files`, `directory`, `environment`, `wheels`, `timers` and `endpoints`.
+    - What is allowed: `approved`, `switches`, `starts`, `allows_revoked` and `keeps_previous`.
+    - Who the sender is, and what it has seen: `sender`, `copy`, `is_member`, `is_up` and `is_tried`.
 
     Attributes:
-        files: The texts of the node's files, by their names in its directory. A file that is absent stays as it is.
-        directory: The node's directory on the machine, which may hold `data`. By default, it is in the caller's home.
-        environment: The software's Python environment, relative to /opt. If it is empty, the software stays.
-        wheels: The files from which to build that environment, in Base64. A single wheel needs a package index.
-        sender: The user, computer and directory that the files come from.
-        copy: The id of the sender's copy of the cluster's directory. Each operator may have a copy of their own.
-        approved: The `Report.replaces` of a confirmed plan. Nothing is changed if anything else would be replaced.
-        timers: For each timer by name, True to enable it or False to disable it. One that is absent stays as it is.
-        endpoints: The URLs at which the timers' raftctl reaches the cluster.
-        switches: Whether to install also the software and the settings that take effect only at a restart. Otherwise
-            a running node gets only the changes that it can reload.
-        starts: Whether to start a stopped service. A new service is always started.
-        is_member: False if the cluster is known to lack this node. It is then started only if it has no data.
-        allows_revoked: Whether to install credentials even if the machine has removed them before.
-        keeps_previous: Whether to remember the present software and settings, so that a rollback can restore them.
-        is_up: Whether the sender sees the node take part in its cluster. If the node was also restarted since the last
-            change, that change has succeeded, and the previous software and settings are forgotten.
-        is_tried: Whether the plan has already found that the present software starts, so that it is not tried again.
         rolls_back: Whether to restore the remembered software and settings, instead of installing anything.
         disables: Whether to disable the units of a removed node, instead of installing anything.
         cluster_ids: Used with `disables`: data with any other cluster id belongs to another node, which is left alone.
+        files: The texts of the node's files, by their names in the node directory. An absent file stays as it is.
+        directory: The node directory on the machine, which may hold `data`. By default, it is in the caller's home.
+        environment: The software's Python environment, relative to /opt. If it is empty, the software stays.
+        wheels: The files from which to build that environment, in Base64. A single wheel needs a package index.
+        timers: For each timer by name, True to enable it or False to disable it. One that is absent stays as it is.
+        endpoints: The URLs at which the timers' raftctl reaches the cluster.
+        approved: The `Report.replaces` of a confirmed plan. Nothing is changed if anything else would be replaced.
+        switches: Whether to install also the software and the settings that take effect only at a restart. Otherwise
+            a running node gets only the changes that it can reload.
+        starts: Whether to start a stopped service. A new service is always started.
+        allows_revoked: Whether to install credentials even if the machine has removed them before.
+        keeps_previous: Whether to remember the present software and settings, so that a rollback can restore them.
+        sender: The user, computer and path that the files come from.
+        copy: The id of the sender's copy of the operator's directory.
+        is_member: False if the cluster is known to lack this node. It is then started only if it has no data.
+        is_up: Whether the sender sees the node take part in its cluster. If the node was also restarted since the last
+            change, that change has succeeded, and the previous software and settings are forgotten.
+        is_tried: Whether the plan has already found that the present software starts, so that it is not tried again.
     """
 
     cluster: str
@@ -86,19 +92,22 @@ class Report:
     The fields are sent between versions, so their names must not change. `clients` and `timers` hold the hashes of
     tokens, so never print them.
 
+    A machine remembers every credential that it has removed, so that an old copy of the operator's directory cannot
+    bring one back unnoticed. `revoked` and `revocations` come from that memory.
+
     Attributes:
         changes: A phrase for each change that is made now.
         at_restart: A phrase for each change that waits for the node's restart.
         differences: The settings and the version that change, now or at that restart.
-        replaces: A phrase for each setting, environment and revocation that would be overwritten.
-        is_copy_behind: Whether `Record.origins` needs an update. That is the case when the sender's copy of the
-            cluster's directory applies a value for the first time, even one that the machine already has.
+        replaces: A phrase for each setting or software that would be replaced, and each credential that would return.
+        is_copy_behind: Whether the machine's record of which copy of the operator's directory has sent each value
+            (`Record.origins`) needs an update. A copy's first use of a value needs one, even if no setting changes.
         is_broken: Whether the machine's present software does not start.
         kept: The edits on the machine that stay in place of what was sent.
         problems: What could not be installed, although the rest was.
         revoked: The names of the credentials that the machine has removed before, and that this request would bring back.
         revocations: The ids of all clients that the machine knows as revoked, whatever this request contains.
-        clients: The lines of the intended tokens file, with those that stay although they were not sent.
+        clients: The lines of the tokens file after the installation. They include any that only the machine has.
         failure: In the dry run of a rollback, the last error that the node has logged since the change.
         version: The version of the intended software.
         settings: The intended settings, by their full names.
@@ -130,6 +139,11 @@ class Report:
     changes_credentials: bool = False
     starts: bool = False
     needs_restart: bool = False
+
+    @property
+    def returning(self) -> list[str]:
+        """The removed credentials that the request would bring back. They are sent in the field `revoked`."""
+        return self.revoked
 
 
 class Changes:

@@ -1,8 +1,12 @@
 """Remembers which copy of a cluster's directory each setting came from, to tell a colleague's value from one's own.
 
+Each operator may run `cluster apply` from their own *copy* of the cluster's directory, and `request.copy` is the id
+of the sender's copy. An outdated copy could undo a colleague's change unnoticed. So the machine records which copies
+have applied each value. A value that the sender's copy has never applied is *foreign*. No clock is needed for that.
+
 The origins are stored on the machine, and not in the directory, for two reasons. An installation then changes no file
 that is under version control. And a new copy or checkout of the directory does not inherit the original's history, so
-it cannot seem to have applied a value that it never had. No clock takes part in the decision.
+it cannot seem to have applied a value that it never had.
 """
 
 from __future__ import annotations
@@ -46,14 +50,15 @@ def replaced_settings(request: Request, record: Record, present: Settings, inten
 
 
 def _waiting_for_restart(record: Record) -> dict[str, object]:
-    """Return the values that were sent last, but wait for the node's restart. None stands for a setting's default."""
+    """Return the values that are not installed until the node's restart. None stands for a setting's default."""
     if not record.pending:
         return {}
-    return {name: record.pending.get(name) for name in differing(record.pending, record.sent)}
+    installed = record.sent
+    return {name: record.pending.get(name) for name in differing(record.pending, installed)}
 
 
-def origins_after(request: Request, record: Record, present: Settings, sent: Settings) -> dict[str, list[Origin]]:
-    """Return the origins once the sender's copy has applied the settings `sent`.
+def origins_after(request: Request, record: Record, present: Settings, intended: Settings) -> dict[str, list[Origin]]:
+    """Return the origins once the sender's copy has applied the intended settings.
 
     An unchanged value keeps its origin, and a changed value gets the sender as its origin. In both cases, the
     origin then lists the sender's copy among the copies that have applied the value.
@@ -61,17 +66,20 @@ def origins_after(request: Request, record: Record, present: Settings, sent: Set
     Args:
         present: The settings in the machine's file. They count as the previous ones if the record has none.
     """
+    # What was asked for last: the settings that wait for a restart, else the installed ones, else those in the file.
     previous = record.pending or record.sent or present
+    names = dict.fromkeys([*previous, *intended, *record.origins])
     origins = dict(record.origins)
-    for name in previous | sent | record.origins:
-        value = sent.get(name)
+    for name in names:
+        value = intended.get(name)
         if value == previous.get(name):
             origin = _origin_of(record, name, value) or Origin(value)
+            if request.copy in origin.copies:
+                continue  # the value is unchanged, and this copy has applied it before
         else:
             origin = Origin(value, by=request.sender, at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()))
-        if request.copy not in origin.copies:
-            copies = [*origin.copies, request.copy][-_COPIES_MAX:]
-            origins[name] = _with_latest(origins.get(name, []), replace(origin, copies=copies))
+        copies = [*origin.copies, request.copy][-_COPIES_MAX:]
+        origins[name] = _with_latest(origins.get(name, []), replace(origin, copies=copies))
     return origins
 
 

@@ -23,12 +23,13 @@ def disable(request: Request, service: Service) -> Report:
     """
     changes = Changes()
     settings = present_settings() or load_record().sent
-    if not settings and not service.is_new:
+    is_running_or_enabled = not service.is_new
+    if not settings and is_running_or_enabled:
         raise InstallError(f"{SETTINGS_FILE} does not say which node the service runs")
     if not _has_node(request, settings):
         return changes.report
-    _disable_timers(settings, changes)
-    if not service.is_new:
+    _plan_timers_and_report_tokens(settings, changes)
+    if is_running_or_enabled:
         calls = [partial(run, "systemctl", verb, SERVICE_UNIT) for verb in ("stop", "disable")]
         changes.add(f"stop and disable {SERVICE_UNIT}", *calls)
     if not request.dry_run:
@@ -36,7 +37,7 @@ def disable(request: Request, service: Service) -> Report:
     return changes.report
 
 
-def _disable_timers(settings: Settings, changes: Changes) -> None:
+def _plan_timers_and_report_tokens(settings: Settings, changes: Changes) -> None:
     """Add the changes that disable the timers, and report the hash of each timer's token that the machine has."""
     for name, timer in TIMERS.items():
         unit = timer.unit.format(settings["cluster"])

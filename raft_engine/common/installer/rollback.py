@@ -55,37 +55,49 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
     changes = Changes()
     report = changes.report
     previous = record.previous
+    invocation_before_change = record.outdated  # systemd's id of the process that ran when the change was made
     if request.dry_run:
         since = previous.changed_at if previous else time.time() - _RECENT_S
-        report.failure = last_error(since, record.outdated)
+        report.failure = last_error(since, invocation_before_change)
         return report
     if previous is None:
-        record.save()  # the caller may have just dropped `previous` from the record
+        # The file may still have `previous`: the caller drops it if, for example, the node works after its restart.
+        record.save()
         return report
-    # `outdated` identifies the process that was running when the change was made.
-    runs_as_before = service.is_running and service.invocation == record.outdated
+    runs_as_before = service.is_running and service.invocation == invocation_before_change
     if not runs_as_before:
         run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
-    restored = _put_back(replace(request, files={}), previous, changes)
-    _make_rollback(record, previous, restored, changes)
+    without_new_credentials = replace(request, files={})  # a rollback keeps the credentials that the machine has
+    restored = _plan_rollback(without_new_credentials, previous, changes)
+    _carry_out_rollback(record, previous, restored, changes)
     if not runs_as_before and not try_to_start():
         report.problems.append("the node still does not start")
     return report
 
 
-def _make_rollback(record: Record, previous: Previous, restored: Settings, changes: Changes) -> None:
-    """Make the changes of a rollback, and save the record before and after them.
-
-    The first record keeps the `restored` values from counting as edits on the machine if this call is killed.
-    """
-    replace(record, writing=restored, is_complete=False).save()
+def _carry_out_rollback(record: Record, previous: Previous, restored: Settings, changes: Changes) -> None:
+    """Make the changes of a rollback, and save the record before and after them."""
+    _record_while_writing(record, restored).save()
     changes.make()
     run("systemctl", "daemon-reload")
+    _record_after_rollback(record, previous, restored).save()
+
+
+def _record_while_writing(record: Record, restored: Settings) -> Record:
+    """Return the record that announces the `restored` values, in case this process is killed while it writes them.
+
+    A value in node.toml that the record does not know counts as an edit on the machine.
+    """
+    return replace(record, writing=restored, is_complete=False)
+
+
+def _record_after_rollback(record: Record, previous: Previous, restored: Settings) -> Record:
+    """Return the record in which the `restored` values count as installed, and nothing is left to apply or roll back."""
     sent = overlaid(record.sent, restored) if record.sent else {}
-    replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated).save()
+    return replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated)
 
 
-def _put_back(request: Request, previous: Previous, changes: Changes) -> Settings:
+def _plan_rollback(request: Request, previous: Previous, changes: Changes) -> Settings:
     """Add the steps of the rollback to `changes`, and return the settings that they restore.
 
     Whatever cannot be restored is added to the problems of `changes.report`, with the reason.
@@ -97,7 +109,7 @@ def _put_back(request: Request, previous: Previous, changes: Changes) -> Setting
         return {}
     restored = _restorable_settings(previous, present, report)
     settings = overlaid(present, restored)
-    _put_back_software(request, previous, settings, changes)
+    _plan_software_rollback(request, previous, settings, changes)
     if "data_dir" in restored:
         put_access(directory_of(settings), changes)
     put_settings(present, settings, changes)
@@ -114,7 +126,7 @@ def _restorable_settings(previous: Previous, present: Settings, report: Report) 
     return restorable
 
 
-def _put_back_software(request: Request, previous: Previous, settings: Settings, changes: Changes) -> None:
+def _plan_software_rollback(request: Request, previous: Previous, settings: Settings, changes: Changes) -> None:
     """Add the switch to the previous software, or report why the new software stays."""
     report = changes.report
     environment = Path(previous.environment)
@@ -122,7 +134,7 @@ def _put_back_software(request: Request, previous: Previous, settings: Settings,
     if environment != current_environment() and (why := _why_unfit(request, previous, settings)):
         report.problems.append(f"the new software stays, because {why}")
     else:
-        switch(environment, environment, changes, all_links=True)
+        switch(wanted=environment, built=environment, changes=changes, repairs_half_switch=True)
 
 
 def _why_unfit(request: Request, previous: Previous, settings: Settings) -> str:

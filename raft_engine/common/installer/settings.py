@@ -53,7 +53,7 @@ def differing(one: Settings, other: Settings) -> list[str]:
 
 
 def overlaid(settings: Settings, values: Settings) -> Settings:
-    """Return the settings with other values. None removes a setting."""
+    """Return the settings, with `values` replacing theirs. A value of None removes a setting."""
     return {name: value for name, value in (settings | values).items() if value is not None}
 
 
@@ -70,21 +70,30 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     If both sides have a list in `tls.refuse`, the lists are joined, so that no refused certificate is admitted again.
     """
     edits = _edits_on_machine(present, sent, last_sent)
-    refused_here = edits.get("tls.refuse") or []
+    return overlaid(sent, edits | _joined_refusals(edits, sent))
+
+
+def _joined_refusals(edits: Settings, sent: Settings) -> Settings:
+    """Return `tls.refuse` with the items of both sides, or no setting unless it was both edited and sent as a list."""
+    if "tls.refuse" not in edits:
+        return {}
+    refused_here = edits["tls.refuse"] or []
     refused_by_sender = sent.get("tls.refuse")
-    if "tls.refuse" in edits and isinstance(refused_here, list) and isinstance(refused_by_sender, list):
-        edits["tls.refuse"] = list(dict.fromkeys(refused_here + refused_by_sender))
-    return overlaid(sent, edits)
+    if not isinstance(refused_here, list) or not isinstance(refused_by_sender, list):
+        return {}
+    return {"tls.refuse": list(dict.fromkeys(refused_here + refused_by_sender))}
 
 
 def _edits_on_machine(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
     """Return the value of each setting that was edited on the machine, with None for one that was removed there."""
     if not present:
         return {}
-    # Without `last_sent`, every difference from `sent` counts as an edit. The `TUNING` settings are left out of
-    # that comparison, so that one which the machine lacks does not count as removed there.
-    unedited = last_sent or {name: value for name, value in sent.items() if not name.startswith(TUNING)}
-    return {name: present.get(name) for name in differing(present, unedited)}
+    baseline = last_sent
+    if not last_sent:
+        # Every difference from `sent` counts as an edit. The `TUNING` settings are left out of that comparison, so
+        # that one which the machine lacks does not count as removed there.
+        baseline = {name: value for name, value in sent.items() if not name.startswith(TUNING)}
+    return {name: present.get(name) for name in differing(present, baseline)}
 
 
 def with_settings(text: str, settings: Settings) -> str:

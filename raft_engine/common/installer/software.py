@@ -78,9 +78,10 @@ def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     """
     report = changes.report
     present = current_environment()
-    breakage = why_broken(present) if present and not request.is_tried else ""
+    is_known_to_start = request.is_tried  # the plan has already tried the present software
+    breakage = why_broken(present) if present and not is_known_to_start else ""
     report.is_broken = bool(breakage)
-    working = None if report.is_broken else present
+    working = None if breakage else present
     try:
         software = _installed(request, working) or _new(request, changes, cleanup)
     except InstallError as error:
@@ -125,16 +126,25 @@ def _new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     if not request.wheels:
         raise InstallError(f"to install the software, add --package with wheels for {_platform()}")
     wanted = next(place for place in _places(request) if place.resolve() != current_environment())
-    built = OPT / ".raft-trial" if request.dry_run else wanted
-    with ExitStack() as unfinished:
-        # A trial is always removed in the end. A real environment is removed only if its build fails.
-        remover = cleanup if request.dry_run else unfinished
-        remover.callback(shutil.rmtree, built, ignore_errors=True)
+    if request.dry_run:
+        built = OPT / ".raft-trial"
+        cleanup.callback(shutil.rmtree, built, ignore_errors=True)
         _build(built, request)
-        unfinished.pop_all()
+    else:
+        built = wanted
+        _build_or_remove(built, request)
     reason = ", because the present software does not start" if changes.report.is_broken else ""
     changes.add(f"install the package in {wanted}{reason}")
     return Software(wanted, built)
+
+
+def _build_or_remove(environment: Path, request: Request) -> None:
+    """Build an environment, and leave nothing behind if that fails."""
+    try:
+        _build(environment, request)
+    except BaseException:
+        shutil.rmtree(environment, ignore_errors=True)
+        raise
 
 
 def _platform() -> str:
@@ -196,15 +206,15 @@ def require_space(path: Path, needed: int) -> None:
         raise InstallError(f"{path} has {free // 10**6} MB free, but needs {needed // 10**6} MB; free some space there")
 
 
-def switch(wanted: Path, built: Path, changes: Changes, *, all_links: bool = False) -> None:
+def switch(wanted: Path, built: Path, changes: Changes, *, repairs_half_switch: bool = False) -> None:
     """Add the changes after which the service starts from this environment.
 
     The service runs the link `raft-engine`, so that link is changed last, and normally shows that a switch is complete.
-    With `all_links`, the other links are checked too, because a switch that was killed may have changed only those.
+    With `repairs_half_switch`, the other links are checked too, because a switch that was killed may have changed only those.
     """
     _put_units(wanted, built, changes)
     links = _links_to(wanted)
-    is_half_done = all_links and any(_leads_elsewhere(path, target) for path, target in links.items())
+    is_half_done = repairs_half_switch and any(_leads_elsewhere(path, target) for path, target in links.items())
     if is_half_done or current_environment() != wanted.resolve():
         linking = [partial(link, path, target) for path, target in links.items()]
         changes.add(f"link {_BIN} to version {changes.report.version}", *linking)

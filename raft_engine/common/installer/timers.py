@@ -15,7 +15,15 @@ _HEADER: Final = "# The installation rewrites this file. To keep your own edits,
 
 
 class Timer(NamedTuple):
-    """A timer's unit, the names of its two files in /etc/raft, and the role and owner of its token."""
+    """A timer, and the credentials of the raftctl that it runs.
+
+    Attributes:
+        unit: The name of the timer's unit, with `{}` for the cluster's name if it has one.
+        token: The name of the file in /etc/raft that holds the token.
+        context: The name of raftctl's configuration file in /etc/raft.
+        role: The role of the token.
+        owner: The owner of the token.
+    """
 
     unit: str
     token: str
@@ -53,7 +61,8 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     context_text = text_of(context_file)
     is_on = token_file.exists() and property_of(unit, "UnitFileState") == "enabled"
     is_wanted = request.timers.get(name, is_on)
-    # The report describes the machine after this call, and a dry run changes nothing.
+    # The report lists the timers that are enabled after this call, and a dry run changes nothing. The digest is
+    # that of the token which the machine has before the changes.
     is_on_afterwards = is_on if request.dry_run else is_wanted
     if is_on_afterwards:
         report.timers[name] = digest_of_token(timer)

@@ -3,6 +3,7 @@
 A request is *plain* if the fast path accepts it: a simple read or write of a key, or a call of a
 replicated class. All other requests go to the parser and the router. On one connection both are used
 in turn, in the order of the requests. Each plain request for a key has a `Slot` until its reply is sent.
+A call skips the parser and the router too, but is answered in a task, as a parsed request is.
 Data that must wait for earlier replies is *held*, and nothing more is read meanwhile. `admission`
 limits the number of connections.
 Source: RFC 9110 15.5.9, RFC 9112 9.
@@ -19,8 +20,8 @@ from typing import Any, Final, cast
 from uvicorn.protocols.http.flow_control import FlowControl
 
 from raft_engine.management.admission import Admission
-from raft_engine.management.endpoint import PlainCall
-from raft_engine.management.http.fast_path import MORE, FastPath, Slot
+from raft_engine.management.endpoint import FastPathCall
+from raft_engine.management.http.fast_path import INCOMPLETE, FastPath, Slot
 from raft_engine.management.http.parser import NEVER, ParsingConnection
 from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.problems import ProblemError, malformed
@@ -33,6 +34,8 @@ SLOTS_MAX: Final = 256
 """The maximum number of plain requests in progress on one connection; further requests stay in the
 socket.
 """
+_CLIENT_NOT_READING: Final = 0
+"""The limit that replaces `SLOTS_MAX` while the client does not read its replies, so that no request begins."""
 KEEP_ALIVE_S: Final = 75
 """How long an idle connection stays open. The value is nginx's default, so a tool that sends a
 request every minute can reuse its connection.
@@ -54,7 +57,17 @@ class _Flow(FlowControl):
 
 
 class Connection(ParsingConnection):
-    """One client connection. `ParsingConnection` describes `begun` and `idle_from`, from which the timeouts count."""
+    """One client connection.
+
+    The timeouts count from two times, each of which is `NEVER` while its timeout does not apply:
+
+        begun       Since when the server has waited for the client's data: for the first request, or the rest of one.
+        idle_from   Since when no request has been in progress.
+
+    So both are `NEVER` while the server works on a complete request.
+
+    `socket` is the real transport. `transport` wraps it, and its `close` lingers while the client is still sending.
+    """
 
     flow: _Flow
 
@@ -85,9 +98,7 @@ class Connection(ParsingConnection):
         self._fast_path = fast_path
         self._slots: deque[Slot] = deque()
         self._slots_max = SLOTS_MAX
-        """The most plain requests in progress. The limit is 0 while the client does not read its
-        replies.
-        """
+        """The most plain requests in progress: `SLOTS_MAX`, or `_CLIENT_NOT_READING`."""
         self._partial = b""
         """The beginning of an incomplete fast-path request."""
         self._held: bytearray | None = None
@@ -128,6 +139,7 @@ class Connection(ParsingConnection):
 
     @property
     def idle_since(self) -> float:
+        """The time since which `admission` could close this connection without harm, or `NEVER`."""
         return NEVER if self._partial or self.transport.is_closing() else self.idle_from
 
     def close_idle(self) -> None:
@@ -145,22 +157,25 @@ class Connection(ParsingConnection):
             if not self.transport.is_closing():
                 self._held += data
             return
-        is_answering = self.cycle is not None and not self.cycle.response_complete  # the property, without its call
+        is_answering = self.cycle is not None and not self.cycle.response_complete  # `is_answering`, inlined for speed
         if self._fast_path is None or self.is_parsing or is_answering:
             # The parser keeps the connection until its last request is answered. What it leaves over is held.
-            self._hold(self.parse(data))
+            left_over = self.parse(data)
+            self._hold(left_over)
             return
         if self._partial:
-            data = self._take_partial() + data
-        self._take(self._fast_path, data)
+            data = self._release_partial() + data
+        self._begin_plain_requests(self._fast_path, data)
 
-    def _take(self, fast_path: FastPath, data: bytes) -> None:
+    def _begin_plain_requests(self, fast_path: FastPath, data: bytes) -> None:
         """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request:
 
         - An incomplete plain request is kept until its rest arrives, if the budget for bodies has room for it.
-        - While replies are outstanding, or the client does not read them, the remaining data is held.
+        - A request that is not plain, or finds no such room, goes to the parser with everything after it.
         - A call is begun in a task, and the data after it goes to the parser.
-        - Any other request goes to the parser, with everything after it.
+
+        The parser and a call must wait for the outstanding replies, and so must a request that the latest slot
+        `holds_up`. The remaining data is then held. The cases are written inline, because this loop runs for every request.
         """
         at = 0
         end = len(data)
@@ -170,23 +185,28 @@ class Connection(ParsingConnection):
                 self._hold(data[at:])
                 return
             request = fast_path.find(data, at, self.host, self.certificate)
-            if request is MORE and self._bodies.try_take(end - at):
+            if request is INCOMPLETE and self._bodies.try_take(end - at):
                 self._partial = data[at:]
-                if not slots and self.begun == NEVER:
+                if not slots and self.begun == NEVER:  # only the client is awaited, so its time limit starts
                     self.begun = self.loop.time()
                 return
-            if request is None or request is MORE:  # it is the parser's, once the earlier replies are sent
-                self._hold(data[at:] if slots else self.parse(data[at:]))
+            if request is None or request is INCOMPLETE:  # it is not plain, or the budget has no room for its beginning
+                if slots:
+                    self._hold(data[at:])
+                else:
+                    left_over = self.parse(data[at:])
+                    self._hold(left_over)
                 return
             if slots and (request.call or slots[-1].holds_up(request)):
                 self._hold(data[at:])
                 return
             if request.call:
                 self._begin_call(request.call)
-                self._hold(self.parse(data[request.end :]))
+                left_over = self.parse(data[request.end :])
+                self._hold(left_over)
                 return
             is_next = not slots
-            if is_next:
+            if is_next:  # the server begins to work, so neither timeout applies
                 self.begun = NEVER
                 self.idle_from = NEVER
             at = request.end
@@ -194,7 +214,7 @@ class Connection(ParsingConnection):
             slots.append(slot)
             slot.begin(request)
 
-    def _begin_call(self, call: PlainCall) -> None:
+    def _begin_call(self, call: FastPathCall) -> None:
         """Start the task of a call. From here on, the connection treats the call like a parsed request."""
         self.begun = self.idle_from = NEVER
         scope: Any = {"method": "POST", "client": self.client, STATE_KEY: RequestState(self.certificate, self.trust)}
@@ -217,21 +237,25 @@ class Connection(ParsingConnection):
         self.tasks.add(task)
 
     def _hold(self, data: bytes) -> None:
-        """Keep data until earlier replies are sent, and read no more."""
+        """Keep data until earlier replies are sent, and read no more. Empty data changes nothing."""
         if data:
             self._held = bytearray(data)
             self.begun = NEVER  # the delay is not the client's fault, so it must not time out
             self.flow.is_held = True
             self.flow.pause_reading()
 
-    def _take_partial(self) -> bytes:
+    def _release_partial(self) -> bytes:
         partial = self._partial
         self._partial = b""
         self._bodies.give_back(len(partial))
         return partial
 
     def _send_replies(self) -> None:
-        """Send finished replies in the order of the requests."""
+        """Send finished replies in the order of the requests.
+
+        A slot's reply is None until the request is answered. An empty reply stands for a large value, which
+        `Slot.resume` reads only when it can be sent.
+        """
         slots = self._slots
         while slots:
             reply = slots[0].reply
@@ -241,21 +265,21 @@ class Connection(ParsingConnection):
                 slots.popleft()
                 self.socket.write(reply)
                 continue
-            # An empty reply stands for a large value, which is read only when it can be sent.
-            is_client_reading = self._slots_max > 0
+            is_client_reading = self._slots_max != _CLIENT_NOT_READING
             if not is_client_reading:
                 return
-            slots[0].resume()
+            slots[0].read_deferred_value()
 
         self.idle_from = self.loop.time()
         if self._partial:
             self.begun = self.idle_from
         if self._held is not None:
-            self.loop.call_soon(self._go_on)
+            self.loop.call_soon(self._process_held)
         elif self._closes_after_replies:
-            self.loop.call_soon(self._close_if_answered)  # `_take` may have further requests
+            # Not at once, because `_begin_plain_requests` may be on the stack, and have further requests.
+            self.loop.call_soon(self._close_if_answered)
 
-    def _go_on(self) -> None:
+    def _process_held(self) -> None:
         """Process the data that waited for earlier replies."""
         held = self._held
         self._held = None
@@ -271,7 +295,7 @@ class Connection(ParsingConnection):
     def on_response_complete(self) -> None:
         super().on_response_complete()
         if self._held is not None and not self.pipeline:
-            self.loop.call_soon(self._go_on)
+            self.loop.call_soon(self._process_held)
         self._close_if_answered()
 
     @property
@@ -307,7 +331,7 @@ class Connection(ParsingConnection):
 
     def _refuse_partial(self, problem: ProblemError) -> None:
         """Answer an incomplete request."""
-        self._take_partial()
+        self._release_partial()
         self.refuse(problem)
 
     def shutdown(self) -> None:
@@ -334,7 +358,7 @@ class Connection(ParsingConnection):
             slot.forget()
         self._slots.clear()
         self._held = None
-        self._take_partial()
+        self._release_partial()
         self._admission.on_drained(self)
         super().connection_lost(exc)
         self.lingering.release()
@@ -357,7 +381,7 @@ class Connection(ParsingConnection):
         """Read no further requests while the client does not read its replies."""
         super().pause_writing()
         self.flow.pause_reading()
-        self._slots_max = 0
+        self._slots_max = _CLIENT_NOT_READING
         self._admission.on_stalled(self, self.socket.get_write_buffer_size())
 
     def resume_writing(self) -> None:
@@ -373,7 +397,7 @@ class Connection(ParsingConnection):
         if self._slots:
             self._send_replies()
         else:
-            self._go_on()
+            self._process_held()
 
 
 async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) -> None:

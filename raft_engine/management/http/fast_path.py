@@ -23,6 +23,8 @@ A key-value request goes straight to the engine. A call of `connect` may wait fo
 its route's handler in a task, which is revoked and stopped like the task of a parsed request
 (tests/management/test_fast_calls.py).
 
+A *head* is the request line with the header block. `Head` holds what was parsed from the block.
+
 Source: RFC 9112.
 """
 
@@ -46,7 +48,7 @@ from raft_engine.management.access import Role, Security
 from raft_engine.management.authentication import digest_of
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.endpoint import PlainCall
+from raft_engine.management.endpoint import FastPathCall
 from raft_engine.management.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem
 from raft_engine.management.request_response import (
@@ -62,7 +64,7 @@ from raft_engine.management.request_response import (
 from raft_engine.management.routes.calls import routes
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, unreadable, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
-from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, fetch
+from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId
@@ -75,12 +77,14 @@ BODY_BYTES_MAX: Final = 64 * 1024
 matter for such values.
 """
 QUEUED_VALUE_BYTES_MAX: Final = 4 * 1024
-"""A larger value is copied into a reply only when that reply can be sent. So the replies to 256
-requests take no more memory than the one reply that the parser holds.
+"""A larger value is copied into a reply only when that reply can be sent.
+
+A connection queues at most 256 replies. At this size, their values together take no more memory than one value of
+the maximum size, which a reply of the parser may hold too.
 """
 HEADS_MAX = 512
 """The number of header blocks that are kept; a client uses one or two."""
-_OK_HEAD_AGE_S: Final = 0.01
+_OK_PREFIX_AGE_S: Final = 0.01
 """How long the common headers for status 200 are reused."""
 
 _PUT: Final = b"PUT /v1/kv/"
@@ -102,12 +106,21 @@ _GET_DONE: Final[Any] = ("GET", ITEM, 200)
 a tuple, mypyc would build them again for each use.
 """
 _FOUND: Final = (
-    b'%%bx-raft-applied: %%d\r\netag: "%%d"\r\ncontent-type: %b\r\ncontent-length: %%d\r\n\r\n%%b' % OCTETS.encode()
+    b'%bx-raft-applied: %d\r\netag: "%d"\r\ncontent-type: ' + OCTETS.encode() + b"\r\ncontent-length: %d\r\n\r\n%b"
 )
-"""The reply to a read, after the common headers for status 200."""
-_WRITTEN: Final = b"%bx-raft-applied: %d\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
-"""The reply to a write: the common headers for status 200, X-Raft-Applied, the length, and the start of the body."""
+"""The reply to a read. It takes the prefix for status 200, the applied index, the revision, the length and the value."""
+_WRITE_PREFIX: Final = b"%bx-raft-applied: %d\r\ncontent-type: application/json\r\ncontent-length: %d\r\n\r\n%b"
+"""The reply to a write up to its log index. It takes the prefix for status 200, the applied index, the length and the
+start of the body. In this body, the prefix ends before the first 7:
+
+    {"log_id":{"term":2,"node_id":1,"index":7},"revision":7}
+"""
 _REVISION: Final = b'},"revision":'
+_DEFERRED: Final = b""
+"""Stands for the reply to a read whose value is large, until that reply is the next one to be sent."""
+_NO_KEY: Final = b""
+_LINEARIZABLE: Final = b""
+"""The consistency of a request is given as its query string, and this is the default."""
 _LEASE: Final = b"?consistency=lease"
 _STALE: Final = b"?consistency=stale"
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
@@ -139,7 +152,7 @@ class Head(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         content_length: The declared length of the body, or None.
-        needs_check: Whether the block has a token or names a cluster. `FastPath._checked` must then approve each
+        needs_check: Whether the block has a token or names a cluster. `FastPath._may_use` must then approve each
             request, because the verdict depends on the client's address and on the node's present cluster id.
         needs_certificate: Whether the connection's certificate decides the access, because the block has no token.
         token: The digest of the token, or empty if there is none or the node needs none.
@@ -160,18 +173,23 @@ class Head(msgspec.Struct, frozen=True, gc=False):
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A complete plain request. If `value` is None, the request is a read with the given `consistency`."""
+    """A plain request, in one of four forms.
+
+    - A read has a `key` and a `consistency`, and its `value` is None.
+    - A write has a `key` and a `value`.
+    - A call of a class has `call`. Of the other fields, only `end` has a meaning.
+    - `INCOMPLETE` stands for any request that has not arrived in full.
+    """
 
     key: bytes
     value: bytes | None
     consistency: bytes
     end: int
     """The position of the next request in the data."""
-    call: PlainCall | None = None
-    """The request, if it is a call of a class. Of the other fields, only `end` then has a meaning."""
+    call: FastPathCall | None = None
 
 
-MORE: Final = Request(b"", None, b"", 0)
+INCOMPLETE: Final = Request(_NO_KEY, None, _LINEARIZABLE, 0)
 """The result of `FastPath.find` for a request that is plain so far, but incomplete."""
 
 
@@ -189,19 +207,19 @@ class FastPath:
         """The access rules under which `_heads` were parsed."""
         self._heads: dict[bytes, Head] = {}
         self._requests = context.requests
-        # The cached result of `_head_of_ok`, the headers that it was built from, and when it expires.
-        self._ok_head = b""
+        # The cached result of `_ok_reply_prefix`, the headers that it was built from, and when it expires.
+        self._cached_ok_prefix = b""
         self._ok_headers: HeaderList = []
         self._ok_until = 0.0
-        # The cached result of `_front_of_written`, and the values for which it is valid.
-        self._written = b""
-        self._written_applied: LogId | None = None
-        self._written_term = self._written_digits = 0
+        # The cached result of `_write_reply_prefix`, and the values for which it is valid.
+        self._cached_write_prefix = b""
+        self._prefix_applied: LogId | None = None
+        self._prefix_term = self._prefix_digits = 0
 
     # -- input -------------------------------------------------------------------------------------
 
     def find(self, data: bytes, at: int, client: str = "", certificate: Certificate | None = None) -> Request | None:
-        """Return the plain request at position `at`, `MORE` if it is incomplete, or None if it must
+        """Return the plain request at position `at`, `INCOMPLETE` if it is incomplete, or None if it must
         go to the parser.
 
         The first request with a given token from each address always goes to the parser, which limits
@@ -214,31 +232,34 @@ class FastPath:
         if not is_for_store and start not in _CALL_STARTS:
             return None
 
+        # 1. Find the ends of the head and of the request line.
         head_end = data.find(b"\r\n\r\n", at, at + HEAD_BYTES_MAX)
         if head_end < 0:
             # If lines end with a bare LF, the end that is searched for above may never come.
             has_bare_lf = data.count(b"\n", at) != data.count(b"\r\n", at)
             is_too_long = len(data) - at >= HEAD_BYTES_MAX
-            return None if has_bare_lf or is_too_long else MORE
+            return None if has_bare_lf or is_too_long else INCOMPLETE
         line_end = data.find(_VERSION, at, head_end + 2)
         if line_end < 0:
             return None
 
+        # 2. Find out what the headers allow.
         # A stored head has the permissions of its token, so it is valid only while the access rules are the same.
         block = data[line_end + _VERSION_BYTES : head_end + 2]
         stored_head = self._heads.get(block) if self.context.node.security is self.security else None
         head = self._new_head(block) if stored_head is None else stored_head
-        if head is not None and head.needs_check:
-            head = self._checked(head, client)
-        if head is None:
+        if head is None or (head.needs_check and not self._may_use(head, client)):
             return None
         if certificate is not None and head.needs_certificate:
             head = self._with_certificate(head, certificate)
 
-        target = data[at + _KEY_AT : line_end]
+        # 3. Build the call, the read or the write.
         body_at = head_end + 4
+        if not is_for_store:
+            return _call(data[at:line_end], head, data, body_at)
+        target = data[at + _KEY_AT : line_end]
         if not is_put:
-            return _get(target, head, body_at) if is_for_store else _call(data[at:line_end], head, data, body_at)
+            return _get(target, head, body_at)
 
         # The rest handles a PUT, and is written out here to save a call.
         length = head.content_length
@@ -249,16 +270,13 @@ class FastPath:
         if key is None or (not head.may_operate and is_operators(key)):
             return None
         end = body_at + length
-        return Request(key, data[body_at:end], b"", end) if len(data) >= end else MORE
+        return Request(key, data[body_at:end], _LINEARIZABLE, end) if len(data) >= end else INCOMPLETE
 
-    def _checked(self, head: Head, client: str) -> Head | None:
-        """Return the header block if this client may use it now, or None if the request must go to
-        the parser.
-        """
+    def _may_use(self, head: Head, client: str) -> bool:
+        """Return whether this client may use the header block now. If not, the request must go to the parser."""
         if head.token and not self.context.authentication.was_tried(client, head.token):
-            return None
-        is_for_us = head.cluster is None or head.cluster == self.context.node.cluster_id.encode()
-        return head if is_for_us else None
+            return False
+        return head.cluster is None or head.cluster == self.context.node.cluster_id.encode()
 
     def _with_certificate(self, head: Head, certificate: Certificate) -> Head:
         """Return a header block without a token, with the permissions of the certificate."""
@@ -283,36 +301,36 @@ class FastPath:
 
     # -- output ------------------------------------------------------------------------------------
 
-    def written(self, outcome: WriteOutcome) -> bytes:
+    def encode_write_reply(self, outcome: WriteOutcome) -> bytes:
         """Return the reply to a write that was applied."""
         result = outcome.result
         if type(result) is Applied and not result.duplicate:
             self._requests[_PUT_DONE] += 1
             revision = str(result.revision).encode()
-            return b"".join([self._front_of_written(result, len(revision)), revision, _REVISION, revision, b"}"])
+            return b"".join([self._write_reply_prefix(result, len(revision)), revision, _REVISION, revision, b"}"])
         try:
-            return self.whole("PUT", written_reply(outcome, None))
+            return self.encode_reply("PUT", written_reply(outcome, None))
         except ProblemError as problem:
-            return self.problem("PUT", problem)
+            return self.encode_problem("PUT", problem)
 
-    def _front_of_written(self, result: Applied, digits: int) -> bytes:
+    def _write_reply_prefix(self, result: Applied, digits: int) -> bytes:
         """Return the reply to a write up to its log index, which has `digits` digits.
 
         The body ends with that index twice, as `index` and as `revision`. All before it is the same for the
         writes of a batch, and is cached.
         """
         applied = self.context.node.store.last_applied
-        if applied is not self._written_applied or result.term != self._written_term or digits != self._written_digits:
+        if applied is not self._prefix_applied or result.term != self._prefix_term or digits != self._prefix_digits:
             body_start = b'{"log_id":{"term":%d,"node_id":%d,"index":' % (result.term, result.node_id)
             length = len(body_start) + digits + len(_REVISION) + digits + 1  # the last byte is the closing brace
-            self._written = _WRITTEN % (self._head_of_ok(), applied.index, length, body_start)
-            self._written_applied = applied
-            self._written_term = result.term
-            self._written_digits = digits
-        return self._written
+            self._cached_write_prefix = _WRITE_PREFIX % (self._ok_reply_prefix(), applied.index, length, body_start)
+            self._prefix_applied = applied
+            self._prefix_term = result.term
+            self._prefix_digits = digits
+        return self._cached_write_prefix
 
-    def read(self, key: bytes, is_next: bool) -> bytes:
-        """Return the reply to a read that may be served now. The result is empty if the value is
+    def encode_read_reply(self, key: bytes, is_next: bool) -> bytes:
+        """Return the reply to a read that may be served now. The result is `_DEFERRED` if the value is
         large and its reply is not the next one to be sent.
         """
         store = self.context.node.store
@@ -320,40 +338,42 @@ class FastPath:
             found = store.get(key)
             if found is None:
                 check_absence_is_proved(store)
-                return self.whole("GET", found_reply(None, None))
+                return self.encode_reply("GET", found_reply(None, None))
             value, revision = found
             if not is_next and len(value) > QUEUED_VALUE_BYTES_MAX:
-                return b""
+                return _DEFERRED
             self._requests[_GET_DONE] += 1
-            # `_head_of_ok` checks its cache too. Checking it here saves the call.
-            ok_head = self._ok_head if self.now() < self._ok_until else self._head_of_ok()
-            return _FOUND % (ok_head, store.last_applied.index, revision, len(value), value)
+            # `_ok_reply_prefix` checks its cache too. Checking it here saves the call.
+            ok_prefix = self._cached_ok_prefix if self.now() < self._ok_until else self._ok_reply_prefix()
+            return _FOUND % (ok_prefix, store.last_applied.index, revision, len(value), value)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            return self.problem("GET", as_problem(error))
+            return self.encode_problem("GET", as_problem(error))
 
-    def not_begun(self, method: str, error: Exception) -> bytes:
+    def encode_not_accepted(self, method: str, error: Exception) -> bytes:
         """Return the reply to a request that the engine did not accept. A stopped engine is
         reported first.
         """
         try:
             self.context.raft()
         except ProblemError as gone:
-            return self.problem(method, gone)
-        return self.problem(method, as_problem(error))
+            return self.encode_problem(method, gone)
+        return self.encode_problem(method, as_problem(error))
 
-    def problem(self, method: str, problem: ProblemError) -> bytes:
+    def encode_problem(self, method: str, problem: ProblemError) -> bytes:
         metrics = metrics_of(self.context.node)
-        return self.whole(method, problem_reply(problem, metrics, self.context.node.tls), fresh=True)
+        return self.encode_reply(method, problem_reply(problem, metrics, self.context.node.tls), fresh=True)
 
-    def whole(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
+    def encode_reply(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
         """Return the bytes of a complete reply. With `fresh`, the cached headers for status 200 are not used."""
         self._requests[method, ITEM, reply.status] += 1
         if reply.status == 200 and not fresh:
-            front = self._head_of_ok()
+            ok_prefix = self._ok_reply_prefix()
             applied = self.context.node.store.last_applied.index
-            lines = b"%bx-raft-applied: %d\r\n%b" % (front, applied, _lines(reply.headers))
+            lines = b"%bx-raft-applied: %d\r\n%b" % (ok_prefix, applied, _lines(reply.headers))
         else:
-            lines = STATUS_LINE[reply.status] + _lines(self._default_headers()) + _lines(self.context.standing(fresh=True))
+            lines = (
+                STATUS_LINE[reply.status] + _lines(self._default_headers()) + _lines(self.context.status_headers(fresh=True))
+            )
             lines += _lines(reply.headers)
         return b"%bcontent-type: %b\r\ncontent-length: %d\r\n\r\n%b" % (
             lines,
@@ -362,18 +382,18 @@ class FastPath:
             reply.body,
         )
 
-    def _head_of_ok(self) -> bytes:
-        """Return the common headers for status 200 without X-Raft-Applied. They may be a few
+    def _ok_reply_prefix(self) -> bytes:
+        """Return the status line and the common headers for status 200, without X-Raft-Applied. They may be a few
         milliseconds old.
         """
         now = self.now()
         if now >= self._ok_until:
-            headers = self._default_headers() + self.context.standing()[:-1]  # the last one is X-Raft-Applied
+            headers = self._default_headers() + self.context.status_headers()[:-1]  # the last one is X-Raft-Applied
             if headers != self._ok_headers:
-                self._ok_head = STATUS_LINE[200] + _lines(headers)
+                self._cached_ok_prefix = STATUS_LINE[200] + _lines(headers)
                 self._ok_headers = headers
-            self._ok_until = now + _OK_HEAD_AGE_S
-        return self._ok_head
+            self._ok_until = now + _OK_PREFIX_AGE_S
+        return self._cached_ok_prefix
 
 
 class Slot:
@@ -382,8 +402,8 @@ class Slot:
     This class is not a msgspec struct, because mypyc could not call a struct's methods directly.
 
     Attributes:
-        reply: The bytes to send, or None until the request is answered. Empty bytes stand for a large value,
-            which `resume` reads when its turn has come.
+        reply: The bytes to send, or None until the request is answered. It is `_DEFERRED` for a large value,
+            which `read_deferred_value` reads when its turn has come.
         answered: Called when `reply` was set.
         is_next: Whether no earlier reply of the connection has to be sent before this one.
         security: The access rules under which the request was admitted.
@@ -436,10 +456,10 @@ class Slot:
     def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.
 
-        - A write goes to the engine, which calls `written` with the outcome. If this node forwards writes and
+        - A write goes to the engine, which calls `on_write_outcome` with the outcome. If this node forwards writes and
           another node leads, the write goes to that node instead.
         - A stale read is answered from the store, without asking the engine.
-        - Any other read waits for the engine, which calls `readable`.
+        - Any other read waits for the engine, which calls `on_read_outcome`.
         """
         context = self.fast_path.context
         try:
@@ -455,10 +475,11 @@ class Slot:
                     if forwarder.has_other_leader:
                         self.forwarding = asyncio.create_task(self._forward(forwarder, data))
                         return
-                ticket = raft._write_unchecked(data, self.written)  # noqa: SLF001 (not for applications)
-                if ticket is None:  # the engine has ended or the store is damaged, so the write needs the checks
+                # To save time, first try without the checks. If they are needed, this writes nothing and returns None.
+                ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
+                if ticket is None:  # the engine has ended or the store is damaged
                     check_can_apply(raft, node.store, data)
-                    ticket = raft.submit_write(data, self.written)
+                    ticket = raft.submit_write(data, self.on_write_outcome)
                 self.ticket = ticket
             elif request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads
@@ -466,53 +487,53 @@ class Slot:
                 if node.store.is_slow and not node.store.is_cached(self.key):
                     self._fetch_and_read()
                 else:
-                    self._reply(self.fast_path.read(self.key, self.is_next))
+                    self._reply(self.fast_path.encode_read_reply(self.key, self.is_next))
             else:
                 lease = request.consistency == _LEASE
-                self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.readable)
+                self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.on_read_outcome)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(self.fast_path.not_begun(self.method, error))
+            self._reply(self.fast_path.encode_not_accepted(self.method, error))
 
-    def written(self, outcome: WriteOutcome | Refusal) -> None:
+    def on_write_outcome(self, outcome: WriteOutcome | Refusal) -> None:
         """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
         if isinstance(outcome, WriteOutcome):
-            self.reply = self.fast_path.written(outcome)
+            self.reply = self.fast_path.encode_write_reply(outcome)
             self.answered()
             return
         forwarder = self.fast_path.context.node.forwarder
         if forwarder is not None and self.forwardable is not None and needs_leader(outcome):
             self.forwarding = asyncio.create_task(self._forward(forwarder, self.forwardable))
         else:
-            self._reply(self.fast_path.problem("PUT", refusal_problem(outcome)))
+            self._reply(self.fast_path.encode_problem("PUT", refusal_problem(outcome)))
 
     async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
         fast_path = self.fast_path
         try:
             outcome = await forwarder.outcome_of(data, self.begun + DEFAULT_WAIT_S - fast_path.now())
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(fast_path.problem("PUT", as_problem(error)))
+            self._reply(fast_path.encode_problem("PUT", as_problem(error)))
             return
         if isinstance(outcome, WriteOutcome):
-            self._reply(fast_path.written(outcome))
+            self._reply(fast_path.encode_write_reply(outcome))
         else:
             problem = write_timed_out(DEFAULT_WAIT_S) if outcome is None else refusal_problem(outcome)
-            self._reply(fast_path.problem("PUT", problem))
+            self._reply(fast_path.encode_problem("PUT", problem))
 
-    def readable(self, outcome: Outcome) -> None:
+    def on_read_outcome(self, outcome: Outcome) -> None:
         """Read the key if the engine has allowed the read, or else reply with the engine's refusal."""
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
-            self.reply = self.fast_path.problem("GET", unreadable(outcome))
+            self.reply = self.fast_path.encode_problem("GET", unreadable(outcome))
             self.answered()
             return
         store = self.fast_path.context.node.store
         if store.is_slow and not store.is_cached(self.key):
             self._fetch_and_read()
             return
-        self.reply = self.fast_path.read(self.key, self.is_next)
+        self.reply = self.fast_path.encode_read_reply(self.key, self.is_next)
         self.answered()
 
-    def resume(self) -> None:
+    def read_deferred_value(self) -> None:
         """Read a large value, because its reply is next. If `reply` is None afterwards, the value
         is being fetched and `answered` will be called.
         """
@@ -523,15 +544,15 @@ class Slot:
         if node.raft is not self.raft or node.security is not self.security:
             detail = "the engine or the tokens changed while this request waited for the client to read earlier replies"
             problem = ProblemError(RefusalCode.OVERLOADED.value, detail, hint="send the request again")
-            self.reply = self.fast_path.problem("GET", problem)
+            self.reply = self.fast_path.encode_problem("GET", problem)
         elif node.store.is_slow and not node.store.is_cached(self.key):
             self._fetch_and_read()
         else:
-            self.reply = self.fast_path.read(self.key, True)
+            self.reply = self.fast_path.encode_read_reply(self.key, True)
 
     def _fetch_and_read(self) -> None:
-        fetching = asyncio.ensure_future(fetch(self.fast_path.context.node.store, self.key))
-        fetching.add_done_callback(lambda _: self._reply(self.fast_path.read(self.key, self.is_next)))
+        fetching = asyncio.ensure_future(prefetch(self.fast_path.context.node.store, self.key))
+        fetching.add_done_callback(lambda _: self._reply(self.fast_path.encode_read_reply(self.key, self.is_next)))
 
     def time_out(self) -> None:
         """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
@@ -545,12 +566,12 @@ class Slot:
         else:
             detail = f"no leader confirmed the read within {DEFAULT_WAIT_S:g} s"
             problem = ProblemError(RefusalCode.TIMED_OUT.value, detail)
-        self._reply(self.fast_path.problem(self.method, problem))
+        self._reply(self.fast_path.encode_problem(self.method, problem))
 
     def give_up(self) -> None:
         """Answer that the endpoint is stopping."""
         self.forget()
-        self._reply(self.fast_path.problem(self.method, left_unanswered(self.method)))
+        self._reply(self.fast_path.encode_problem(self.method, left_unanswered(self.method)))
 
     def forget(self) -> None:
         """Drop the ticket: the engine's answer is no longer needed."""
@@ -573,11 +594,12 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
     if head.content_length or not head.may_read:
         return None
     if target.isalnum() and len(target) <= KEY_BYTES_MAX:
-        return Request(target, None, b"", body_at)
-    consistency = b""
+        return Request(target, None, _LINEARIZABLE, body_at)
+    consistency = _LINEARIZABLE
     if b"?" in target:
+        # Any query other than these two stays in the target, and `_key` refuses it for its question mark.
         consistency = _LEASE if target.endswith(_LEASE) else _STALE
-        target = target.removesuffix(consistency)  # `_key` refuses any other query
+        target = target.removesuffix(consistency)
     key = _key(target)
     return None if key is None else Request(key, None, consistency, body_at)
 
@@ -596,8 +618,8 @@ def _call(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
         return None
     wait_s = int(match[2]) * 0.001 if match[2] else endpoint.default_wait_s
     end = body_at + length
-    call = PlainCall(endpoint, head.fields, wait_s, data[body_at:end])
-    return Request(b"", None, b"", end, call) if len(data) >= end else MORE
+    call = FastPathCall(endpoint, head.fields, wait_s, data[body_at:end])
+    return Request(_NO_KEY, None, _LINEARIZABLE, end, call) if len(data) >= end else INCOMPLETE
 
 
 def _key(target: bytes) -> bytes | None:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, NoReturn, Protocol, cast
 
 import httptools
 import msgspec
@@ -59,6 +59,9 @@ class StatusSource(Protocol):
 
 class ParsingConnection(HttpToolsProtocol):
     """One client connection.
+
+    This class only records the times below. Its subclass `Connection` enforces the time limits that count from
+    them, and sets `has_ended`.
 
     Attributes:
         begun: The time since which the server has waited for the rest of a request, or `NEVER` if it is not waiting.
@@ -136,11 +139,11 @@ class ParsingConnection(HttpToolsProtocol):
         return int(declared) - self._body_bytes  # httptools has checked the digits
 
     def _feed(self, data: bytes) -> None:
-        """Pass data to the parser. The parser stops after the headers of a request with an Upgrade,
-        and ignores the body.
+        """Pass data to httptools.
 
-        The endpoint ignores every Upgrade (RFC 9110 7.8). Such a request is parsed again without
-        the Upgrade header, including the body.
+        httptools stops after the headers of a request with an Upgrade, and does not parse its body. But the
+        endpoint ignores every Upgrade (RFC 9110 7.8). So such a request is parsed again without the Upgrade
+        header, this time with its body.
         """
         while True:
             try:
@@ -192,7 +195,7 @@ class ParsingConnection(HttpToolsProtocol):
         if self._header_bytes > HEADER_BYTES_MAX:
             self._stop(_headers_too_large())
 
-    def _stop(self, fault: ProblemError) -> None:
+    def _stop(self, fault: ProblemError) -> NoReturn:
         """Stop the parser. `_feed` then receives an exception of the parser, not the exception that
         is raised here.
         """
@@ -289,16 +292,16 @@ class ParsingConnection(HttpToolsProtocol):
         else:  # the application waits for the body and will not answer
             cycle.disconnected = True
             cycle.message_event.set()
-            self._send_last(self._refusal(problem))
+            self._send_last(self._encode_refusal(problem))
 
     def _refuse_in_turn(self, problem: ProblemError) -> None:
         """Send the refusal at once, or hold it until the earlier requests are answered."""
         if self.is_answering or self.pipeline:
-            self._last_reply = self._refusal(problem)
+            self._last_reply = self._encode_refusal(problem)
         else:
-            self._send_last(self._refusal(problem))
+            self._send_last(self._encode_refusal(problem))
 
-    def _refusal(self, problem: ProblemError) -> bytes:
+    def _encode_refusal(self, problem: ProblemError) -> bytes:
         body = msgspec.json.encode(
             {
                 "type": "urn:raft-engine:problem:" + problem.code,

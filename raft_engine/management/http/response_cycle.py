@@ -1,4 +1,4 @@
-"""The reply to a request that went through uvicorn's parser, with two changes.
+"""The reply to a request that went through uvicorn's parser. It differs from uvicorn's own in two ways.
 
 A complete reply is written at once, without checking each header, as all headers come from this
 package. A reply to HTTP/1.0 without a length ends with the connection, as such clients do not
@@ -40,12 +40,13 @@ class Cycle(RequestResponseCycle):
 
         if start is not None:  # this is the first of several pieces
             if self.scope["http_version"] == "1.0":
-                # uvicorn sends a body without chunks only if it knows the length, so pretend to a huge one.
-                self.chunked_encoding = self.keep_alive = False
+                # uvicorn sends a body without chunks only if it knows the length, so claim a huge length.
+                self.chunked_encoding = False
+                self.keep_alive = False
                 self.expected_content_length = sys.maxsize
             await super().send(start)
         if is_last_piece and self.expected_content_length:
-            # uvicorn checks that the last piece uses up the expected length, which may be the pretended one.
+            # uvicorn checks that the last piece uses up the expected length, which may be the claimed one.
             self.expected_content_length = len(cast("bytes", message.get("body", b"")))
         await super().send(message)
 

@@ -81,7 +81,7 @@ class ManagementServer:
         await asyncio.wait((self._serving, ready), return_when=asyncio.FIRST_COMPLETED)
         if self._serving.done():
             ready.cancel()
-            await self._serving
+            await self._serving  # raises the error that has ended the task, if any
         try:
             _, bound = await self._acceptor.start(host, port)
         except OSError as error:

@@ -86,6 +86,7 @@ async def begin(call: Call, body: schema.BackupRequest) -> Reply:
     codes=_BEGIN_CODES,
 )
 async def begin_stream(call: Call, body: schema.BackupRequest) -> Reply:
+    # Only the key-value store can be streamed. Any other state machine gets a whole backup.
     return await _begin(call, body, as_stream=call.context.node.has_store)
 
 
@@ -167,20 +168,27 @@ def _fetch_whole(call: Call, kept: KeptBackup, backup: Backup) -> Reply:
 
 
 async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> Reply:
-    """Reply with all of a streamed backup, or with as much of the requested range as one read gives.
-
-    The checksum and the exact size are known only near the end of the stream. Until then, the reply to a range has
-    an estimated size and no ETag.
-    """
+    """Reply with a streamed backup, or with a range of it. Its checksum is empty until its exact size is known."""
     size_limit = stream.size_bytes if stream.sha256 else _ENDLESS
     wanted = wanted_range(call.fields, size_limit, stream.sha256.encode())
-    try:  # read before the reply begins, so that a part that is gone can still be refused with a status
-        data = await kept.part(range(1) if wanted is None else wanted)
-    except PartGoneError as error:
-        raise ProblemError("backup_not_found", error.message, hint="create a new backup") from error
-    headers = [_attachment(stream.description)]
     if wanted is None:
-        return Reply(200, b"", _OCTETS.encode(), tuple(headers), kept.read(range(_ENDLESS)))
+        return await _all_of_stream(kept, stream)
+    return await _range_of_stream(kept, stream, wanted)
+
+
+async def _all_of_stream(kept: KeptBackup, stream: BackupStream) -> Reply:
+    await _read_before_reply(kept, range(1))  # fails if the beginning is gone
+    return Reply(200, b"", _OCTETS.encode(), (_attachment(stream.description),), kept.read(range(_ENDLESS)))
+
+
+async def _range_of_stream(kept: KeptBackup, stream: BackupStream, wanted: range) -> Reply:
+    """Reply with as much of the requested range as one read gives.
+
+    The checksum and the exact size are known only near the end of the stream. Until then, the reply has an
+    estimated size and no ETag.
+    """
+    data = await _read_before_reply(kept, wanted)
+    headers = [_attachment(stream.description)]
     part = wanted[: len(data)]
     tag = stream.sha256.encode()  # it may have become known during the read
     size = b"%d" % stream.size_bytes
@@ -191,6 +199,14 @@ async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> R
         headers.append((b"x-raft-estimated-size", size))
         headers += _range_headers(part, b"*")
     return Reply(206, b"", _OCTETS.encode(), tuple(headers), kept.read(part, data))
+
+
+async def _read_before_reply(kept: KeptBackup, wanted: range) -> bytes:
+    """Read a part of a stream before the reply begins, so that a part that is gone can still be refused with a status."""
+    try:
+        return await kept.part(wanted)
+    except PartGoneError as error:
+        raise ProblemError("backup_not_found", error.message, hint="create a new backup") from error
 
 
 def _range_headers(part: range, total_size: bytes) -> list[tuple[bytes, bytes]]:
@@ -210,4 +226,4 @@ async def drop(call: Call) -> Reply:
     backup_id = call.path["id"]
     was_there = await call.context.backups.drop(backup_id)
     detail = "the backup was deleted" if was_there else "the node had no such backup"
-    return acted(call, "drop_backup", {"id": backup_id}, TriggerOutcome(was_there, True, detail))
+    return acted(call, "drop_backup", {"id": backup_id}, TriggerOutcome(changed=was_there, observed=True, detail=detail))

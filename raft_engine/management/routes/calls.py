@@ -96,10 +96,10 @@ class BatchReply(Struct, frozen=True):
 
 
 routes: Final = Routes()
-_call: Final = partial(routes.add, query=("wait",), is_call=True)
+_route: Final = partial(routes.add, query=("wait",), is_method_call=True)
 
 
-@_call(
+@_route(
     "POST /v1/queries",
     Role.READ,
     "Run a query of the node's replicated class, or wait until its result changes. Works on any member.",
@@ -108,7 +108,7 @@ _call: Final = partial(routes.add, query=("wait",), is_call=True)
     replies={200: CallReply},
     codes=(*_ANY_CALL, "still_running", "timed_out"),
 )
-@_call(
+@_route(
     "POST /v1/commands",
     Role.WRITE,
     "Carry out a command of the node's replicated class. Works on any member.",
@@ -121,7 +121,7 @@ async def one_call(call: Call) -> Reply:
     return json_reply(await _carry_out(_application(call), call, call.body))
 
 
-@_call(
+@_route(
     "POST /v1/queries/batch",
     Role.READ,
     f"Send up to {outcome.BATCH_CALLS_MAX} independent queries in one request. Works on any member.",
@@ -129,7 +129,7 @@ async def one_call(call: Call) -> Reply:
     replies={200: BatchReply},
     codes=("not_supported", "raft_stopped", "shutting_down"),
 )
-@_call(
+@_route(
     "POST /v1/commands/batch",
     Role.WRITE,
     f"Send up to {outcome.BATCH_CALLS_MAX} independent commands in one request. Works on any member.",
@@ -140,24 +140,25 @@ async def one_call(call: Call) -> Reply:
 async def batch(call: Call) -> Reply:
     """Start all calls in one turn of the event loop, so that they share an append or a confirmation of leadership."""
     application = _application(call)
-    calls = call.body.calls
+    bodies = call.body.calls  # `call` is the HTTP request, and these are the application's calls in it
 
-    async def item(body: CommandRequest | QueryRequest) -> BatchItem:
+    async def answer_alone(body: CommandRequest | QueryRequest) -> BatchItem:
         try:
             call.context.check_expectation(body.expect)
             return BatchItem(200, await _carry_out(application, call, body))
         except Exception as error:  # noqa: BLE001 (each call fails alone)
             return _failed(call, error)
 
-    if isinstance(call.body, QueryBatch) and not any(body.watch_ms or body.expect for body in calls):
+    can_share_one_read = isinstance(call.body, QueryBatch) and not any(body.watch_ms or body.expect for body in bodies)
+    if can_share_one_read:
         # One read for all queries saves a task, a timer and a request to the engine for each of them.
         # If a query may take long or is invalid, there are no results, and each query runs alone below.
         try:
-            if results := await application.short_queries([body.data for body in calls], call.wait_s):
+            if results := await application.short_queries([body.data for body in bodies], call.wait_s):
                 return json_reply(BatchReply([BatchItem(200, CallReply(*astuple(result))) for result in results]))
         except RaftError as error:
-            return json_reply(BatchReply([_failed(call, error)] * len(calls)))
-    return json_reply(BatchReply(await asyncio.gather(*map(item, calls))))
+            return json_reply(BatchReply([_failed(call, error)] * len(bodies)))
+    return json_reply(BatchReply(await asyncio.gather(*map(answer_alone, bodies))))
 
 
 def _failed(call: Call, error: Exception) -> BatchItem:

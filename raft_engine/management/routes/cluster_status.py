@@ -96,7 +96,7 @@ async def poll_members(node: NodeControl) -> schema.Cluster:
 
 
 class Quorum(msgspec.Struct, frozen=True):
-    """One voter set: its size, its majority, and the number of running voters."""
+    """One voter set: its size, its majority, and the number of voters that run and are not cut off from the leader."""
 
     voters: int = 0
     needed: int = 0
@@ -126,7 +126,7 @@ class _Status(msgspec.Struct, frozen=True):
     stalled_members: tuple[NodeId, ...] = ()
 
     @property
-    def exclusion(self) -> str | None:
+    def why_excluded(self) -> str | None:
         return self.excluded or exclusion(alarm.code for alarm in self.alarms)
 
     @property
@@ -134,7 +134,7 @@ class _Status(msgspec.Struct, frozen=True):
         """Whether the node acknowledges writes according to its own status: not while it is
         stopped, excluded or recovering.
         """
-        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and self.exclusion is None
+        return self.state != ServerState.SHUTDOWN.value and self.recovering is None and self.why_excluded is None
 
 
 def _parsed_status(answer: Answer) -> _Status | None:
@@ -155,11 +155,10 @@ def worst_quorum(membership: Membership, answers: Mapping[NodeId, Answer], older
     running = {(node_id, status.incarnation) for node_id, status in statuses.items() if status.takes_part}
     running |= {(peer.node_id, peer.incarnation) for peer in older}
     reachable = {(node_id, incarnation) for node_id, incarnation in running if node_id not in cut_off}
-    # A voter set maps each node id to an incarnation, so a node with another incarnation does not count.
-    quorums = [
-        Quorum(voters=len(config), needed=majority(len(config)), reachable=len(reachable & config.items()))
-        for config in membership.configs
-    ]
+    quorums = []
+    for voter_set in membership.configs:
+        voters = voter_set.items()  # pairs of node id and incarnation, so a node with another incarnation does not count
+        quorums.append(Quorum(voters=len(voters), needed=majority(len(voters)), reachable=len(reachable & voters)))
     return min(quorums, key=lambda quorum: quorum.reachable - quorum.needed, default=Quorum())
 
 
@@ -192,5 +191,5 @@ def _member(address: NodeAddress, voter: bool, answer: Answer) -> schema.Member:
         voter=voter,
         status=None if isinstance(answer, schema.MemberError) else answer,
         error=answer if isinstance(answer, schema.MemberError) else None,
-        excluded=None if parsed is None else parsed.exclusion,
+        excluded=None if parsed is None else parsed.why_excluded,
     )

@@ -5,6 +5,8 @@ and a write costs one future and one timer. Limits and refusals are the same as 
 The keys below `raftctl/` are the *operators'* keys, such as the cluster lock. Writing one needs the
 role `operate`, and they exist even on a node whose state machine is not the key-value store.
 
+A `repeat_key` is the value of the header Idempotency-Key.
+
 Source: RFC 9110 13 (conditional requests).
 """
 
@@ -37,6 +39,7 @@ from raft_engine.kv.commands import (
 )
 from raft_engine.kv.operator_keys import MARK, is_operators
 from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_deletion
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.authentication import Caller, check_again
@@ -89,7 +92,7 @@ from raft_engine.management.routes.kv_table import (
     ROLE_OF,
     WRITE_QUERY,
 )
-from raft_engine.management.store_reads import ask, check_absence_is_proved, check_can_apply, fetch
+from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
 from raft_engine.runtime.yielding import Turns
 from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
@@ -134,31 +137,34 @@ class KeyValueRoutes:
             ClientGoneError: The client closed the connection.
         """
         method: str = scope["method"]
-        path = ITEM if len(scope["raw_path"]) > len(_COLLECTION_PATH) else COLLECTION
-        state = state_of(scope)
-        state.route = path
+        raw_path: bytes = scope["raw_path"]
+        route = ITEM if len(raw_path) > len(_COLLECTION_PATH) else COLLECTION
+        state_of(scope).route = route
         listed_method = "GET" if method == "HEAD" else method
-        role = ROLE_OF.get((listed_method, path))
+        role = ROLE_OF.get((listed_method, route))
         if role is None:
-            detail = f"{method} is not a method of {path}"
-            raise ProblemError("method_not_allowed", detail, headers=((b"allow", ALLOWED[path]),))
-        if role is Role.WRITE and is_operators(unescape(scope["raw_path"][_KEY_AT:], "the key")):
+            detail = f"{method} is not a method of {route}"
+            raise ProblemError("method_not_allowed", detail, headers=((b"allow", ALLOWED[route]),))
+
+        # For the collection, the key in the path is empty, and so is not one of the operators' keys.
+        if role is Role.WRITE and is_operators(unescape(raw_path[_KEY_AT:], "the key")):
             role = Role.OPERATE
         caller = self._context.admit(scope, role)
-        if not self._context.node.has_store and not is_operators(unescape(scope["raw_path"][_KEY_AT:], "the key")):
+        if not self._context.node.has_store and not is_operators(unescape(raw_path[_KEY_AT:], "the key")):
             detail = "this service has its own state machine instead of the key-value store"
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
         if fields.x_raft_command is not None and role >= Role.WRITE:
             await self._audit_if_operator(scope, fields, caller)
+
         if method == "PUT":
             return await self._put(scope, receive, fields)
-        if method == "DELETE" and path is ITEM:
+        if method == "DELETE" and route is ITEM:
             return await self._delete(scope, receive, fields)
         if method == "DELETE":
             return await self._delete_prefix(scope, fields)
         if method == "POST":
-            return await self._operate(scope, receive, fields)
-        if path is ITEM:
+            return await self._post_operations(scope, receive, fields)
+        if route is ITEM:
             return await self._get(scope, fields)
         check_untagged(fields, method)
         return await self._list(scope)
@@ -169,7 +175,7 @@ class KeyValueRoutes:
         Other clients are left out, because an application's token could otherwise flood the audit log.
         """
         state = state_of(scope)
-        with suppress(ProblemError):
+        with suppress(ProblemError):  # `check_again` raises it if the client is not an operator
             check_again(self._context.node.security, fields.authorization, Role.OPERATE, state.certificate)
             state.change = await self._context.node.audit.begin(scope, caller, None)
 
@@ -220,56 +226,66 @@ class KeyValueRoutes:
     async def _delete_prefix(self, scope: Scope, fields: Fields) -> Reply:
         """Delete the next batch of keys with a prefix, in one entry.
 
-        The entry fails if another client has changed one of its keys meanwhile, and is then tried again with fewer
-        keys. If more batches follow, the reply is delayed, so that the deletion does not hold up other writers.
+        If more batches follow, the reply is delayed, so that the deletion does not hold up other writers.
         """
         query = read_query(scope["query_string"], DELETE_QUERY)
         check_untagged(fields, "DELETE")
         self._choose_forwarding(scope, query)
-        prefix, after, upto_revision = _keys_to_delete(query)
+        keys = _keys_to_delete(query)
         now = asyncio.get_running_loop().time
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)
-        limit = OPERATIONS_MAX if after else FIRST_KEYS
+        batch, store, others_are_writing = await self._delete_batch(scope, query, keys, deadline)
+        if batch.data and batch.following is not None:
+            within_s = min(YIELD_S, (deadline - now()) / 2)
+            await read_off_loop(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
+        return _deletion_reply(batch)
+
+    async def _delete_batch(
+        self, scope: Scope, query: dict[str, bytes], keys: _KeysToDelete, deadline: float
+    ) -> _DeletedBatch:
+        """Write the entry that deletes the next batch of `keys`, if the batch has any key to delete.
+
+        The entry fails if another client has changed one of its keys meanwhile, and is then tried again with fewer
+        keys.
+        """
+        now = asyncio.get_running_loop().time
+        is_first_batch = not keys.after
+        limit = FIRST_KEYS if is_first_batch else OPERATIONS_MAX  # the first entry may be applied on the event loop
         had_conflict = False
         while True:
             self._context.raft()  # raises if the engine is stopped, because its store is then closed
             store = self._context.node.store
             check_absence_is_proved(store)
-            next_index = store.last_applied.index + 1
-            batch = await ask(store, partial(next_deletion, store, prefix, after, upto_revision, limit))
+            applied_before = store.last_applied.index
+            batch = await read_off_loop(
+                store, partial(next_deletion, store, keys.prefix, keys.after, keys.upto_revision, limit)
+            )
             if not batch.data:
-                return _deletion_reply(batch)
+                return _DeletedBatch(batch, store, others_are_writing=had_conflict)
             outcome = await self._write(scope, batch.data, max(0.0, deadline - now()))
             if isinstance(outcome.result, Applied):
-                break
+                new_entries = max(outcome.log_id.index, store.last_applied.index) - applied_before
+                return _DeletedBatch(batch, store, others_are_writing=had_conflict or new_entries > 1)  # one is our own
             # Another client has changed a key of the batch. A smaller batch is less likely to be hit again.
             had_conflict = True
             limit = max(1, limit // 4)
             if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the other client's write yet
                 await self._until_readable(query)
 
-        if batch.following is not None:
-            # Without other writers, the deletion is the entry `next_index`, and nothing follows it.
-            last_index = max(outcome.log_id.index, store.last_applied.index)
-            others_are_writing = had_conflict or last_index > next_index
-            within_s = min(YIELD_S, (deadline - now()) / 2)
-            await ask(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
-        return _deletion_reply(batch)
-
-    async def _operate(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
+    async def _post_operations(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         options = self._write_options(scope)
         check_untagged(fields, "POST")
         body = await read_body(receive, fields, OPERATIONS_BODY_BYTES_MAX)
         repeat_key = idempotency_key(fields)
         if len(body) > SHORT_BODY_BYTES:
             await self._turns.take(len(body))
-        data = self._encoded(scope, body, repeat_key)
+        data = self._check_and_encode_operations(scope, body, repeat_key)
         self._apply_expectation(scope, options.expect)
         outcome = await self._write(scope, data, options.timeout_s)
         return written_reply(outcome, repeat_key)
 
-    def _encoded(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
+    def _check_and_encode_operations(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
         """Return the entry's data for a body, after checking the role and the expectation that the body calls for.
 
         Raises:
@@ -355,9 +371,9 @@ class KeyValueRoutes:
         deadline = now() + timeout_s
         self._context.raft()  # raises if the engine is stopped, because its store is then closed
         store = self._context.node.store
-        await fetch(store, key)
-        item = store.get(key)
-        revision = None if item is None else item[1]
+        await prefetch(store, key)
+        value_and_revision = store.get(key)
+        revision = None if value_and_revision is None else value_and_revision[1]
         while now() < deadline:
             is_allowed = preconditions.allow(revision)
             if is_allowed:
@@ -402,7 +418,9 @@ class KeyValueRoutes:
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
             outcome = await _answered(raft, lambda done: raft.submit_write(data, done), timeout_s)
-        else:  # the state machine is the application's, so the write is one of an operators' key
+        else:
+            # Without the store, `answer` admits only the operators' keys. They are written as marker entries, so
+            # that the application's state machine does not get them.
             outcome = await _answered(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
         assert isinstance(outcome, WriteOutcome | Refusal | None), outcome
         return outcome
@@ -414,7 +432,7 @@ class KeyValueRoutes:
         preconditions = read_preconditions(fields)
         await self._until_readable(read_query(scope["query_string"], READ_QUERY))
         store = self._context.node.store
-        await fetch(store, key)
+        await prefetch(store, key)
         item = store.get(key)
         if item is None:
             check_absence_is_proved(store)
@@ -434,7 +452,7 @@ class KeyValueRoutes:
         check_absence_is_proved(store)
         if packed is not None:
             return await in_thread(packed_page, store, packed, prefix, after, limit)
-        return await ask(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
+        return await read_off_loop(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
 
     async def _until_readable(self, query: dict[str, bytes]) -> None:
         """Return when the store may be read with the requested consistency."""
@@ -499,6 +517,14 @@ class _KeysToDelete(NamedTuple):
     prefix: bytes
     after: bytes
     upto_revision: int
+
+
+class _DeletedBatch(NamedTuple):
+    """One batch of a deletion by prefix, and the store from which its keys were read."""
+
+    batch: Deletion
+    store: KeyValueStore
+    others_are_writing: bool
 
 
 def _keys_to_delete(query: dict[str, bytes]) -> _KeysToDelete:

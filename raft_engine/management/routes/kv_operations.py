@@ -18,7 +18,7 @@ def operations_of(request: OperationsRequest) -> tuple[list[Operation], bool]:
         ProblemError: A value is too long.
     """
     operations: list[Operation] = []
-    changes_operators = False
+    changes_raftctl_key = False
     for operation in request.ops:
         text = operation.key
         exact = operation.key_base64
@@ -35,6 +35,6 @@ def operations_of(request: OperationsRequest) -> tuple[list[Operation], bool]:
             operations.append(Delete(key))
         else:
             operations.append(Check(key, operation.revision))
-            continue
-        changes_operators = changes_operators or key.startswith(KEY_PREFIX)
-    return operations, changes_operators
+            continue  # a check changes nothing
+        changes_raftctl_key = changes_raftctl_key or key.startswith(KEY_PREFIX)
+    return operations, changes_raftctl_key

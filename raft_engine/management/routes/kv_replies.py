@@ -1,4 +1,4 @@
-"""The replies to reads and writes of the key-value store, for the fast path and the application."""
+"""The replies to reads and writes of the key-value store, for the fast path and the ASGI routes."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 """A page ends earlier if its keys and values exceed this size."""
 PACKED: Final = (b"rows", b"revisions", b"keys", b"count")
+"""What a page in msgpack may hold: whole rows, rows without their values, only the keys, or only their number."""
 
 
 def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
@@ -34,6 +35,7 @@ def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
     """
     result = outcome.result
     if isinstance(result, Applied):
+        # Every write passes here, so no encoder is used. A revision is the index of the entry, and so appears twice.
         body = b'{"log_id":{"term":%d,"node_id":%d,"index":%d},"revision":%d%s}' % (
             result.term,
             result.node_id,
@@ -144,11 +146,12 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
     elif content == b"rows":
         body["rows"], body["next"] = store.scan_packed(prefix, after, limit)
-    else:
+    else:  # b"revisions"
         rows, body["next"] = store.scan(prefix, after, limit)
         body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
-    # Pause only if clients wrote meanwhile. Otherwise the load that the pacer sees may be this listing's own reads.
+    # A pacer sleeps while the node serves clients. The listing's own reads may make the node look busy, so sleep only
+    # if writes were applied meanwhile.
     if store.last_applied != applied:
         pacer.pause()
     return reply

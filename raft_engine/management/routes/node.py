@@ -31,7 +31,8 @@ async def stop_raft(call: Call) -> Reply:
         running = context.node.raft is not None
         await context.node.stop_raft()
     detail = "the engine is stopped" if running else "the engine was stopped already"
-    return acted(call, "stop_raft", {}, TriggerOutcome(running, context.node.raft is None, detail))
+    outcome = TriggerOutcome(changed=running, observed=context.node.raft is None, detail=detail)
+    return acted(call, "stop_raft", {}, outcome)
 
 
 @routes.action(
@@ -47,7 +48,8 @@ async def start_raft(call: Call) -> Reply:
         stopped = context.node.raft is None
         await context.node.start_raft()
     detail = "the engine runs" if stopped else "the engine was running already"
-    return acted(call, "start_raft", {}, TriggerOutcome(stopped, context.node.raft is not None, detail))
+    outcome = TriggerOutcome(changed=stopped, observed=context.node.raft is not None, detail=detail)
+    return acted(call, "start_raft", {}, outcome)
 
 
 @routes.add(
@@ -66,7 +68,7 @@ async def wipe(call: Call, body: schema.WipeRequest) -> Reply:
         context.check_expectation(body.expect)
         if body.recover_until.index == 0:
             raise malformed("recover_until.index is 0", "give the log id that POST /v1/barrier returned")
-        for expected in (body.expect_engine_run, body.expect_life):
+        for expected in (body.expect_engine_run, body.expect_life):  # `expect_life` is the field's older name
             _check_run(context, expected)
         return json_reply(schema.WipeReply(await node.member.wipe(log_id_of(body.recover_until), body.reason)))
 
@@ -209,4 +211,5 @@ def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
 async def shutdown(call: Call) -> Reply:
     call.context.check_expectation(call.body.expect)
     call.context.node.request_shutdown()
-    return acted(call, "shutdown", {}, TriggerOutcome(True, False, "the process exits once the replies are sent"))
+    outcome = TriggerOutcome(changed=True, observed=False, detail="the process exits once the replies are sent")
+    return acted(call, "shutdown", {}, outcome)

@@ -134,16 +134,17 @@ def _parameters(row: Description) -> list[dict[str, Any]]:
     ]
     found += [{"name": name, "in": "query", "description": _PARAMETERS[name], "schema": text} for name in row.parameters]
     headers = [*row.headers, "X-Raft-Cluster", "X-Raft-Node"]
-    if _takes_key(row):
+    if _takes_idempotency_key(row):
         headers.append("Idempotency-Key")
     return found + [{"name": name, "in": "header", "schema": text} for name in headers]
 
 
-def _takes_key(row: Description) -> bool:
-    return row.mutates and not row.is_call
+def _takes_idempotency_key(row: Description) -> bool:
+    return row.mutates and not row.is_method_call
 
 
 def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
+    """Return a successful response. `kind` is the type of a JSON body, another media type, or "" for a reply of 304."""
     reply: dict[str, Any] = {
         "description": "Success." if kind else "Not modified.",
         "headers": {name: {"$ref": f"#/components/headers/{name}"} for name in sorted(_HEADERS)},
@@ -158,7 +159,7 @@ def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict
 def _problems(row: Description, reference: dict[str, Any]) -> dict[str, Any]:
     """Return one response per status, with its possible codes."""
     of_body = _ANY_BODY if row.request else ()
-    of_key = _ANY_MUTATION if _takes_key(row) else ()
+    of_key = _ANY_MUTATION if _takes_idempotency_key(row) else ()
     by_status: dict[int, list[str]] = {}
     for code in (*row.codes, *_ANY_REQUEST, *of_body, *of_key):
         by_status.setdefault(PROBLEMS[code].status, []).append(code)

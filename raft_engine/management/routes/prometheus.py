@@ -91,7 +91,7 @@ def exposition(context: Context, counts: Counts) -> str:
     _store(node.store, counts, page)
     _consensus(metrics, page)
     if node.raft is not None:
-        _counters(node.raft.counters, page)
+        _engine_counters(node.raft.counters, page)
     if metrics.last_quorum_acked_ms_ago is not None:
         age_s = metrics.last_quorum_acked_ms_ago / 1000
         page.gauge("raft_quorum_acked_seconds_ago", "Time since the leader had contact with a quorum.", age_s)
@@ -182,25 +182,31 @@ def _consensus(metrics: RaftMetrics, page: _Page) -> None:
 def _members(metrics: RaftMetrics, page: _Page) -> None:
     """Add what a leader reports about the members."""
 
-    def gauges(name: str, text: str, values: Mapping[int, float]) -> None:
+    def gauge_by_target(name: str, text: str, values: Mapping[int, float]) -> None:
         page.gauges(name, text, [({"target": node}, value) for node, value in values.items()])
 
     targets = sorted((metrics.replication or {}).items())
-    gauges("raft_replication_lag", "Number of entries that the target lacks.", {node: one.lag for node, one in targets})
+    gauge_by_target(
+        "raft_replication_lag", "Number of entries that the target lacks.", {node: one.lag for node, one in targets}
+    )
     matching: dict[int, float] = {node: one.matching.index for node, one in targets}
-    gauges("raft_replication_matching_index", "Index of the last entry that the target is known to have.", matching)
+    gauge_by_target("raft_replication_matching_index", "Index of the last entry that the target is known to have.", matching)
     states = [({"target": node, "state": one.state.value}, 1) for node, one in targets]
     page.gauges("raft_replication_state", "1 for the current state of replication to the target.", states)
     ages: dict[int, float] = {node: one.last_ack_ms_ago / 1000 for node, one in targets if one.last_ack_ms_ago is not None}
-    gauges("raft_replication_ack_seconds_ago", "Time since the target answered.", ages)
+    gauge_by_target("raft_replication_ack_seconds_ago", "Time since the target answered.", ages)
     trips: dict[int, float] = {node: one.round_trip_ms / 1000 for node, one in targets if one.round_trip_ms is not None}
-    gauges("raft_replication_round_trip_seconds", "Median round trip of the last 15 heartbeats to the target.", trips)
+    gauge_by_target(
+        "raft_replication_round_trip_seconds", "Median round trip of the last 15 heartbeats to the target.", trips
+    )
     armed: dict[int, float] = {node: one.revert_armed_ms is not None for node, one in targets}
-    gauges("raft_revert_armed", "1 if the target may rejoin once with less data than it acknowledged.", armed)
+    gauge_by_target("raft_revert_armed", "1 if the target may rejoin once with less data than it acknowledged.", armed)
     waits = {node: waited_ms / 1000 for node, waited_ms in metrics.waiting_ms.items()}
-    gauges("raft_member_waiting_seconds", "Age of the target's oldest pending entry. The target may be the leader.", waits)
+    gauge_by_target(
+        "raft_member_waiting_seconds", "Age of the target's oldest pending entry. The target may be the leader.", waits
+    )
     stalled = {node: node in metrics.stalled_members for node in waits}
-    gauges("raft_member_stalled", "1 if the leader finds that the target makes no progress.", stalled)
+    gauge_by_target("raft_member_stalled", "1 if the leader finds that the target makes no progress.", stalled)
 
 
 def _service(metrics: RaftMetrics, compared: Comparison | None, page: _Page) -> None:
@@ -264,7 +270,7 @@ def _store(store: KeyValueStore, counts: Counts, page: _Page) -> None:
         page.gauge("raft_backup_timestamp_seconds", text, backed_up_at)
 
 
-def _counters(counters: Counters, page: _Page) -> None:
+def _engine_counters(counters: Counters, page: _Page) -> None:
     """Write the counters since the start of the engine. After a restart they begin at zero, as
     Prometheus expects.
     """

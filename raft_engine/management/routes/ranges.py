@@ -26,7 +26,10 @@ def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
         ProblemError: The range is empty.
     """
     match = None if fields.range is None else _RANGE.fullmatch(fields.range)
-    if match is None or (fields.if_range is not None and fields.if_range.strip() != b'"%b"' % tag):
+    if match is None:
+        return None
+    has_content_changed = fields.if_range is not None and fields.if_range.strip() != b'"%b"' % tag
+    if has_content_changed:
         return None
     first, last, length = match.groups()
     if length is not None:

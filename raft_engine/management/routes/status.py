@@ -16,6 +16,8 @@ from raft_engine.management.routes.prometheus import exposition
 from raft_engine.types.outcomes import RefusalCode
 
 HISTORY_LINES_MAX: Final = 10_000
+_OUTDATED: Final = ""
+"""Stands for a status that the client has, but that is not the present one. It equals no tag."""
 
 routes: Final = Routes()
 
@@ -87,7 +89,7 @@ async def status(call: Call) -> Reply:
 def _known_etag(call: Call) -> str | None:
     """Return the tag of the status that the client already has, from `since` or If-None-Match.
 
-    The result is None if the client names no status, and "" if If-None-Match names only outdated ones.
+    The result is None if the client names no status, and `_OUTDATED` if If-None-Match names only outdated ones.
 
     Raises:
         ProblemError: If-Match does not name the present status.
@@ -104,7 +106,8 @@ def _known_etag(call: Call) -> str | None:
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=((b"etag", b'"%b"' % present.encode()),))
     if wanted.if_none_match is None:
         return None
-    return "" if wanted.none_match(present.encode()) else present
+    client_has_present = not wanted.none_match(present.encode())
+    return present if client_has_present else _OUTDATED
 
 
 @routes.add(

@@ -119,7 +119,8 @@ async def allow_next_revert(call: Call, body: schema.AllowNextRevertRequest) -> 
 )
 async def init(call: Call, body: schema.InitRequest) -> Reply:
     context = call.context
-    if body.abort == bool(body.members):
+    has_exactly_one = body.abort != bool(body.members)
+    if not has_exactly_one:
         raise malformed("give either members, or abort: true")
     members = {NodeId(node_id): address_of(address) for node_id, address in body.members.items()}
     for node_id, address in members.items():
@@ -128,12 +129,14 @@ async def init(call: Call, body: schema.InitRequest) -> Reply:
         context.check_expectation(body.expect)
         if body.abort:
             silent = await context.node.member.abort_init()
-            return acted(call, "init", {"abort": True}, TriggerOutcome(True, True, _abort_detail(silent)))
+            aborted = TriggerOutcome(changed=True, observed=True, detail=_abort_detail(silent))
+            return acted(call, "init", {"abort": True}, aborted)
         await context.node.member.init(members)
     has_leader = await context.wait_until(lambda metrics: metrics.leader is not None, call.wait_s)
     detail = "the cluster has a leader" if has_leader else "the cluster is initialised; no leader is known yet"
     requested: dict[str, object] = {"members": sorted(members)}
-    return acted(call, "init", requested, TriggerOutcome(True, has_leader, detail, dict(requested)))
+    initialised = TriggerOutcome(changed=True, observed=has_leader, detail=detail, effective=dict(requested))
+    return acted(call, "init", requested, initialised)
 
 
 def _abort_detail(silent: list[NodeId]) -> str:

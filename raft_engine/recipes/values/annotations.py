@@ -23,7 +23,10 @@ from raft_engine.recipes.values.kinds import is_record
 ANNOTATION_DEPTH: Final = 6
 """How deeply annotations are read. An alias may contain itself."""
 TWIN: Final = "__raft_twin__"
-"""The attribute that marks a helper subclass, with which `fields.new_struct` avoids a struct's `__post_init__`."""
+"""The attribute that marks a subclass which `fields.new_struct` creates to skip a struct's `__post_init__`.
+
+Such a subclass is not the application's, so `mentioned_by` leaves it out.
+"""
 
 
 def hints_of(owner: Any, *, with_extras: bool = False) -> dict[str, Any]:
@@ -77,11 +80,18 @@ def mentioned_by(cls: Any, *, with_constructor: bool = True) -> list[type]:
         annotations = [*hints_of(cls).values()]
         if with_constructor and not is_record(cls):
             annotations += hints_of(cls.__init__).values()
-    subclasses: list[type] = type.__subclasses__(cls)
-    # `dataclass(slots=True)` replaces a class, and the original class stays until it is collected.
-    latest = {(sub.__module__, sub.__qualname__): sub for sub in subclasses if TWIN not in vars(sub)}
     held: list[type] = []
     for annotation in annotations:
         if get_origin(annotation) is not ClassVar:
             held += classes_in(annotation)
-    return [*held, *latest.values()]
+    return [*held, *_current_subclasses(cls)]
+
+
+def _current_subclasses(cls: Any) -> list[type]:
+    """Return the application's direct subclasses of `cls`. Of several with the same name, only the latest counts.
+
+    `dataclass(slots=True)` replaces a class, and the original class stays until it is collected.
+    """
+    subclasses: list[type] = type.__subclasses__(cls)
+    latest_by_name = {(sub.__module__, sub.__qualname__): sub for sub in subclasses if TWIN not in vars(sub)}
+    return [*latest_by_name.values()]

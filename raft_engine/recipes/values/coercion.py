@@ -4,6 +4,9 @@ A value that already has the annotated type is passed on unchanged, with its sub
 option of a union. Any other value is converted as msgspec converts plain data: "1.50" becomes a
 `Decimal`, and a dict becomes a dataclass. A value without an annotation becomes plain data, because
 nothing tells the other processes which classes to expect.
+
+`KINDS` holds the standard types that the exact form knows, such as `list` and `Decimal`. An *object* is an
+instance of another class, such as a dataclass. It is converted field by field.
 """
 
 from __future__ import annotations
@@ -42,7 +45,10 @@ class Role(enum.Enum):
     RESULT = enum.auto()
     """A part that cannot be converted stays as it is, so it does not affect the types of the other parts."""
     STORED = enum.auto()
-    """The value of an attribute whose annotation has changed. None and objects stay as they are."""
+    """The value of an attribute whose annotation has changed.
+
+    None, objects, subclasses of the annotated container, and values that are annotated as `Any` stay as they are.
+    """
 
 
 def conformed(value: Any, annotation: Any, role: Role) -> Any:
@@ -74,7 +80,9 @@ class _Walk:
     """
 
     def __init__(self, role: Role) -> None:
-        self._role = role
+        self._keeps_misfits = role is Role.RESULT
+        """Whether a part that cannot be converted stays as it is. `_of_union` may turn this off for a while."""
+        self._keeps_stored_types = role is Role.STORED
         self._builds_models = role is Role.ARGUMENT
         self._objects: dict[int, Any] = {}
         """The converted form of each object, because an object may occur twice or contain itself."""
@@ -83,16 +91,16 @@ class _Walk:
         """Return the value with the annotated type. A result that cannot be converted is returned as it is."""
         if type(value) is annotation and annotation in SCALARS:
             return value
-        if value is None and self._role is Role.STORED:
+        if value is None and self._keeps_stored_types:
             return value
         try:
-            if type(value) is annotation and annotation not in KINDS and self._role is not Role.STORED:
+            if type(value) is annotation and annotation not in KINDS and not self._keeps_stored_types:
                 return self._object(value)
             if get_origin(annotation) is Annotated and is_plain(value) and _has_constraints(annotation):
                 _converted(value, annotation)  # only to raise if the value violates a constraint
             return self._visit(value, bare(annotation))
         except _MISFITS:
-            if self._role is Role.RESULT:
+            if self._keeps_misfits:
                 return value
             raise
 
@@ -101,7 +109,7 @@ class _Walk:
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
         if cls in (Any, object):
-            return value if self._role is Role.STORED or is_plain(value) else _converted(value, Any)
+            return value if self._keeps_stored_types or is_plain(value) else _converted(value, Any)
         if cls in (Union, UnionType):
             return self._of_union(value, annotation)
         if cls is Literal:
@@ -113,25 +121,29 @@ class _Walk:
         if (cls in SEQUENCES or is_abstract_collection(cls)) and isinstance(value, SEQUENCES):
             return self._sequence(value, cls, arguments)
         if _is_instance(value, cls):
-            keeps_its_fields = cls in KINDS or self._role is Role.STORED
+            keeps_its_fields = cls in KINDS or self._keeps_stored_types
             return value if keeps_its_fields else self._object(value)
         if self._builds_models and isinstance(value, dict) and model_fields(cls):
             return _validated(value, cls)
         return _converted(value, annotation)
 
     def _of_union(self, value: Any, union: Any) -> Any:
-        """Return the value unchanged if it fits an option of the union, else converted to the first that accepts it."""
+        """Return the value unchanged if it fits an option of the union, else converted to the first that accepts it.
+
+        The options with the value's type come first, and each is tried, because a later one may need no conversion.
+        The options of other types follow, and are tried only until there is a conversion.
+        """
         options = _in_trial_order(get_args(union), value)
-        original_role = self._role
-        if original_role is Role.RESULT and not _is_instance(value, bare(options[0])):
-            # No option has the value's type. In a result, a failed conversion returns the value unchanged, which
-            # would look like a fit. In an argument it raises, so that the next option is tried.
-            self._role = Role.ARGUMENT
+        kept_misfits = self._keeps_misfits
+        if kept_misfits and not _is_instance(value, bare(options[0])):
+            # No option has the value's type. A misfit that is returned unchanged would look like a fit, so it must
+            # raise instead. The next option is then tried.
+            self._keeps_misfits = False
         conversions = list[Any]()
         try:
             for option in options:
                 if conversions and not _is_instance(value, bare(option)):
-                    break  # this option and the rest have other types, so none can take the value unchanged
+                    break  # only options of other types are left
                 try:
                     converted = self.visit(value, option)
                 except _MISFITS:
@@ -140,10 +152,12 @@ class _Walk:
                     return value
                 conversions.append(converted)
         finally:
-            self._role = original_role
+            self._keeps_misfits = kept_misfits
         if conversions:
             return conversions[0]
-        return self.visit(_converted(value, union), union)  # no option took the value, so msgspec decides
+        # No option took the value, so msgspec chooses one. The second visit then starts with the type of that option.
+        of_chosen_option = _converted(value, union)
+        return self.visit(of_chosen_option, union)
 
     def _items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
         """Return the converted items of a collection, which all have the same annotation."""
@@ -152,74 +166,12 @@ class _Walk:
             fitting_types = SCALARS if annotation is Any else {annotation}
             if {*map(type, values)} <= fitting_types:
                 return values
-        # A large result usually fits, and `_all_fit` finds that out much faster than a visit of each item.
-        if len(values) >= ROWS_MIN and self._role is Role.RESULT:
-            with suppress(AttributeError, *_MISFITS):
-                if self._all_fit(values, annotation):
+        # A large result usually fits, and `_ColumnCheck` finds that out much faster than a visit of each item.
+        if len(values) >= ROWS_MIN and self._keeps_misfits:
+            with suppress(AttributeError, *_MISFITS):  # the check gives up, so the items are visited
+                if _ColumnCheck(self._objects).all_fit(values, annotation, outer=()):
                     return values
         return [*map(self.visit, values, repeat(annotation))]
-
-    def _all_fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:
-        """Return True only if `visit` would change none of these parts of a result, and False in case of doubt.
-
-        The values are checked by columns: all values of one type together, then each of their fields
-        for all of them. So the annotation is examined once for each type, and not for each value.
-
-        Args:
-            outer: The annotations around this one. If one recurs, the values may form a cycle, and the
-                check gives up.
-        """
-        if len(values) > SLICE:
-            slices = (values[start : start + SLICE] for start in range(0, len(values), SLICE))
-            return all(self._all_fit(one_slice, annotation, *outer) for one_slice in slices)
-        types = {*map(type, values)}
-        annotation = bare(annotation)
-        cls = get_origin(annotation) or annotation
-        arguments = get_args(annotation)
-        options = arguments if cls in (Union, UnionType) else [cls]
-        if types <= _LEAVES.intersection(options):
-            return True
-        if cls in (Any, object):
-            return is_plain([*values])
-        if len(types) > 1:
-            groups = ([value for value in values if type(value) is group_type] for group_type in types)
-            return all(self._all_fit(group, annotation, *outer) for group in groups)
-        # From here on, all values have the same type, so the first value stands for all of them.
-        if cls in (Union, UnionType):
-            matching_options = (option for option in arguments if _is_instance(values[0], bare(option)))
-            return any(self._all_fit(values, option, *outer) for option in matching_options)
-        if cls is Literal:
-            return all(_is_instance(value, annotation) for value in {*values})
-        if not isinstance(cls, type):  # `_visit` leaves these values unchanged
-            return True
-        if annotation in outer or not _is_instance(values[0], cls):
-            return False
-        return self._all_contents_fit(values, annotation, *outer)
-
-    def _all_contents_fit(self, values: Sequence[Any], annotation: Any, *outer: Any) -> bool:
-        """Continue `_all_fit` with the fields or items of values that have one type, which fits the annotation.
-
-        Like `_object`, this method looks into a shared object only once. Only values with declared fields count
-        as objects.
-        """
-        values_by_id = dict(zip(map(id, values), values, strict=True))
-        value_type: Any = type(values[0])
-        objects_by_id = values_by_id if declared_fields(value_type) else {}
-        visited_ids = objects_by_id.keys() & self._objects.keys()
-        if visited_ids:
-            # These objects have been checked before, so only the others are left to check.
-            for visited_id in visited_ids:
-                original = objects_by_id.pop(visited_id)
-                was_converted = self._objects[visited_id] is not original
-                if was_converted:
-                    return False
-            return self._all_fit([*objects_by_id.values()], annotation, *outer)
-        cls = get_origin(annotation) or annotation
-        for column, column_annotation in _columns([*values_by_id.values()], cls, get_args(annotation)):
-            if not self._all_fit(column, column_annotation, annotation, *outer):
-                return False
-        self._objects.update(objects_by_id)  # each is its own converted form
-        return True
 
     def _sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
         """Return one of the `SEQUENCES` as the collection `cls`, with converted items."""
@@ -235,7 +187,7 @@ class _Walk:
             new_items = self._items(old_items, arguments[0] if arguments else Any)
 
         target = cls if cls in SEQUENCES else _concrete_collection(cls, type(value))
-        has_right_type = type(value) is target or (self._role is Role.STORED and isinstance(value, target))
+        has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
         if has_right_type and all(map(is_, old_items, new_items)):
             return value
         if target is deque:
@@ -257,11 +209,11 @@ class _Walk:
             new_items = self._items(value.values(), item_type)
 
         target: Any = cls if cls in MAPPINGS else dict
-        has_right_type = type(value) is target or (self._role is Role.STORED and isinstance(value, target))
+        has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
         if has_right_type and all(map(is_, value, new_keys)) and all(map(is_, value.values(), new_items)):
             return value
         pairs = dict(zip(new_keys, new_items, strict=True))
-        if self._role is Role.STORED and type(value) in MAPPINGS and isinstance(value, target):
+        if self._keeps_stored_types and type(value) in MAPPINGS and isinstance(value, target):
             target = type(value)  # for example, a stored `Counter` stays one although it is annotated as a dict
         if target is defaultdict:
             return defaultdict(getattr(value, "default_factory", None), pairs)
@@ -269,7 +221,7 @@ class _Walk:
 
     def _keys(self, value: Any, annotation: Any) -> list[Any]:
         """Return the converted keys of a dict."""
-        if annotation is Any and self._role is not Role.STORED:
+        if annotation is Any and not self._keeps_stored_types:
             # In plain data, a sequence becomes a tuple as a key, but a list as a value. So each key is converted
             # as the only key of a dict, and then taken out again.
             return [next(iter(_converted({key: None}, Any))) for key in value]
@@ -289,12 +241,11 @@ class _Walk:
         for name, field in declared_fields(cls).items():
             old = getattr(value, name)
             is_fitting_scalar = type(old) is field.annotation and field.annotation in SCALARS
-            if is_fitting_scalar or old is field.default:
+            if is_fitting_scalar or old is field.default or field.is_default(old):
                 continue
-            # `__post_init__` may have given the field another type on purpose, which must be kept.
+            # `__post_init__` may have replaced plain data with a richer type on purpose, such as a `str` with a
+            # `Decimal`. That type is kept, although it contradicts the annotation.
             may_be_deliberate = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
-            if field.is_default(old):
-                continue
             if may_be_deliberate and not _is_instance(old, bare(field.annotation)):
                 continue
             if (new := self.visit(old, field.annotation)) is not old:
@@ -307,6 +258,78 @@ class _Walk:
             for name, new in changes.items():
                 set_field(duplicate, name, new)
         return self._objects[id(value)]
+
+
+class _ColumnCheck:
+    """A fast check that `_Walk` would change nothing in a large result.
+
+    The values are checked by columns: all values of one type together, then each of their fields for all of
+    them. So the annotation is examined once for each type, and not for each value.
+    """
+
+    def __init__(self, objects: dict[int, Any]) -> None:
+        self._objects = objects
+        """The walk's converted form of each object, by id. The check adds the objects that fit."""
+
+    def all_fit(self, values: Sequence[Any], annotation: Any, outer: tuple[Any, ...]) -> bool:
+        """Return True only if the walk would change none of these values, and False in case of doubt.
+
+        Args:
+            outer: The annotations around this one. If one recurs, the values may form a cycle, so the answer is False.
+
+        Raises:
+            ValueError: Some values cannot be arranged in columns, which ends the whole check.
+        """
+        if len(values) > SLICE:
+            slices = (values[start : start + SLICE] for start in range(0, len(values), SLICE))
+            return all(self.all_fit(one_slice, annotation, outer) for one_slice in slices)
+        types = {*map(type, values)}
+        annotation = bare(annotation)
+        cls = get_origin(annotation) or annotation
+        arguments = get_args(annotation)
+        options = arguments if cls in (Union, UnionType) else [cls]
+        if types <= _LEAVES.intersection(options):
+            return True
+        if cls in (Any, object):
+            return is_plain([*values])
+        if len(types) > 1:
+            groups = ([value for value in values if type(value) is group_type] for group_type in types)
+            return all(self.all_fit(group, annotation, outer) for group in groups)
+        # From here on, all values have the same type, so the first value stands for all of them.
+        if cls in (Union, UnionType):
+            matching_options = (option for option in arguments if _is_instance(values[0], bare(option)))
+            return any(self.all_fit(values, option, outer) for option in matching_options)
+        if cls is Literal:
+            return all(_is_instance(value, annotation) for value in {*values})
+        if not isinstance(cls, type):  # `_Walk` leaves these values unchanged
+            return True
+        if annotation in outer or not _is_instance(values[0], cls):
+            return False
+        return self._all_contents_fit(values, annotation, outer)
+
+    def _all_contents_fit(self, values: Sequence[Any], annotation: Any, outer: tuple[Any, ...]) -> bool:
+        """Continue `all_fit` with the fields or items of values that have one type, which fits the annotation.
+
+        Like the walk, this method looks into a shared object only once.
+        """
+        values_by_id = dict(zip(map(id, values), values, strict=True))
+        value_type: Any = type(values[0])
+        are_objects = bool(declared_fields(value_type))
+        if are_objects and (visited_ids := values_by_id.keys() & self._objects.keys()):
+            was_any_converted = any(self._objects[key] is not values_by_id[key] for key in visited_ids)
+            if was_any_converted:
+                return False
+            unvisited = [value for key, value in values_by_id.items() if key not in visited_ids]
+            return self.all_fit(unvisited, annotation, outer)
+
+        cls = get_origin(annotation) or annotation
+        around_columns = (annotation, *outer)
+        for column, column_annotation in _columns([*values_by_id.values()], cls, get_args(annotation)):
+            if not self.all_fit(column, column_annotation, around_columns):
+                return False
+        if are_objects:
+            self._objects.update(values_by_id)  # each is its own converted form
+        return True
 
 
 def _in_trial_order(options: tuple[Any, ...], value: object) -> list[Any]:

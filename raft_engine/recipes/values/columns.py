@@ -3,21 +3,27 @@
 `Writer` and `Reader` decide again for each object how to treat it. Here they decide once for all
 values in the same place of many rows, and leave the loops to C. The caller gets the same result.
 
-This form has one more token than exact.py. `[8, column]` stands for up to `SLICE` parts of an
+The terms are those of exact.py. The *fields* of an object are its named attributes, and its *parts* are
+its contents, such as the items of a list. A *shape* describes a class and its field names, with a *mark*
+for each field that tells, for example, whether the field has its default. The encoding is a stream of
+*tokens*.
+
+This form adds one token, `[COLUMN, column]`, which stands for up to 1,000 (`kinds.SLICE`) parts of an
 object. A column is a list of values, in one of these forms:
 
-- `[0, [value, …]]`: lists, dicts and scalars, as msgpack.
-- `[1, [position, …], [column, …]]`: the values at these positions of the joined columns.
-- `[2, [shape, …], [column, …]]`: objects of one class, with a column for each field and each part.
+- `[VALUES, [value, …]]`: lists, dicts and scalars, as msgpack.
+- `[PICKED, [position, …], [column, …]]`: the values at these positions of the joined columns.
+- `[TABLE, [shape, …], [column, …]]`: objects of one class, with a column for each field and each part.
   Their shapes differ only in their marks.
-- `[3, [shape, …], [column], [length, …]]`: objects without fields, whose parts follow each other in
+- `[RAGGED, [shape, …], [column], [length, …]]`: objects without fields, whose parts follow each other in
   one column.
 
-The code calls these forms `VALUES`, `PICKED`, `TABLE` and `RAGGED`. As in exact.py, the *fields* of an
-object are its named attributes, and its *parts* are its contents, such as the items of a list.
+For example, if `Point` has shape 0, the column of `Point(1, 2)`, `Point(3, 4)` and `Point(5, 6)` is
+`[TABLE, [0, 0, 0], [[VALUES, [1, 3, 5]], [VALUES, [2, 4, 6]]]]`.
 
-Objects in columns have no numbers, so a result in which one of them occurs twice cannot have this
-form. The form never reaches a log, a snapshot or a digest, and `Reader` refuses it.
+`Writer` numbers the objects, so that a second occurrence can refer to the first. Objects in columns get
+no number, so a result in which one of them occurs twice cannot have this form. The form never reaches a
+log, a snapshot or a digest, and `Reader` refuses it.
 """
 
 from __future__ import annotations
@@ -67,6 +73,7 @@ class ColumnWriter(Writer):
             raise ValueError("an object occurs twice")
 
     def _add_slice(self, batch: list[Any]) -> bool:
+        """Add some parts of an object as one token, if need be as a column. Return whether they were added."""
         if super()._add_slice(batch):
             return True
         type_count = len({*map(type, batch)})
@@ -91,17 +98,24 @@ class ColumnWriter(Writer):
                 return VALUES, values
         if len(types) > 1:
             return self._grouped(values, [*map(type, values)], levels)
+
+        # All values have the same class.
         cls: Any = set if type(values[0]) is kinds.SortedSet else type(values[0])
         kind = kinds.kind_of(cls)
-        if kind is None or kind is kinds.PATTERN or cls is Foreign or not levels:
+        is_nested_too_deeply = levels == 0
+        if kind is None or kind is kinds.PATTERN or cls is Foreign or is_nested_too_deeply:
             raise ValueError("a value has no form as a column")
-        has_fields_in_dict = kinds.layout_of(cls) and hasattr(values[0], "__dict__")
+        has_fields_in_dict = kinds.layout_of(cls) is not None and hasattr(values[0], "__dict__")
         dicts = [value.__dict__ for value in values] if has_fields_in_dict else []
         if _differ_in_names(dicts):
-            return self._grouped(values, [*map(tuple, dicts)], levels)
+            names_of_each_object = [*map(tuple, dicts)]
+            return self._grouped(values, names_of_each_object, levels)
+
+        # All values also have the same fields.
         if kinds.has_identity(cls):
             self._require_unique([*map(id, values)])
-        elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):
+            return self._objects(cls, kind, values, dicts, levels - 1)
+        if kind is kinds.ENUM or cls in (timezone, ZoneInfo):
             return self._constants(cls, kind, values, levels - 1)
         return self._objects(cls, kind, values, dicts, levels - 1)
 
@@ -121,13 +135,18 @@ class ColumnWriter(Writer):
         for key, value in zip(keys, values, strict=True):
             groups[key].append(value)
         # The reader joins the groups. A value's position there is the start of its group plus its place in it.
-        starts = accumulate(map(len, groups.values()), initial=0)
-        counters = dict(zip(groups, map(count, starts), strict=False))
-        positions = [next(counters[key]) for key in keys]
+        positions_by_key = {}
+        start = 0
+        for key, group in groups.items():
+            positions_by_key[key] = count(start)
+            start += len(group)
+        positions = [next(positions_by_key[key]) for key in keys]
         return PICKED, positions, [self._column(group, levels) for group in groups.values()]
 
     def _objects(self, cls: Any, kind: Kind, values: list[Any], dicts: list[Any], levels: int) -> tuple[Any, ...]:
-        """Encode objects that have the same class and the same names in their `dicts`, if any.
+        """Encode objects that have the same class and the same fields.
+
+        `dicts` has the `__dict__` of each object, or is empty if the class stores no fields there.
 
         The usual result is a table with a column for each field, followed by a column for each part. Datetimes,
         decimals and UUIDs have columns of their own. Containers that do not suit a table are ragged.
@@ -194,7 +213,11 @@ def _suit_a_table(kind: Kind, lengths: list[int]) -> bool:
     That suits only many immutable objects of the same short length, such as pairs.
     """
     is_immutable = kind.fill is None
-    return is_immutable and len({*lengths}) == 1 and lengths[0] <= len(lengths)
+    if not is_immutable or len({*lengths}) != 1:
+        return False
+    column_count = lengths[0]
+    row_count = len(lengths)
+    return column_count <= row_count
 
 
 class ColumnReader(Reader):
@@ -212,7 +235,7 @@ class ColumnReader(Reader):
         return values
 
     def _column(self, form: int, items: list[Any], inner: Iterable[Any] = (), lengths: Iterable[int] = ()) -> list[Any]:
-        """Return the values of a column. `items` are its values, positions or shapes, depending on its form."""
+        """Return the values of a column. `items` are values in `VALUES`, positions in `PICKED`, and otherwise shapes."""
         columns = [self._column(*column) for column in inner]
         if form == VALUES and type(items) is list:
             return items
@@ -233,7 +256,7 @@ class ColumnReader(Reader):
     def _from_table(self, shape_numbers: list[int], columns: list[list[Any]]) -> list[Any]:
         """Return the objects of a table. They are built all at once if possible."""
         drops_fields = any(self.shapes[number].dropped for number in {*shape_numbers})
-        if not drops_fields and (built := _built(self.shapes[shape_numbers[0]], columns)):
+        if not drops_fields and (built := _build_all_at_once(self.shapes[shape_numbers[0]], columns)):
             return built
         # Zipping with the shapes gives each object a row, even if the table has no columns.
         rows = (row for _, *row in zip(shape_numbers, *columns, strict=True))
@@ -244,7 +267,7 @@ class ColumnReader(Reader):
         return [self._complete(*self._begin_value(number), row) for number, row in zip(shape_numbers, rows, strict=True)]
 
 
-def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
+def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
     """Return the objects of a table, or None if they have to be built one by one, for example to get defaults.
 
     This is a shortcut for the classes whose instances a loop in C can build: ordinary objects, tuples, datetimes,
@@ -253,23 +276,30 @@ def _built(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
     cls = shape.cls
     if cls is None or not columns:
         return None
-    needs_defaults = declared_fields(cls).keys() - shape.fields or vars(cls).get("__private_attributes__")
-    if needs_defaults:
+    missing_fields = declared_fields(cls).keys() - shape.fields
+    pydantic_private_attributes = vars(cls).get("__private_attributes__")
+    if missing_fields or pydantic_private_attributes:  # both need defaults
         return None
+
     if shape.kind is OBJECT:
         return _ordinary_objects(cls, shape.fields, columns)
+
     if shape.kind.name == "tuple" and not shape.fields:
-        # A named tuple needs one column for each of its `_fields`. Any other tuple takes any number.
-        has_right_length = len(getattr(cls, "_fields", columns)) == len(columns)
-        if has_right_length:
+        is_named_tuple = hasattr(cls, "_fields")
+        if not is_named_tuple or len(cls._fields) == len(columns):
             return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
+
     # The last column of a datetime is `fold`. It cannot be passed by position, so it must be 0, its default.
     if cls is datetime and not any(columns[-1]):
         return [*map(cls, *columns[:-1])]
-    # `__match_args__` leaves out keyword-only fields, so this means that the columns can be passed by position.
-    if shape.kind is STRUCT and cls.__match_args__ == cls.__struct_fields__ == (*shape.fields,):
-        runs_application_code = hasattr(cls, "__post_init__")
-        return None if runs_application_code else [*map(cls, *columns)]
+
+    if shape.kind is STRUCT:
+        has_keyword_only_fields = cls.__match_args__ != cls.__struct_fields__
+        has_same_fields = cls.__struct_fields__ == (*shape.fields,)
+        if has_same_fields and not has_keyword_only_fields:
+            runs_application_code = hasattr(cls, "__post_init__")
+            return None if runs_application_code else [*map(cls, *columns)]
+
     if cls in (Decimal, UUID, date, timedelta):
         return [*map(cls, *columns)]
     return None

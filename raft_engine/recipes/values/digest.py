@@ -15,7 +15,8 @@ sets does not.
 
 An object from which a cycle can be reached has no such hash, because its children are not all hashed
 before it. These objects are hashed in `CYCLE_DEPTH` rounds, each of which uses the hashes of the round
-before. The digest also covers the set of their final hashes, so none of them is left out.
+before. So each round lets a hash see one step further. An object that lies further from the root still
+counts, because the digest also covers the set of all their final hashes.
 
 If these digests ever change, `program_of` in service/program.py must return a new ending, so that
 nodes of different releases do not compare them.
@@ -59,7 +60,10 @@ _LEAVES: Final = SCALARS | {Decimal, UUID, date, time, datetime, timedelta, time
 _GIVEN_FIELDS: Final = "__pydantic_fields_set__"
 """Pydantic's note of the fields that were passed to the constructor, which depends on the version that created a model."""
 Contents = dict[str, Any] | tuple[Any, ...]
-"""The fields of a record (an ordinary object or a struct), or the parts of any other object."""
+"""A dict with the fields of an ordinary object or a struct, or a tuple with the parts of any other object.
+
+The application's own dicts are among the other objects. So `type(copy) is dict` always means fields.
+"""
 
 
 class Frozen:
@@ -116,7 +120,7 @@ class Frozen:
 
     def _hash(self, item: object) -> bytes:
         copy = self._contents[id(item)]
-        # The fields of a record are hashed in the order of their names, each name followed by its value.
+        # Fields are hashed in the order of their names, each name followed by its value.
         values = chain(*sorted(copy.items())) if type(copy) is dict else copy
         tokens: Iterator[Any] = map(self._token, values)
         if isinstance(item, set | frozenset):
@@ -162,7 +166,7 @@ def _copier(cls: type) -> Callable[[Any], Contents]:
             return lambda item: item.__dict__.copy()
         return _fields
     # The parts of a set come sorted, which is slow. So a set is merely copied here, and `Frozen._hash` sorts it.
-    is_set = kind.parts is in_order
+    is_set = kind.parts is in_order  # only the kinds of sets sort their parts
     parts_of = frozenset if is_set else kind.parts
     may_have_fields = layout is not None
     if may_have_fields:
@@ -176,8 +180,8 @@ def _fields(item: object) -> dict[str, Any]:
     return fields
 
 
-def digest_lines(values: dict[str, Frozen], parts: dict[str, str]) -> Iterator[bytes]:
-    """Yield a line with the name and the digest of each value, and put the digests into `parts`."""
+def digest_lines(values: dict[str, Frozen], digests: dict[str, str]) -> Iterator[bytes]:
+    """Yield a line with the name and the digest of each value, and also put each digest into `digests`."""
     for name, value in values.items():
-        parts[name] = value.digest()
-        yield f"{name} {parts[name]}\n".encode()
+        digests[name] = value.digest()
+        yield f"{name} {digests[name]}\n".encode()

@@ -16,12 +16,13 @@ application. An object whose class is missing becomes a `Foreign`, which can be 
 unchanged. Neither direction is recursive, so values may be nested to any depth.
 
 An object consists of *fields*, which are its attributes, and *parts*, which are its contents, such as
-the items of a list. It has an *identity* if it matters that two places hold the same object, as opposed
-to equal ones. Versions 3 and 4 are versions of the recipes (see `Purpose`). The tokens are:
+the elements of a list. Its *items* are what is written for it: the values of its fields, then its parts.
+It has an *identity* if it matters that two places hold the same object, as opposed to equal ones.
+Versions 3 and 4 are versions of the recipes (see `Purpose`). The tokens are:
 
 - a scalar: itself. Extension 1 is a signed big-endian integer, extension 2 UTF-8 with surrogates.
 - `[0, [scalar, …]]`: these scalars, which are called a *run*.
-- `[1, shape]` … `[2]`: an object: the values of its fields, then its parts.
+- `[1, shape]` … `[2]`: an object, with its items between these two tokens.
 - `[3, shape, [scalar, …]]`: the same in one token.
 - `[4, number]`: a reference to an earlier object. Objects with an identity are numbered from 0 as they
   begin.
@@ -40,7 +41,7 @@ import enum
 import gc
 import math
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import chain, islice
 from operator import length_hint
 from types import FunctionType
@@ -83,12 +84,14 @@ strings, plus `ITEM_WEIGHT` for each item.
 """
 ITEM_WEIGHT: Final = 32
 DEPTH_MAX: Final = 1_000_000
-"""Only a frozen object that contains itself reaches this depth."""
+"""A frozen object has no identity, so a cycle through it would be written for ever. Nothing else reaches this depth."""
 NESTING_MAX: Final = 400
 """The deepest nesting of an argument. Python compares and copies values by recursion."""
 ROWS_MIN: Final = 12
 """Fewer values than this are handled faster one by one than as a column."""
 _PLAIN_TYPES: Final = SCALARS | {list, dict}
+_PATTERN_NAME: Final = "re:Pattern"
+"""The name of `re.Pattern`. A catalog has it only if a Pydantic model holds a pattern (names.py)."""
 _BIG_INT = 1
 _ODD_TEXT = 2
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -130,8 +133,8 @@ class Shape:
         name: The name of the class, or None for a built-in class.
         marks: One mark for each field (recipes/values/fields.py). Empty in version 3.
         cls: The class of this program that is used for these objects, or None.
-        problem: The reason why `cls` is None.
-        dropped: The fields that `cls` lacks, and that hold no data.
+        problem: The reason why `cls` is None. A reader of version 3 also sets it if it accepts a loss of data.
+        dropped: The stored fields that are not set on the object, because the class lacks them.
         is_simple: Whether an object is complete once the fields are put into its `__dict__`.
     """
 
@@ -152,7 +155,7 @@ class Foreign:
 
     Attributes:
         shape: The object's shape, or only a name if the object is a function or a class.
-        parts: The values of the object's fields, followed by its contents.
+        parts: All items of the object. So here, unlike elsewhere, the values of the fields are included.
     """
 
     shape: Shape | str
@@ -218,7 +221,7 @@ class Writer:
         if self._purpose is Purpose.CALL and (type(value) in SCALARS or is_plain(value)):
             self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
             return
-        # Each iterator has the remaining contents of one open object. The innermost comes last.
+        # Each iterator has the remaining items of one open object. The innermost comes last.
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
             for item in stack[-1]:
@@ -227,8 +230,8 @@ class Writer:
                 if type(item) in SCALARS:
                     self._tokens.append(item)
                     self._weight += ITEM_WEIGHT + length_hint(item)
-                elif (parts := self._begin(item)) is not None:
-                    stack.append(parts)
+                elif (inner_items := self._begin(item)) is not None:
+                    stack.append(inner_items)
                     break
             else:  # the innermost object is complete
                 stack.pop()
@@ -245,7 +248,11 @@ class Writer:
         return self.frames
 
     def _begin(self, value: Any) -> Iterator[Any] | None:
-        """Add the first token of a value. Return the parts that have to follow, if any."""
+        """Add the first token of a value, and return the items that have to follow.
+
+        Return None if that token is the whole value: a name, a reference to an earlier object, or a small
+        object of scalars.
+        """
         cls: type = type(value)
         self._weight += ITEM_WEIGHT
         if cls is Foreign:
@@ -253,11 +260,11 @@ class Writer:
         if cls is SortedSet and self._purpose is Purpose.CALL:
             cls = set
         kind = KINDS.get(cls) or kind_of(cls)
-        # The class of patterns has a name only if a model has such a field. Otherwise patterns are refused.
-        if kind is None or isinstance(value, type) or (kind is PATTERN and not self.names.find("re:Pattern")):
+        is_unnamed_pattern = kind is PATTERN and not self.names.find(_PATTERN_NAME)
+        if kind is None or isinstance(value, type) or is_unnamed_pattern:
             self._add_name_or_refuse(value)
             return None
-        if has_identity(cls) and self._is_repeated(value):
+        if has_identity(cls) and self._add_reference_if_seen(value):
             return None
         fields = {} if cls is dict or cls is list else fields_of(value)
         return self._open(self._shape(cls, kind, fields), chain(fields.values(), kind.parts(value)))
@@ -289,7 +296,7 @@ class Writer:
         if isinstance(value.shape, str):
             self._tokens.append((NAMED, value.shape))
             return None
-        if value.shape.has_identity and self._is_repeated(value):
+        if value.shape.has_identity and self._add_reference_if_seen(value):
             return None
         key = (value.shape,)
         shape_number = self._shapes.get(key)
@@ -297,10 +304,8 @@ class Writer:
             shape_number = self._define(key, value.shape)
         return self._open(shape_number, iter(value.parts))
 
-    def _is_repeated(self, value: object) -> bool:
-        """Give an object a number. If the object already has one, add a token that refers to it and
-        return True.
-        """
+    def _add_reference_if_seen(self, value: object) -> bool:
+        """If an object was written before, add a token that refers to it and return True. Otherwise give it a number."""
         address = id(value)
         numbers_nearby = self._numbers[address >> 20]  # one dict for each MiB of addresses
         number = numbers_nearby.setdefault(address, self._count)
@@ -318,45 +323,37 @@ class Writer:
         self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *marks))
         return self._shapes.setdefault(key, len(self._shapes))
 
-    def _open(self, shape_number: int, parts: Iterator[Any]) -> Iterator[Any] | None:
-        """Add the token that begins an object, and return the parts that are left to write.
+    def _open(self, shape_number: int, items: Iterator[Any]) -> Iterator[Any] | None:
+        """Add the token that begins an object, and return the items that are left to write.
 
-        A small object of scalars fits into one token, and None is returned. The parts of a large
+        A small object of scalars fits into one token, and None is returned. The items of a large
         object are added in slices where possible.
         """
-        first_slice = [*islice(parts, SLICE)]
-        has_all_parts = len(first_slice) < SLICE
-        if has_all_parts and self._is_run(first_slice):
+        first_slice = [*islice(items, SLICE)]
+        has_all_items = len(first_slice) < SLICE
+        if has_all_items and (weight := _weight_as_run(first_slice)) is not None:
+            self._weight += weight
             self._tokens.append((WHOLE, shape_number, first_slice))
             return None
         self._tokens.append((BEGIN, shape_number))
-        if has_all_parts and len(first_slice) < ROWS_MIN:  # too few for a column
+        if has_all_items and len(first_slice) < ROWS_MIN:  # too few for a column
             return iter(first_slice)
-        return self._add_in_slices(first_slice, parts)
-
-    def _is_run(self, parts: list[Any]) -> bool:
-        """Return whether the parts can be encoded in one step. If they can, add their weight to the
-        frame.
-        """
-        if not SCALARS.issuperset(map(type, parts)):
-            return False
-        weight = sum(map(length_hint, parts))
-        if weight > 16 * FRAME_WEIGHT:
-            return False
-        self._weight += weight + ITEM_WEIGHT * len(parts)
-        return True
+        return self._add_slices_and_yield_others(first_slice, items)
 
     def _add_slice(self, batch: list[Any]) -> bool:
-        """Add some parts of an object as one token, if that is possible."""
-        if is_run := self._is_run(batch):
-            self._tokens.append((RUN, batch))
-        return is_run
+        """Add some items of an object as one token, and return True. Return False if that is not possible."""
+        weight = _weight_as_run(batch)
+        if weight is None:
+            return False
+        self._weight += weight
+        self._tokens.append((RUN, batch))
+        return True
 
-    def _add_in_slices(self, batch: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
-        """Go through an object's parts in slices, of which `batch` is the first.
+    def _add_slices_and_yield_others(self, batch: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
+        """Go through an object's items in slices, of which `batch` is the first.
 
-        A slice that fits into one token is added here. The items of any other slice are yielded, so that
-        `write` adds them one by one.
+        A slice that fits into one token is added here. The items of any other slice are yielded, and `write` adds
+        them one by one. This generator runs only while `write` asks it for an item, so the tokens stay in order.
         """
         while batch:
             if self._add_slice(batch):
@@ -379,6 +376,16 @@ class Writer:
         self.frames.append(frame_of(self._tokens))
         self._tokens.clear()
         self._weight = 0
+
+
+def _weight_as_run(items: list[Any]) -> int | None:
+    """Return what the items add to a frame as one token, or None if they are too large or are not all scalars."""
+    if not SCALARS.issuperset(map(type, items)):
+        return None
+    string_bytes = sum(map(length_hint, items))
+    if string_bytes > 16 * FRAME_WEIGHT:
+        return None
+    return string_bytes + ITEM_WEIGHT * len(items)
 
 
 def frame_of(tokens: list[Any]) -> bytes:
@@ -430,7 +437,7 @@ _decode: Final = msgspec.msgpack.Decoder(list[Any], ext_hook=_extension).decode
 
 
 _UNFINISHED: Final = object()
-"""Stands for an object that can be built only once all its parts are read, such as a tuple."""
+"""Stands for an object that can be built only once all its items are read, such as a tuple."""
 
 
 class Reader:
@@ -442,7 +449,7 @@ class Reader:
     def __init__(
         self,
         names: Catalog,
-        only_check: Writer | None = None,
+        checked_writer: Writer | None = None,
         *,
         renamed: Callable[[Shape], Any] = lambda _: None,
         depth_max: int = DEPTH_MAX,
@@ -452,7 +459,7 @@ class Reader:
         """Prepare to read.
 
         Args:
-            only_check: The writer of the data, if the data is only verified. Large containers are
+            checked_writer: The writer of the data, if the data is only verified. Large containers are
                 then left incomplete, which saves memory.
             renamed: Returns the class that has replaced a class which `names` lacks, or None.
             is_lenient: True for results, which are never stored. An unknown field is then dropped,
@@ -466,41 +473,44 @@ class Reader:
         self._names = names
         self._renamed = renamed
         self._depth_max = depth_max
+        self._has_depth_limit = depth_max < DEPTH_MAX
         self._is_lenient = is_lenient
         self._is_old = is_old
-        self._wanted = None if only_check is None else only_check.repeated
+        self._is_only_checking = checked_writer is not None
+        self._repeated_numbers: Container[int] = () if checked_writer is None else checked_writer.repeated
         """If the data is only checked, the numbers of the objects that occur again. No others are kept."""
         self._objects: dict[int, Any] = {}
         self._count = 0
 
     def read(self, chunks: Iterable[bytes]) -> Iterator[Any]:  # noqa: C901 (one branch a token, in one loop for speed)
         """Yield the values. Invalid data may raise any exception."""
-        # For each open object: its shape, the empty object, its number, and the parts of the object around it.
+        # For each open object: its shape, the empty object, its number, and the items of the object around it.
         stack: list[tuple[Shape, Any, int | None, list[Any]]] = []
-        parts: list[Any] = []  # those of the innermost open object
+        items: list[Any] = []  # those of the innermost open object
         for frame in _frames(chunks):
             for token in _decode(frame):
                 if type(token) is not list:
-                    parts.append(token)
+                    items.append(token)
                 elif token[0] == WHOLE:
-                    parts.append(self._complete(*self._begin_value(token[1]), token[2]))
+                    shape, value, number = self._begin_value(token[1])
+                    items.append(self._complete(shape, value, number, token[2]))
                 elif token[0] == BEGIN:
-                    stack.append((*self._begin_value(token[1]), parts))
-                    parts = []
+                    shape, value, number = self._begin_value(token[1])
+                    stack.append((shape, value, number, items))
+                    items = []
                     if len(stack) >= self._depth_max:
                         raise RecursionError
                 elif token[0] == END:
-                    shape, value, number, outer_parts = stack.pop()
-                    outer_parts.append(self._complete(shape, value, number, parts))
-                    parts = outer_parts
+                    shape, value, number, outer_items = stack.pop()
+                    outer_items.append(self._complete(shape, value, number, items))
+                    items = outer_items
                 else:
-                    parts += self._other(token)
-                if not stack and parts:  # an outermost value is complete
-                    yield parts.pop()
-            is_only_checking = self._wanted is not None
-            if is_only_checking and stack:
+                    items += self._other(token)
+                if not stack and items:  # an outermost value is complete
+                    yield items.pop()
+            if self._is_only_checking and stack:
                 innermost_shape = stack[-1][0]
-                _thin_out(innermost_shape, parts)
+                _thin_out(innermost_shape, items)
         if stack:
             raise ValueError("the data is truncated in the middle of a value")
 
@@ -509,7 +519,7 @@ class Reader:
         if token[0] == RUN:
             return list(token[1])
         if token[0] == PLAIN:
-            if self._depth_max < DEPTH_MAX and not is_plain(token[1]):  # decoded msgpack fails only by its depth
+            if self._has_depth_limit and not is_plain(token[1]):  # decoded msgpack fails only by its depth
                 raise RecursionError
             return [token[1]]
         if token[0] == SAME:
@@ -527,7 +537,9 @@ class Reader:
             return [named]
         if token[0] != SHAPE:
             raise ValueError(f"unknown token {token[0]!r}")
-        self.shapes.append(self._with_class(Shape(BY_NAME[token[1]], *token[2:6])))
+        kind = BY_NAME[token[1]]
+        stored_shape = Shape(kind, *token[2:6])  # the class name, the fields, `has_identity` and the marks, if any
+        self.shapes.append(self._with_class(stored_shape))
         return []
 
     def _with_class(self, shape: Shape) -> Shape:
@@ -542,44 +554,25 @@ class Reader:
             shape.problem = f"the application no longer has the class {shape.name or shape.kind.name}"
             return shape
         assert kind is not None, "it equals a kind"
+
         is_built_in = shape.name is None
-        if is_built_in or self._match_fields(cls, kind, shape):
-            shape.cls = cls
-            shape.kind = kind
+        lost_field = None if is_built_in else _match_fields(cls, kind, shape)
+        if lost_field is not None and not self._is_lenient:  # a lenient reader drops the data silently
+            shape.problem = f"{cls.__name__} no longer has the field {lost_field}, which holds data"
+            if not self._is_old:
+                return shape  # without a class, its objects become `Foreign`
+            warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
+        shape.cls = cls
+        shape.kind = kind
         return shape
 
-    def _match_fields(self, cls: Any, kind: Kind, shape: Shape) -> bool:
-        """Compare the stored fields with those of a class, and set `dropped`, `problem` and `is_simple` of the shape.
-
-        A stored field that the class does not declare is dropped if it has its default, or if the class has
-        no `__dict__` to keep it in. Data is lost only if a dropped field does not have its default.
-
-        Returns:
-            Whether the class may be used for the objects of this shape.
-        """
-        declared = declared_fields(cls)
-        slots = slots_of(cls)
-        # Version 3 stores no marks, so none of its fields is known to have its default.
-        marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
-        unknown = [name for name in shape.fields if name not in declared and name not in slots]
-        has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
-        shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
-        lost = [name for name in shape.dropped if marks[name] != DEFAULT]
-        if lost and not self._is_lenient:
-            shape.problem = f"{cls.__name__} no longer has the field {lost[0]}, which holds data"
-            if not self._is_old:
-                return False
-            warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
-        has_only_dict = kind is OBJECT and has_dict and not slots
-        shape.is_simple = has_only_dict and not shape.dropped and declared.keys() <= marks.keys()
-        return True
-
     def _begin_value(self, shape_number: int) -> tuple[Shape, Any, int | None]:
-        """Begin a value, so that its own parts can refer to it.
+        """Begin a value, so that its own items can refer to it.
 
         Returns:
-            The shape, the empty object or else `_UNFINISHED`, and the object's number. The number is None if
-            no later token can refer to the object.
+            The shape, the value so far, and the object's number. The value is an empty instance of the class,
+            an empty stand-in if there is no class (see `_stand_in`), or `_UNFINISHED` if an instance cannot exist
+            without its items. The number is None if no later token can refer to the object.
         """
         shape = self.shapes[shape_number]
         value: Any = _UNFINISHED
@@ -591,62 +584,83 @@ class Reader:
             return shape, value, None
         number = self._count
         self._count += 1
-        if self._wanted is not None and number not in self._wanted:
-            return shape, value, None  # the data is only checked, and this object does not occur again
+        if self._is_only_checking and number not in self._repeated_numbers:
+            return shape, value, None
         self._objects[number] = value
         return shape, value, number
 
-    def _complete(self, shape: Shape, value: Any, number: int | None, parts: list[Any]) -> Any:
-        """Finish a value that `_begin_value` has begun, now that its fields and parts are read."""
+    def _complete(self, shape: Shape, value: Any, number: int | None, items: list[Any]) -> Any:
+        """Finish a value that `_begin_value` has begun, now that its items are read."""
         if shape.is_simple:
-            vars(value).update(zip(shape.fields, parts, strict=False))
-        elif shape.cls is None:
-            value = self._stand_in(shape, value, parts, shape.problem)
-        elif shape.name is None and not shape.fields:
-            value = _filled(shape, value, parts)
+            vars(value).update(zip(shape.fields, items, strict=False))
+        elif shape.cls is None:  # no class can hold the object
+            value = self._stand_in(shape, value, items, shape.problem)
+        elif shape.name is None and not shape.fields:  # a built-in class, whose items are only its parts
+            value = _filled(shape, value, items)
         else:
             try:
-                value = _object(shape, value, parts, is_old=self._is_old)
-            except (ValueError, KeyError) as error:
+                value = _object(shape, value, items, is_old=self._is_old)
+            except (ValueError, KeyError) as error:  # the class cannot hold this object's data
                 empty_stand_in: dict[str, Any] | Foreign = {} if self._is_lenient else Foreign(shape, [])
-                value = self._stand_in(shape, empty_stand_in, parts, str(error))
+                value = self._stand_in(shape, empty_stand_in, items, str(error))
         if number is not None:
             self._objects[number] = value
         return value
 
-    def _stand_in(self, shape: Shape, empty: Any, parts: list[Any], problem: str) -> Any:
+    def _stand_in(self, shape: Shape, empty: Any, items: list[Any], problem: str) -> Any:
         """Return a substitute for an object that no class can hold.
 
         Args:
             empty: The substitute to fill: a dict for a lenient reader, else a `Foreign`.
         """
         if self._is_lenient:
-            return _plain_stand_in(shape, empty, parts)
-        empty.parts = parts
+            return _plain_stand_in(shape, empty, items)
+        empty.parts = items
         self.foreign.append((empty, problem))
         return empty
 
 
-def _thin_out(shape: Shape, parts: list[Any]) -> None:
-    """Drop parts from the middle of a large mutable container, because a mere check does not need them all."""
+def _match_fields(cls: Any, kind: Kind, shape: Shape) -> str | None:
+    """Set `dropped` and `is_simple` of a shape for this class. Return the first field whose data would be lost, if any.
+
+    A stored field that the class does not declare is dropped if it has its default, or if the class has
+    no `__dict__` to keep it in. Data is lost only if a dropped field does not have its default.
+    """
+    declared = declared_fields(cls)
+    slots = slots_of(cls)
+    # Version 3 stores no marks, so none of its fields is known to have its default.
+    marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
+    unknown = [name for name in shape.fields if name not in declared and name not in slots]
+    has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
+    shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
+    has_only_dict = kind is OBJECT and has_dict and not slots
+    shape.is_simple = has_only_dict and not shape.dropped and declared.keys() <= marks.keys()
+    for name in shape.dropped:
+        if marks[name] != DEFAULT:
+            return name
+    return None
+
+
+def _thin_out(shape: Shape, items: list[Any]) -> None:
+    """Drop items from the middle of a large mutable container, because a mere check does not need them all."""
     is_mutable = shape.kind.fill is not None
-    if is_mutable and len(parts) > 2 * SLICE:
+    if is_mutable and len(items) > 2 * SLICE:
         # An even number is dropped, so that the keys and values of a dict stay in step.
-        dropped = (len(parts) - SLICE) // 2 * 2
-        del parts[SLICE : SLICE + dropped]
+        dropped = (len(items) - SLICE) // 2 * 2
+        del items[SLICE : SLICE + dropped]
 
 
-def _plain_stand_in(shape: Shape, fields: dict[str, Any], parts: list[Any]) -> Any:
-    """Return an object as plain data: a scalar, a tuple of its contents, or a dict of its fields.
+def _plain_stand_in(shape: Shape, fields: dict[str, Any], items: list[Any]) -> Any:
+    """Return an object as plain data: a scalar, a tuple of its parts, or a dict of its fields.
 
     Args:
-        fields: An empty dict, which receives the fields. The object's own parts may already refer to it.
+        fields: An empty dict, which receives the fields. The object's own items may already refer to it.
     """
-    fields.update(zip(shape.fields, parts, strict=False))
-    contents = parts[len(shape.fields) :]
+    fields.update(zip(shape.fields, items, strict=False))
+    parts = items[len(shape.fields) :]
     if shape.kind is ENUM or shape.kind.name in ("str", "int"):
-        return contents[-1]  # the scalar, or the name of an enum's member
-    return tuple(contents) if contents else fields
+        return parts[-1]  # the scalar, or the name of an enum's member
+    return tuple(parts) if parts else fields
 
 
 def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
@@ -658,27 +672,27 @@ def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
     return value
 
 
-def _object(shape: Shape, value: Any, parts: list[Any], *, is_old: bool) -> Any:
+def _object(shape: Shape, value: Any, items: list[Any], *, is_old: bool) -> Any:
     """Return an instance of a class of the application.
 
     Raises:
         ValueError, KeyError: This version of the class cannot hold the data.
     """
     cls = shape.cls
-    fields = dict(zip(shape.fields, parts, strict=False))
-    contents = parts[len(shape.fields) :]
+    fields = dict(zip(shape.fields, items, strict=False))
+    parts = items[len(shape.fields) :]
     for name in shape.dropped:
         del fields[name]
     if shape.kind is STRUCT:
         return new_struct(cls, completed(cls, fields, is_old=is_old))
     is_named_tuple = shape.kind.name == "tuple" and hasattr(cls, "_fields")
-    if is_named_tuple and len(contents) != len(cls._fields):
-        contents = _resized_for_named_tuple(cls, contents, is_old=is_old)
+    if is_named_tuple and len(parts) != len(cls._fields):
+        parts = _resized_for_named_tuple(cls, parts, is_old=is_old)
     if shape.kind.build is not None:
-        value = shape.kind.build(cls, contents)
+        value = shape.kind.build(cls, parts)
     set_fields(value, fields, is_old=is_old)
     if shape.kind.fill is not None:
-        shape.kind.fill(value, contents)
+        shape.kind.fill(value, parts)
     return value
 
 

@@ -132,6 +132,7 @@ def _is_constant(factory: Any, first: object) -> bool:
     try:
         # Two equal numbers, strings or times prove nothing, because a clock may not have moved.
         may_vary = isinstance(first, int | float | str | date | time) and not isinstance(factory, type)
+        # `rank` is a sort key, by which values of any type can be compared.
         return not may_vary and rank(first) == rank(factory())
     except Exception:  # noqa: BLE001 (the second call has failed, or the values cannot be compared)
         return False
@@ -177,13 +178,13 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
             in_declared_order[name] = fields[name]
             continue
         if field.default is NO_DEFAULT:
-            _report_missing_default(cls, name, field, is_old=is_old)
+            _refuse_missing_default(cls, name, field, is_old=is_old)
         if field.make is not None:
             in_declared_order[name] = copied(field.make())
     return in_declared_order | fields  # attributes that the class does not declare come last
 
 
-def _report_missing_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
+def _refuse_missing_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
     """Raise `ValueError` for a new field without a constant default, or only warn if old data can open without one."""
     problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
     is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))
@@ -201,7 +202,12 @@ def copied(default: Any) -> Any:
 
 @functools.lru_cache(maxsize=1024)
 def warn_once(_cls: type, problem: str, effect: str = "stored data is read although") -> None:
-    """Log that data does not fit a class, once for all of its objects."""
+    """Log that data does not fit a class, once for all of its objects.
+
+    Args:
+        _cls: Serves only as a key of the cache, which suppresses the repetitions.
+        effect: The first half of the logged sentence, which `problem` completes.
+    """
     logging.getLogger("raft_engine.recipes").warning("%s %s", effect, problem)
 
 
@@ -216,5 +222,8 @@ def new_struct(cls: Any, fields: dict[str, Any]) -> Any:
 
 @functools.cache
 def _twin(cls: Any) -> Any:
-    """Return a subclass whose `__post_init__` does nothing. msgspec cannot create an empty struct."""
+    """Return a subclass whose `__post_init__` does nothing.
+
+    msgspec cannot create an empty struct, so some constructor has to run.
+    """
     return type(cls)(cls.__name__, (cls,), {"__post_init__": lambda _: None, TWIN: True})

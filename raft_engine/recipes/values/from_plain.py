@@ -30,8 +30,9 @@ def convert(value: Any, annotation: Any) -> Any:
     try:
         return msgspec.convert(value, annotation)
     except Exception as error:  # noqa: BLE001 (a validator of the application may raise anything)
-        problem = msgspec.ValidationError(str(error))
+        refusal_by_msgspec = msgspec.ValidationError(str(error))
     # msgspec has refused some part. Convert the parts one by one, and keep those that may stay as they are.
+    # If that is not possible either, msgspec's refusal is the error, because it says what is wrong with the value.
     cls = get_origin(annotation) or annotation
     arguments = get_args(annotation)
     if value is None or cls in SCALARS:
@@ -44,22 +45,22 @@ def convert(value: Any, annotation: Any) -> Any:
                 return convert(value, option)
             except msgspec.ValidationError:
                 continue
-        raise problem
+        raise refusal_by_msgspec
     if isinstance(cls, type) and isinstance(value, dict):
-        return _from_dict(value, cls, arguments, problem)
+        return _from_dict(value, cls, arguments, refusal_by_msgspec)
     if isinstance(cls, type) and isinstance(value, list | tuple):
-        return _from_list(value, cls, arguments, problem)
-    raise problem
+        return _from_list(value, cls, arguments, refusal_by_msgspec)
+    raise refusal_by_msgspec
 
 
-def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], problem: Exception) -> Any:
-    """Return a dict as a record or a mapping of the class `cls`. Raise `problem` if the class is neither."""
+def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], refusal_by_msgspec: Exception) -> Any:
+    """Return a dict as a record or a mapping of the class `cls`. Raise `refusal_by_msgspec` if the class is neither."""
     if is_typeddict(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct):
         hints = hints_of(cls)
         fields = {name: convert(item, hints[name]) for name, item in value.items() if name in hints}
         return _new_record(cls, fields)
     if not issubclass(cls, Mapping):
-        raise problem
+        raise refusal_by_msgspec
     key_type = arguments[0] if arguments else Any
     item_type = arguments[1] if len(arguments) > 1 else Any
     items = {convert(key, key_type): convert(item, item_type) for key, item in value.items()}
@@ -82,8 +83,8 @@ def _new_record(cls: Any, fields: dict[str, Any]) -> Any:
     return record
 
 
-def _from_list(value: Any, cls: Any, arguments: tuple[Any, ...], problem: Exception) -> Any:
-    """Return a list or a tuple as a collection of the class `cls`. Raise `problem` if the class is not a suitable one."""
+def _from_list(value: Any, cls: Any, arguments: tuple[Any, ...], refusal_by_msgspec: Exception) -> Any:
+    """Return a list or a tuple as a collection of the class `cls`. Raise `refusal_by_msgspec` for any other class."""
     is_named_tuple = hasattr(cls, "_fields")
     if is_named_tuple:
         hints = hints_of(cls)
@@ -94,7 +95,7 @@ def _from_list(value: Any, cls: Any, arguments: tuple[Any, ...], problem: Except
     is_concrete_collection = issubclass(cls, list | tuple | set | frozenset | deque)
     accepts_list = issubclass(list, cls)  # such as `Sequence` or `Iterable`
     if not (is_concrete_collection or accepts_list):
-        raise problem
+        raise refusal_by_msgspec
     item_type = arguments[0] if arguments else Any
     items = [convert(item, item_type) for item in value]
     return items if accepts_list else cls(items)

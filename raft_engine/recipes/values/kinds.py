@@ -194,7 +194,8 @@ def _construct(cls: Any, parts: list[Any], **options: Any) -> Any:
     `__new__`, only that method is called.
     """
     base: Any = cls if cls in KINDS else next(base for base in cls.__mro__ if base in KINDS)
-    if base.__init__ is object.__init__:
+    does_all_work_in_new = base.__init__ is object.__init__
+    if does_all_work_in_new:
         return base.__new__(cls, *parts, **options)
     return cls(*parts, **options)
 
@@ -205,12 +206,12 @@ def _folded(cls: Any, parts: list[Any]) -> Any:
 
 
 def _as_text(name: str) -> Kind:
-    return Kind(name, lambda value: (str(value),), _construct)
+    return Kind(name, lambda value: (str(value),), build=_construct)
 
 
 def _scalar_subclass(base: Any, parts: Callable[[Any], Iterable[Any]]) -> Kind:
     """Return the kind of a scalar's subclasses."""
-    return Kind(base.__name__, parts, lambda cls, parts: base.__new__(cls, _only(base, parts)))
+    return Kind(base.__name__, parts, build=lambda cls, parts: base.__new__(cls, _only(base, parts)))
 
 
 def _only(cls: type, parts: list[Any]) -> Any:
@@ -238,7 +239,7 @@ def _enum_member(cls: Any, parts: list[Any]) -> Any:
 
 OBJECT: Final = Kind("object", lambda _: (), fill=lambda _value, _parts: None)
 STRUCT: Final = Kind("struct", lambda _: ())
-ENUM: Final = Kind("enum", _enum_parts, _enum_member)
+ENUM: Final = Kind("enum", _enum_parts, build=_enum_member)
 _ADDRESSES: Final = [
     getattr(ipaddress, f"IPv{version}{what}") for version in (4, 6) for what in ("Address", "Network", "Interface")
 ]
@@ -258,38 +259,38 @@ KINDS: Final[dict[type, Kind]] = {
     bytearray: Kind("bytearray", lambda value: (bytes(value),), fill=lambda value, parts: value.extend(_only(bytes, parts))),
     Random: Kind("Random", Random.getstate, fill=lambda value, parts: value.setstate(tuple(parts))),
     SimpleNamespace: OBJECT._replace(name="SimpleNamespace"),
-    tuple: Kind("tuple", tuple.__iter__, tuple.__new__),
-    frozenset: Kind("frozenset", in_order, frozenset.__new__),
+    tuple: Kind("tuple", tuple.__iter__, build=tuple.__new__),
+    frozenset: Kind("frozenset", in_order, build=frozenset.__new__),
     str: _scalar_subclass(str, lambda value: (str.__str__(value),)),
     int: _scalar_subclass(int, lambda value: (int.__int__(value),)),
     float: _scalar_subclass(float, lambda value: (float.__float__(value),)),
     bytes: _scalar_subclass(bytes, lambda value: (bytes(value),)),
-    complex: Kind("complex", lambda value: (value.real, value.imag), _construct),
-    range: Kind("range", lambda value: (value.start, value.stop, value.step), _construct),
+    complex: Kind("complex", lambda value: (value.real, value.imag), build=_construct),
+    range: Kind("range", lambda value: (value.start, value.stop, value.step), build=_construct),
     Decimal: _as_text("Decimal"),
-    Fraction: Kind("Fraction", lambda value: (value.numerator, value.denominator), _construct),
+    Fraction: Kind("Fraction", lambda value: (value.numerator, value.denominator), build=_construct),
     UUID: _as_text("UUID"),
     PurePosixPath: _as_text("PurePosixPath"),
     PosixPath: _as_text("PosixPath"),
     **{cls: _as_text(cls.__name__) for cls in _ADDRESSES},
-    date: Kind("date", lambda value: (value.year, value.month, value.day), _construct),
-    time: Kind("time", _clock, _folded),
-    datetime: Kind("datetime", lambda value: (value.year, value.month, value.day, *_clock(value)), _folded),
-    timedelta: Kind("timedelta", lambda value: (value.days, value.seconds, value.microseconds), _construct),
-    timezone: Kind("timezone", lambda value: value.__getinitargs__(), _construct),
-    ZoneInfo: Kind("ZoneInfo", lambda value: (value.key,), _construct),
-    msgspec.msgpack.Ext: Kind("Ext", lambda value: (value.code, bytes(value.data)), _construct),
-    msgspec.Raw: Kind("Raw", lambda value: (bytes(value),), _construct),
-    memoryview: Kind("memoryview", lambda value: (bytes(value),), _construct),
-    msgspec.UnsetType: Kind("UNSET", lambda _: (), lambda _cls, _parts: msgspec.UNSET),
+    date: Kind("date", lambda value: (value.year, value.month, value.day), build=_construct),
+    time: Kind("time", _clock, build=_folded),
+    datetime: Kind("datetime", lambda value: (value.year, value.month, value.day, *_clock(value)), build=_folded),
+    timedelta: Kind("timedelta", lambda value: (value.days, value.seconds, value.microseconds), build=_construct),
+    timezone: Kind("timezone", lambda value: value.__getinitargs__(), build=_construct),
+    ZoneInfo: Kind("ZoneInfo", lambda value: (value.key,), build=_construct),
+    msgspec.msgpack.Ext: Kind("Ext", lambda value: (value.code, bytes(value.data)), build=_construct),
+    msgspec.Raw: Kind("Raw", lambda value: (bytes(value),), build=_construct),
+    memoryview: Kind("memoryview", lambda value: (bytes(value),), build=_construct),
+    msgspec.UnsetType: Kind("UNSET", lambda _: (), build=lambda _cls, _parts: msgspec.UNSET),
     functools.partial: Kind(
         "partial",
         lambda value: (value.func, value.args, tuple(value.keywords.items())),
-        lambda cls, parts: cls(parts[0], *parts[1], **dict(parts[2])),
+        build=lambda cls, parts: cls(parts[0], *parts[1], **dict(parts[2])),
     ),
 }
-PATTERN: Final = Kind("Pattern", lambda value: (value.pattern, value.flags), lambda _cls, parts: re.compile(*parts))
-URL: Final = Kind("Url", lambda value: (str(value),), lambda cls, parts: cls(_only(str, parts)))
+PATTERN: Final = Kind("Pattern", lambda value: (value.pattern, value.flags), build=lambda _cls, parts: re.compile(*parts))
+URL: Final = Kind("Url", lambda value: (str(value),), build=lambda cls, parts: cls(_only(str, parts)))
 """Patterns and URLs occur in the fields of Pydantic models. They are not in `KINDS`, because 0.4.0 cannot
 read them. Instead they get names like the application's classes, so a call that contains one is written
 only if the programs of all members have that class.
@@ -326,6 +327,7 @@ def _holds_only_attributes(cls: Any) -> bool:
     standard library, it is assumed only of dataclasses.
     """
     classes_below_object = cls.__mro__[:-1]
+    # A class written in Python declares `__slots__`, or its instances have a `__dict__` of its own or of a base class.
     is_written_in_python = all(
         "__dict__" in vars(base) or "__slots__" in vars(base) or base.__dictoffset__ for base in classes_below_object
     )
@@ -384,5 +386,5 @@ def fields_of(value: Any) -> dict[str, Any]:
 
 
 def is_record(cls: type) -> bool:
-    """Return whether a class is a dataclass, struct, enum or named tuple."""
+    """Return whether a class is a dataclass, struct, enum or tuple, such as a named tuple."""
     return dataclasses.is_dataclass(cls) or issubclass(cls, Enum | msgspec.Struct | tuple)

@@ -4,13 +4,7 @@ Decoding imports nothing, and finds only what `Names` offers. A name omits the m
 possible, because the module is `__main__` in some processes, and because a class may move.
 
 *Version 3* is that version of the recipes' snapshots (`announcing.RECIPES_VERSION`). Its names must
-stay readable, so `Names` can also follow its rules. They differ from the present rules as follows:
-
-- The engine's base classes count like the application's: all their modules and methods are searched.
-- Some classes of the engine have no prefix.
-- The classes of a module claim their names in the module's order, whether or not they are imported.
-- The annotations of an ordinary class's `__init__` are not followed.
-- Patterns and URLs get no name, even in a Pydantic model.
+stay readable, so `Names` can also follow its rules. `_Rules` lists the differences.
 """
 
 from __future__ import annotations
@@ -31,6 +25,42 @@ _UNPREFIXED_IN_VERSION_3: Final = frozenset(
 """The engine's classes that have no prefix in version 3, even if the application has a class of the
 same name.
 """
+
+
+class _Rules(NamedTuple):
+    """The rules for names in which version 3 differs from the later versions.
+
+    Attributes:
+        searches_engine_bases: Whether the engine's base classes count like the application's, so that all their
+            modules and methods are searched.
+        unprefixed: The classes of the engine that have no prefix.
+        puts_own_classes_first: Whether a module's own classes claim their names before those that it imports.
+            Otherwise the module's order decides.
+        follows_constructors: Whether the annotations of an ordinary class's `__init__` are followed.
+        names_patterns: Whether patterns and URLs get a name if a Pydantic model holds them.
+    """
+
+    searches_engine_bases: bool
+    unprefixed: frozenset[str]
+    puts_own_classes_first: bool
+    follows_constructors: bool
+    names_patterns: bool
+
+
+_CURRENT_RULES: Final = _Rules(
+    searches_engine_bases=False,
+    unprefixed=frozenset(),
+    puts_own_classes_first=True,
+    follows_constructors=True,
+    names_patterns=True,
+)
+_RULES_OF_VERSION_3: Final = _Rules(
+    searches_engine_bases=True,
+    unprefixed=_UNPREFIXED_IN_VERSION_3,
+    puts_own_classes_first=False,
+    follows_constructors=False,
+    names_patterns=False,
+)
 
 
 def _belongs_to_engine(definition: Any) -> bool:
@@ -59,6 +89,11 @@ def _long_name(cls: type) -> str:
     return f"{cls.__module__}:{cls.__qualname__}"
 
 
+def _is_model(cls: type) -> bool:
+    """Return whether a class is a Pydantic model, or one of Pydantic's own classes."""
+    return bool(model_fields(cls)) or cls.__module__.startswith("pydantic.")
+
+
 def _imported_record(long_name: str) -> type | None:
     """Return the dataclass, struct, enum or named tuple called `module:name`, if its module is already imported."""
     module, _, qualified_name = long_name.partition(":")
@@ -84,19 +119,19 @@ class Names:
         """Collect the names for the replicated class `owner`.
 
         Args:
-            is_version_3: Follow the rules of version 3, which the module's docstring lists.
+            is_version_3: Follow the rules of version 3.
         """
-        self._is_version_3 = is_version_3
-        self._by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
-        self._names: dict[object, str] = {cls: name for name, cls in self._by_name.items()}
-        self._long: dict[str, type] = {}
-        """The classes by their long names, `module:name`."""
+        self._rules = _RULES_OF_VERSION_3 if is_version_3 else _CURRENT_RULES
+        self._definition_by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
+        self._name_by_definition: dict[object, str] = {cls: name for name, cls in self._definition_by_name.items()}
+        """The reverse of `_definition_by_name`. A function is found by its code, which all evaluations of a lambda share."""
+        self._class_by_long_name: dict[str, type] = {}
         self._seen: set[type] = {*KINDS, bool}
         self.aliases: dict[str, type] = {}
         bases = [base for base in owner.__mro__ if base is not object]
         members = [(name, member) for base in bases for name, member in vars(base).items()]
         methods = _methods_among(members)
-        searched_bases = bases if is_version_3 else [base for base in bases if not _belongs_to_engine(base)]
+        searched_bases = [base for base in bases if self._rules.searches_engine_bases or not _belongs_to_engine(base)]
         self.modules = [*dict.fromkeys(base.__module__ for base in searched_bases)]
         # The first class or function to claim a name keeps it. So the order of these steps must not change.
         self._add_annotations(owner)
@@ -110,25 +145,29 @@ class Names:
 
     def _follows_annotations_of(self, method: _Method) -> bool:
         """Return whether the classes in a method's annotations get names. The engine's ordinary methods are skipped."""
-        if self._is_version_3:
+        if self._rules.searches_engine_bases:
             return True
         return method.is_command_or_query or not _belongs_to_engine(method.function)
 
     def _add_module(self, module: str, members: list[tuple[str, Any]]) -> None:
-        """Add the classes and functions among a module's globals and among the `members` of the replicated class."""
+        """Add the classes and functions among a module's globals and among the `members` of the replicated class.
 
-        def is_imported_class(item: tuple[str, Any]) -> bool:
-            _, value = item
-            return isinstance(value, type) and value.__module__ != module
+        The members bring in the classes that are defined, or given a second name, in the body of the class.
+        """
+        first = []
+        last = []
+        for name, value in [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]:
+            is_imported_class = isinstance(value, type) and value.__module__ != module
+            if is_imported_class and self._rules.puts_own_classes_first:
+                last.append((name, value))  # so that it cannot take a name from one of the module's own classes
+            else:
+                first.append((name, value))
 
-        items = [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]
-        if not self._is_version_3:
-            # Imported classes come last, so that they cannot take a name from one of the module's own classes.
-            items.sort(key=is_imported_class)
-        for name, value in items:
+        for name, value in first + last:
             if isinstance(value, type):
                 self._add_class(value)
-                if name != value.__name__ and self.given_name(value) and not _belongs_to_engine(value):
+                is_second_name = name != value.__name__
+                if is_second_name and self.given_name(value) and not _belongs_to_engine(value):
                     self.aliases[name] = value
             elif isinstance(value, FunctionType) and value.__module__ == module:
                 self.add_function(name, value)
@@ -136,7 +175,7 @@ class Names:
     def _add_annotations(self, annotated: Any) -> None:
         for annotation in hints_of(annotated).values():
             for cls in classes_in(annotation):
-                self._add_class(cls, with_constructors=not self._is_version_3)
+                self._add_class(cls, with_constructors=self._rules.follows_constructors)
 
     def _add_class(self, cls: type, *, with_constructors: bool = False, is_held_by_model: bool = False) -> None:
         """Give a name to a class, and to the classes that its instances may hold.
@@ -154,22 +193,22 @@ class Names:
 
         short_name = self._short_name(cls)
         long_name = _long_name(cls)
-        if is_pattern_or_url or short_name in self._by_name:
-            self._add(long_name, cls, cls)
+        if is_pattern_or_url or short_name in self._definition_by_name:
+            self._add(long_name, cls)
         else:
-            self._add(short_name, cls, cls)
-        self._long.setdefault(long_name, cls)
+            self._add(short_name, cls)
+        self._class_by_long_name.setdefault(long_name, cls)
         self._add_default_factories(cls, short_name)
 
-        is_model = self._counts_as_model(cls)
+        may_hold_patterns = self._rules.names_patterns and _is_model(cls)
         for held in mentioned_by(cls, with_constructor=with_constructors):
-            self._add_class(held, with_constructors=with_constructors, is_held_by_model=is_model)
+            self._add_class(held, with_constructors=with_constructors, is_held_by_model=may_hold_patterns)
 
     def _short_name(self, cls: type) -> str:
         """Return the name of a class without its module. Another class may already have that name."""
         if not _belongs_to_engine(cls):
             return cls.__name__
-        if self._is_version_3 and cls.__name__ in _UNPREFIXED_IN_VERSION_3:
+        if cls.__name__ in self._rules.unprefixed:
             return cls.__name__
         return f"raft.{cls.__name__}"
 
@@ -180,19 +219,17 @@ class Names:
                 if isinstance(field.default_factory, FunctionType):
                     self.add_function(f"{short_name}.{field.name}", field.default_factory)
 
-    def _counts_as_model(self, cls: type) -> bool:
-        """Return whether a class is a Pydantic model, or one of Pydantic's own classes."""
-        if self._is_version_3:
-            return False
-        return bool(model_fields(cls)) or cls.__module__.startswith("pydantic.")
-
     def classes(self) -> dict[str, type]:
         """Return the classes that have a name here, without the built-in ones."""
-        return {name: cls for name, cls in self._by_name.items() if isinstance(cls, type) and cls not in (*KINDS, bool)}
+        return {
+            name: cls
+            for name, cls in self._definition_by_name.items()
+            if isinstance(cls, type) and cls not in (*KINDS, bool)
+        }
 
     def add_function(self, name: str, function: FunctionType) -> None:
         """Add a function and the lambdas in it, which may be the factory of a `defaultdict`."""
-        self._add(f"{name}()", function.__code__, function)
+        self._add(f"{name}()", function)
         constants = function.__code__.co_consts
         lambdas = [code for code in constants if isinstance(code, CodeType) and code.co_name == "<lambda>"]
         for number, code in enumerate(lambdas):
@@ -200,32 +237,36 @@ class Names:
             if not code.co_freevars and not code.co_argcount:
                 self.add_function(f"{name}.{number}", FunctionType(code, function.__globals__))
 
-    def _add(self, name: str, key: object, definition: object) -> None:
-        """Register a name, unless it is taken or the object has one. `key` is the class, or the code of the function."""
-        if key not in self._names and name not in self._by_name:
-            self._names[key] = name
-            self._by_name[name] = definition
+    def _add(self, name: str, definition: type | FunctionType) -> None:
+        """Register a name, unless it is taken or the definition has one."""
+        key = definition.__code__ if isinstance(definition, FunctionType) else definition
+        if key not in self._name_by_definition and name not in self._definition_by_name:
+            self._name_by_definition[key] = name
+            self._definition_by_name[name] = definition
 
     def given_name(self, cls: type) -> str | None:
-        """Return the name of one of `classes`, else None."""
-        return None if cls in KINDS else self._names.get(cls)
+        """Return the name under which a class is registered, or None if it is built in or not registered.
+
+        Unlike `name_of`, this never falls back to `module:name` for a class that is not registered.
+        """
+        return None if cls in KINDS else self._name_by_definition.get(cls)
 
     def name_of(self, found: Any) -> str | None:
         """Return the name of a class or function, or None if `find` could not resolve that name."""
         if isinstance(found, FunctionType):
-            name = self._names.get(found.__code__)
+            name = self._name_by_definition.get(found.__code__)
             if name is None:
                 return None
             # Functions with the same code may have captured different values, and `find` returns only one of them.
-            has_same_closure = self._by_name[name].__closure__ == found.__closure__
+            has_same_closure = self._definition_by_name[name].__closure__ == found.__closure__
             return name if has_same_closure else None
-        name = self._names.get(found) or f"{found.__module__}:{found.__qualname__}"
+        name = self._name_by_definition.get(found) or f"{found.__module__}:{found.__qualname__}"
         return name if self.find(name) is found else None
 
     def find(self, name: str) -> Any:
         """Return the class or function with this name, or None."""
-        if name in self._by_name:
-            return self._by_name[name]
-        if name in self.aliases or name in self._long:
-            return self.aliases.get(name) or self._long[name]
+        if name in self._definition_by_name:
+            return self._definition_by_name[name]
+        if name in self.aliases or name in self._class_by_long_name:
+            return self.aliases.get(name) or self._class_by_long_name[name]
         return _imported_record(name)

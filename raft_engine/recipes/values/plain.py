@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import gc
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final
 
 import msgspec
@@ -30,21 +30,21 @@ _FIXARRAY: Final = 0x90
 _ARRAY_16: Final = 0xDC
 """These four are msgpack's type bytes for maps and arrays, with counts of 4 bits and of 16 bits."""
 
-_ordered: Final = msgspec.msgpack.Encoder(order="deterministic").encode
-_plain: Final = msgspec.msgpack.Encoder().encode
+_encode_sorted: Final = msgspec.msgpack.Encoder(order="deterministic").encode
+_encode_unsorted: Final = msgspec.msgpack.Encoder().encode
 
 
 def encode(value: object) -> bytes:
     """Encode a small value with its dicts and sets sorted."""
     try:
-        return _ordered(value)
+        return _encode_sorted(value)
     except TypeError:  # the encoder orders only dicts with string keys
-        return _plain(_with_sorted_dicts_and_sets(value))
+        return _encode_unsorted(_with_sorted_dicts_and_sets(value))
 
 
 def encode_in_order(value: object) -> bytes:
     """Encode a value with its sets sorted, and its dicts in their own order."""
-    return _plain(with_sorted_sets(value))
+    return _encode_unsorted(with_sorted_sets(value))
 
 
 def with_sorted_sets(value: Any) -> Any:
@@ -53,7 +53,8 @@ def with_sorted_sets(value: Any) -> Any:
         if type(value) is dict and SCALARS.issuperset(map(type, value.values())):
             return value
         copied = {}
-        for key, item in value.items():  # a comprehension would halve the depth that Python allows
+        # A comprehension takes a stack frame of its own in Python 3.11, and so would halve the possible depth.
+        for key, item in value.items():
             copied[key] = item if type(item) in SCALARS else with_sorted_sets(item)
         return copied
     if type(value) in (list, tuple):
@@ -161,8 +162,13 @@ def _head(count: int, type_for_4_bits: int, type_for_16_bits: int) -> bytes:
 
 
 def _sorted(keys: Any) -> Iterator[Any]:
-    """Return the keys in order. Keys of one type are compared directly, and mixed keys by `_rank`."""
-    return sorted_in_slices(iter(keys), lambda types: _rank if len(types) > 1 else None)
+    """Return the keys in order."""
+    return sorted_in_slices(iter(keys), _sort_key_for)
+
+
+def _sort_key_for(types: Collection[type]) -> Callable[[Any], Any] | None:
+    """Return `_rank` for keys of mixed types, and None for keys of one type, which are compared directly."""
+    return _rank if len(types) > 1 else None
 
 
 def _with_sorted_dicts_and_sets(value: Any) -> Any:

@@ -3,6 +3,9 @@
 A snapshot has no description, so its file name carries the cluster, the time and the revision. The revision
 takes the place of a log id. The revision decreases when etcd is restored without raftctl, so a backup is
 deleted only if it is among the oldest both by revision and by time.
+
+A backup is *current* if its member was confirmed to have every acknowledged write, which needs a quorum. The name
+of any other backup ends in `-stale.db`.
 """
 
 from __future__ import annotations
@@ -48,7 +51,11 @@ class SnapshotTarget(Target):
             if (found := re.fullmatch(re.escape(file_stem(cluster)) + _NAME, path.name)) and path.is_file():
                 revision = int(found["revision"])
                 is_current = not found["stale"]
-                yield Stored(path, _description(cluster, found["id"], 0, found["time"], revision, current=is_current))
+                # The name does not say which node made the snapshot.
+                about = _description(
+                    cluster, found["id"], node=0, taken_at=found["time"], revision=revision, current=is_current
+                )
+                yield Stored(path, about)
 
     def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
         by_revision = super()._expired(stored, keep, saved, current=current)
@@ -72,9 +79,10 @@ class SnapshotSaver(Saver):
         path = cast("SnapshotTarget", target).path_of(about)
         size_bytes, sha256 = save(pieces, path)
         summary = Summary(about, keys=None, size_bytes=size_bytes, sha256=sha256)
-        recording = Recording(is_recorded=False, failure="there is no quorum")
         if about.current:
             recording = record(self._session, summary, str(path.absolute()))
+        else:
+            recording = Recording(is_recorded=False, failure="there is no quorum")
         self._warn_if_older(target, about)
         to_delete = [] if recording.failure else plan.removed
         removed, others = self._prune(target, about, path, plan, to_delete)
@@ -118,9 +126,10 @@ class SnapshotSaver(Saver):
         observed = client.observe()
         taken_at = now().strftime("%Y-%m-%dT%H:%M:%SZ")
         source = source_of(self._session, observed, self._node)
-        confirmed = client.confirmed_revision(source.node_id) if observed.leader is not None else None
-        revision = confirmed or (source.etcd.revision if source.etcd is not None else 0)
-        about = _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=bool(confirmed))
+        confirmed_revision = client.confirmed_revision(source.node_id) if observed.leader is not None else None
+        is_current = bool(confirmed_revision)
+        revision = confirmed_revision or (source.etcd.revision if source.etcd is not None else 0)
+        about = _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=is_current)
         return about, client.snapshot_pieces(source.node_id)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import io
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -73,7 +73,7 @@ def source_of(session: Session, observed: Observation, node: int | None, *, may_
     return source
 
 
-def _best_source(observed: Observation, suspects: set[int | None]) -> NodeStatus:
+def _best_source(observed: Observation, suspects: set[int]) -> NodeStatus:
     """Return the best member: trusted before suspect, voter before learner, follower before leader, then by lag."""
 
     def drawbacks(status: NodeStatus) -> tuple[bool, bool, bool, int]:
@@ -84,11 +84,11 @@ def _best_source(observed: Observation, suspects: set[int | None]) -> NodeStatus
     return min(observed.statuses, key=drawbacks)
 
 
-def _suspects(session: Session, observed: Observation, named_node: int | None) -> set[int | None]:
+def _suspects(session: Session, observed: Observation, named_node: int | None) -> set[int]:
     """Return the members that may be corrupt.
 
-    The hashes decide if a majority has the same hash, or if they differ. Otherwise they show nothing, and the
-    suspects are the members that an alarm `corrupt` names.
+    If a majority has one hash, all other members are suspects. If the hashes differ and none has a majority, every
+    member is. If there are too few hashes to tell, the suspects are the members that an alarm `corrupt` names.
     """
     hashes, why_missing = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
     confirmed = agreeing(observed, hashes)
@@ -96,13 +96,22 @@ def _suspects(session: Session, observed: Observation, named_node: int | None) -
     if not confirmed and not hashes_differ:
         if is_in_doubt(observed):
             session.output.warn(f"the data may be corrupt, and was not compared: {why_missing or 'too few members answer'}")
-        return {alarm.node for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"}
+        return _members_named_corrupt(observed)
 
-    unconfirmed: set[int | None] = {status.node_id for status in observed.statuses if status.node_id not in confirmed}
-    # In a busy cluster a hash may be missing by chance. Without an alarm, that is no reason to overrule the user's choice.
-    if named_node not in hashes and not observed.has_alarm("corrupt"):
-        unconfirmed.discard(named_node)
-    return unconfirmed
+    suspects = {status.node_id for status in observed.statuses if status.node_id not in confirmed}
+    if named_node is not None and _may_lack_hash_by_chance(observed, named_node, hashed=hashes):
+        suspects.discard(named_node)  # that is no reason to overrule the user's choice
+    return suspects
+
+
+def _members_named_corrupt(observed: Observation) -> set[int]:
+    alarms = [alarm for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"]
+    return {alarm.node for alarm in alarms if alarm.node is not None}
+
+
+def _may_lack_hash_by_chance(observed: Observation, node: int, *, hashed: Container[int]) -> bool:
+    """Return whether a member's hash is missing although no alarm is raised, as may happen in a busy cluster."""
+    return node not in hashed and not observed.has_alarm("corrupt")
 
 
 def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:

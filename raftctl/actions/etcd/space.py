@@ -1,4 +1,4 @@
-"""Actions that keep etcd's database small: compaction, defragmentation, and clearing the alarm of a full database."""
+"""Actions that keep etcd's database small: compaction, defragmentation, and clearing alarms."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def compact(client: EtcdClient, observed: Observation, upto: int) -> Action:
         tier=Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: client.compact(upto),
-        seen=lambda _after: None,
+        seen=lambda _after: None,  # only the reply proves the effect
         findings=[
             has_leader(observed),
             finding("revision-exists", upto <= revision, f"the latest revision is {revision}", "a revision that exists"),
@@ -128,7 +128,7 @@ def _defragment_one(client: EtcdClient, observed: Observation, status: NodeStatu
         tier=Tier.MODERATE,
         cluster=observed.cluster,
         send=lambda: client.defragment(status.node_id),
-        seen=lambda _after: None,
+        seen=lambda _after: None,  # only the reply proves the effect
         findings=defragment_rules(observed),
         steps=[
             f"{transfer}node {status.node_id} answers no requests while it rewrites its database of {size}",
@@ -167,7 +167,8 @@ def _nearly_full_members(observed: Observation) -> list[str]:
 
 def _has_free_quota(observed: Observation) -> Finding:
     nearly_full = _nearly_full_members(observed)
-    # These alarms may block the compaction that would free space, so the rule passes while one is raised.
+    # `corrupt` and `LEFTOVER_ALARM` may block the compaction that would free space, so the rule passes while
+    # one of them is raised.
     # If the database is still full afterwards, etcd raises `nospace` again by itself.
     blocks_compaction = observed.has_alarm("corrupt", LEFTOVER_ALARM)
     revision = _etcd(observed.leader).revision if observed.leader is not None else Placeholder("REVISION")
@@ -195,4 +196,5 @@ def _has_equal_data(client: EtcdClient, observed: Observation) -> Finding:
 
 
 def _etcd(status: NodeStatus) -> EtcdStatus:
+    """Return the part of a status that only etcd has, or the defaults if that part is missing."""
     return status.etcd or EtcdStatus()

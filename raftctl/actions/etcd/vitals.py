@@ -100,7 +100,7 @@ def _usage(session: Session, observed: Observation, *, is_thorough: bool) -> tup
     if not observed.of_members:
         return [], "no member answers"
     source = min(observed.of_members, key=lambda one: (observed.lag(one.node_id) or 0, one.leads))
-    read_for_s = session.deadline.left_s / 2
+    read_for_s = session.deadline.left_s / 2  # the rest of the command needs time too
     if not is_thorough and not is_nearly_full(source):
         read_for_s = min(read_for_s, _READ_FOR_S)
     try:
@@ -143,7 +143,7 @@ def _own_certificates(session: Session) -> Iterator[CertificateInUse]:
     if settings.cacert is None and settings.cert is None:
         return
     credentials = read_credentials(settings.cert, settings.key, settings.cacert)
-    for authority in credentials.authorities[:3]:
+    for authority in credentials.authorities[:3]:  # the file may be a bundle with many more
         yield _in_use(None, "authority", str(settings.cacert), authority)
     if credentials.chain:
         yield _in_use(None, "client", str(settings.cert), credentials.chain[0])

@@ -13,7 +13,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_tls_rules import expiring
 from raftctl.checks.etcd.hashes import agreeing, is_in_doubt
 from raftctl.checks.etcd.revision import went_back
-from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_retired, no_leader
+from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_former_endpoint, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, CertificateInUse, PeerUrl
 from raftctl.cluster.models import NodeStatus
@@ -112,7 +112,7 @@ def _is_defragmenting_enough(facts: DoctorInput) -> bool:
     return all(0 < database.in_use_bytes <= QUOTA_SHARE_MAX * (database.quota_bytes or 0) for database in databases)
 
 
-def _to_agree(facts: DoctorInput) -> Advice:
+def _to_repair_divergence(facts: DoctorInput) -> Advice:
     """Return the fix for data that differs, or that etcd says differs."""
     hashes = facts.etcd.hashes
     if not (confirmed := agreeing(facts.now, hashes)):
@@ -132,7 +132,7 @@ def _to_agree(facts: DoctorInput) -> Advice:
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
-        if node.error is None or node.is_misplaced or is_retired(facts.now, node):
+        if node.error is None or node.is_misplaced or is_former_endpoint(facts.now, node):
             continue
         fix = node.error.hint
         if node.error.code == "unreachable" and node.node_id is not None:
@@ -178,7 +178,8 @@ def _to_correct_peer_url(facts: DoctorInput, status: NodeStatus, in_manifest: st
     """Return how to register a member with its real peer URL."""
     if status.node_id in facts.now.membership.learners:  # before 3.5.31 and 3.6.12, an update promotes a learner
         return Advice(Command("member remove", status.node_id), "then add it again with its real peer URL")
-    update = OtherCommand("etcdctl member update", status.incarnation, peer_urls=in_manifest or URL)
+    etcd_member_id = status.incarnation
+    update = OtherCommand("etcdctl member update", etcd_member_id, peer_urls=in_manifest or URL)
     return Advice("register its real peer URL", update)
 
 
@@ -229,7 +230,7 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
-    fixes = {"nospace": _to_free_space(facts, is_full=True), "corrupt": _to_agree(facts)}
+    fixes = {"nospace": _to_free_space(facts, is_full=True), "corrupt": _to_repair_divergence(facts)}
     for alarm in (alarm for status in facts.now.statuses for alarm in status.alarms):
         fix = fixes.get(alarm.code, alarm.advice)
         if alarm.code == "corrupt" and alarm.node in facts.now.membership.learners:
@@ -260,9 +261,11 @@ def _diverged(facts: DoctorInput) -> Iterator[Diagnosis]:
     hashes = facts.etcd.hashes
     if confirmed := agreeing(facts.now, hashes):
         for node in sorted({*hashes} - {*confirmed}):
-            yield Diagnosis(Severity.BAD, f"its data differs from that of {node_list(confirmed)}", _to_agree(facts), node)
+            yield Diagnosis(
+                Severity.BAD, f"its data differs from that of {node_list(confirmed)}", _to_repair_divergence(facts), node
+            )
     elif len({*hashes.values()}) > 1:
-        yield Diagnosis(Severity.BAD, "the hashes differ, and no majority is known to agree", _to_agree(facts))
+        yield Diagnosis(Severity.BAD, "the hashes differ, and no majority is known to agree", _to_repair_divergence(facts))
     if facts.etcd.hashes_error:
         severity = Severity.WARN if is_in_doubt(facts.before) and is_in_doubt(facts.now) else Severity.INFO
         yield Diagnosis(severity, f"the data was not compared: {facts.etcd.hashes_error}", Advice(_COMPARE))

@@ -32,12 +32,12 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
     """
     others = [status for status in observed.of_members if status.node_id != target]
     behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
-    caught_up = f"the other members are at most {LAG_MAX} entries behind"
+    wanted = f"the other members are at most {LAG_MAX} entries behind"
     return [
         has_leader(observed),
         *removal_rules(observed, target),
         *addition_rules(observed, target),
-        finding("others-healthy", not behind, f"lagging members: {listed(behind)}", caught_up, hint=see("doctor")),
+        finding("others-healthy", not behind, f"lagging members: {listed(behind)}", wanted, hint=see("doctor")),
         data_agrees(digests, "the other members have the same data"),
         no_lock(observed, target, lock_holder),
     ]
@@ -54,7 +54,7 @@ def removal_rules(observed: Observation, target: int) -> list[Finding]:
 
 
 def addition_rules(observed: Observation, target: int) -> list[Finding]:
-    """Return the rules that etcd will accept a successor, which must hold before `target` is removed."""
+    """Return the rules under which etcd will accept a successor. They must hold before `target` is removed."""
     membership = observed.membership
     peer_urls = [address.raft for address in membership.nodes.values()]
     duplicates = sorted({url for url in peer_urls if peer_urls.count(url) > 1})

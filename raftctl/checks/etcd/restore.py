@@ -15,7 +15,10 @@ from raftctl.text import listed, node_list
 
 
 def best_copy(observed: Observation) -> NodeStatus | None:
-    """Return the member that has applied the most entries, which are committed."""
+    """Return the member that has applied the most entries, which are committed.
+
+    A learner counts only if its version can send a snapshot. A voter wins a tie.
+    """
     senders = [one for one in observed.of_members if one.state != State.LEARNER or sends_snapshot_as_learner(one)]
     return max(senders, key=lambda status: (index_of(status.applied), status.state != State.LEARNER), default=None)
 
@@ -47,9 +50,10 @@ def old_cluster_stopped(returned: Sequence[int], run_id: str, *, can_undo: bool)
 
 
 def no_new_writes(revision: int, planned: int, run_id: str) -> Finding:
-    """Return the rule that the cluster has taken no writes since the plan was made.
+    """Return the rule `snapshot-latest`: the cluster has taken no writes since the plan was made.
 
-    If the cluster had no quorum then, the plan does not allow for further writes, which the restore would lose.
+    The caller checks this rule only if the plan was made without a quorum. Such a plan assumes that nothing more
+    is written, so the operator has not accepted the loss of later writes.
 
     Args:
         revision: The highest revision that raftctl has seen a member report.
@@ -65,8 +69,9 @@ def members_known(observed: Observation, listening: Mapping[int, str], moved: Co
     """Return the rule that every member either answers or is stopped.
 
     Args:
-        listening: For each restored member that runs, an address that accepts connections.
-        moved: The members whose status came from a different address.
+        listening: For each member that will be restored, its address, if that accepts connections.
+        moved: The members that the restore gives a new address. Their status came from the old address, so it says
+            nothing about the process at the new one.
     """
     silent_urls = [url for node, url in listening.items() if observed.status(node) is None or node in moved]
     wanted = "every member either answers or is stopped"
@@ -81,27 +86,28 @@ def members_known(observed: Observation, listening: Mapping[int, str], moved: Co
     return finding("members-known", True, f"running members: {listed(listening)}", wanted, overridable=True)
 
 
-def left_out_stopped(listening: Mapping[int, str]) -> Finding:
+def left_out_stopped(still_listening: Mapping[int, str]) -> Finding:
     """Return the rule that nothing runs at the addresses that a restore gives up.
 
-    `listening` has those of the addresses at which something does run.
+    Args:
+        still_listening: Those of the addresses that accept connections, by node id.
     """
-    running = [f"node {node} runs at {url}" for node, url in listening.items()]
+    running = [f"node {node} runs at {url}" for node, url in still_listening.items()]
     measured = listed(running) if running else "no excluded member is running"
     wanted = "every member that is left out or moved is stopped"
     hint = "stop that member, or include it with --member"
-    return finding("left-out-stopped", not listening, measured, wanted, hint=hint)
+    return finding("left-out-stopped", not still_listening, measured, wanted, hint=hint)
 
 
-def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], own: Sequence[str] | None = None) -> Finding:
+def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], configured_urls: Sequence[str] | None = None) -> Finding:
     """Return the rule that a snapshot belongs to this cluster. Peer URLs are compared, as a snapshot has no cluster id.
 
     Args:
         in_snapshot: The peer URLs that the snapshot lists.
         known: The peer URLs of the members.
-        own: The URLs that the manifest, the endpoints and `--member` name. They are given if only the snapshot
-            names the members, because comparing it with `known` then proves nothing. In that case, the
-            snapshot must list at least one of their hosts.
+        configured_urls: The URLs from the manifest, the endpoints and `--member`. They are given only if the cluster
+            could not name its members. `known` then comes from the snapshot, so a match proves nothing, and the
+            snapshot must also share a host with these URLs.
     """
     others = [url for url in in_snapshot if url not in known]
     wanted = "the snapshot lists only members of this cluster"
@@ -110,8 +116,8 @@ def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], own: Sequence
     )
     if not in_snapshot:
         return unknown("same-cluster", "the snapshot lists no members", wanted, hint=hint, overridable=True)
-    if own is not None and not _hosts(own) & _hosts(in_snapshot):
-        why = f"the snapshot lists {listed(in_snapshot)}, but this cluster is known only at {listed(own)}"
+    if configured_urls is not None and not _hosts(configured_urls) & _hosts(in_snapshot):
+        why = f"the snapshot lists {listed(in_snapshot)}, but this cluster is known only at {listed(configured_urls)}"
         return unknown("same-cluster", why, wanted, hint=hint, overridable=True)
     measured = f"the snapshot also lists {listed(others)}" if others else "the snapshot lists no other member"
     return finding("same-cluster", not others, measured, wanted, hint=hint, overridable=True)

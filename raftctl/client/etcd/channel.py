@@ -38,9 +38,9 @@ _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNOREC
 _PROBE_TIMEOUT_S: Final = 2.0
 _LOGIN_PAUSE_S: Final = 3.0
 """The time between two logins at a member that gives no token."""
-_DENIALS: Final = {"UNAUTHENTICATED": "unauthorized", "PERMISSION_DENIED": "forbidden"}
+_CODE_OF_DENIAL: Final = {"UNAUTHENTICATED": "unauthorized", "PERMISSION_DENIED": "forbidden"}
 """raftctl's error code for each gRPC status that denies access."""
-_DENIED: Final = frozenset(_DENIALS.values())
+_ACCESS_ERROR_CODES: Final = frozenset(_CODE_OF_DENIAL.values())
 _MAY_BE_DONE: Final = Advice("it may have been carried out", see("status"))
 _SILENT: Final = Advice(
     "the member may hang, or may have been started without a quorum", "check its log, and start the other members"
@@ -69,18 +69,22 @@ _BY_TEXT: Final[tuple[tuple[str, str, Hint], ...]] = (
     ("has been compacted", "digest_not_available", "run the command again"),
     ("future revision", "digest_not_available", "run the command again"),
 )
-"""Each row has a part of etcd's error message, raftctl's error code, and a hint.
+"""Each row has a part of etcd's error message, raftctl's error code, and a hint. The first row that matches
+is used, so the general row `auth` must follow the specific ones.
 
 The gRPC status alone is ambiguous: etcd reports missing permissions with three different status codes.
 """
 
 
-class _FailedLogin(NamedTuple):
-    """A login that gave no token, although the password was not refused.
+class _NoToken(NamedTuple):
+    """Why a login gave no token, although the password was not refused.
 
-    Attributes:
-        error: The reason, or None if authentication is not enabled.
-        retry_at: The earliest time for the next login at this member. The default allows one at once.
+        situation                              error   the next login at this member
+        authentication is not enabled          None    when a call needs the token
+        the member is down, or is a learner    set     when a call needs the token
+        the member did not finish the login    set     the same, but not before `retry_at`
+
+    A call needs the token if it was denied without one, or if it is a stream, which is not repeated.
     """
 
     error: CtlError | None
@@ -114,8 +118,8 @@ class Channels:
         self._changes = changes
         self._verbose = verbose
         self._open: dict[str, Any] = {}
-        self._failed_logins: dict[str, _FailedLogin] = {}
-        """The last failed login at each URL. A member that hangs or is cut off says nothing about the others."""
+        self._no_token_at: dict[str, _NoToken] = {}
+        """Why the last login at each URL gave no token. A member that hangs or is cut off says nothing about the others."""
 
     def close(self) -> None:
         for channel in self._open.values():
@@ -124,8 +128,8 @@ class Channels:
     def log_out(self) -> None:
         """Forget the token.
 
-        A token contains a log index. A restored cluster would wait for that index instead of refusing the
-        token.
+        Call this when the token has expired, and after a restore. A token contains a log index, and a restored
+        cluster would wait for that index instead of refusing the old token.
         """
         if self._login is not None:
             self._login.token = ""
@@ -157,7 +161,7 @@ class Channels:
             CtlError: The stream broke off.
         """
         call = self._channel(url).unary_stream(f"/etcdserverpb.{method}")
-        token = self._token(url, is_needed=True)
+        token = self._needed_token(url)
         try:
             yield from call(b"", timeout=self._limit_s(url, within_s), metadata=_metadata(token))
         except self._grpc.RpcError as error:
@@ -186,7 +190,7 @@ class Channels:
             except self._grpc.RpcError as error:
                 raise self._error(error, url, limit_s, is_change=is_change) from None
 
-        first_token = self._token(url, is_needed=False)
+        first_token = self._optional_token(url)
         try:
             return send(first_token)
         except CtlError as error:
@@ -195,7 +199,11 @@ class Channels:
             # A token expires after some idle minutes. Another thread may have replaced this one already.
             if first_token and self._login.token == first_token:
                 self.log_out()
-        token = self._token(url, is_needed=True)
+        return self._send_after_denial(url, send)
+
+    def _send_after_denial(self, url: str, send: Callable[[str], bytes]) -> bytes:
+        """Repeat a denied call, after a login if there is no token."""
+        token = self._needed_token(url)
         try:
             return send(token)
         except CtlError as error:
@@ -206,10 +214,12 @@ class Channels:
 
         Without a token, etcd takes the client certificate's name for the user, and complains about that user.
         """
-        failed = self._failed_logins.get(url)
-        if token or error.code not in _DENIED or failed is None or failed.error is None:
-            return error
-        return CtlError(failed.error.code, failed.error.message, hint=failed.error.hint)  # callers add hints to it
+        was_denied_without_token = not token and error.code in _ACCESS_ERROR_CODES
+        no_token = self._no_token_at.get(url)
+        login_error = no_token.error if no_token is not None else None
+        if was_denied_without_token and login_error is not None:
+            return CtlError(login_error.code, login_error.message, hint=login_error.hint)  # a copy, as callers add hints
+        return error
 
     def _limit_s(self, url: str, within_s: float) -> float:
         left_s = self.deadline.left_s
@@ -217,33 +227,45 @@ class Channels:
             raise CtlError("no_time", f"{url} was not asked, because --timeout has expired", hint="use a longer --timeout")
         return min(within_s, left_s)
 
-    def _token(self, url: str, *, is_needed: bool) -> str:
-        """Return a token, which is valid on all members, or "" if there is none.
+    def _optional_token(self, url: str) -> str:
+        """Return the token for a call that may succeed without one, or "" if there is none.
 
         Without a leader no client can log in, but many versions of etcd report their status without a login.
-        So a login that has failed is repeated only for a call that needs the token.
+        So a login that gave no token is not repeated for such a call.
+        """
+        if url not in self._no_token_at:
+            self._log_in_unless_done(url)
+        return self._token
+
+    def _needed_token(self, url: str) -> str:
+        """Return the token for a call that needs one, or "" if there is none. An earlier login may be repeated."""
+        no_token = self._no_token_at.get(url)
+        if no_token is None or time.monotonic() >= no_token.retry_at:
+            self._log_in_unless_done(url)
+        return self._token
+
+    @property
+    def _token(self) -> str:
+        """The current token, which is valid on all members, or "" if there is none."""
+        return "" if self._login is None else self._login.token
+
+    def _log_in_unless_done(self, url: str) -> None:
+        """Log in if there is a user without a token, and remember why if that gives no token.
 
         Raises:
             CtlError: `unauthorized` or `forbidden` if etcd refuses the password.
         """
         login = self._login
-        if login is None:
-            return ""
-        if self._may_log_in(url, is_needed=is_needed) and not login.token:
-            if failure := self._log_in(login, url):
-                self._failed_logins[url] = failure
-            else:
-                self._failed_logins.clear()
-        return login.token
+        if login is None or login.token:
+            return
+        no_token = self._log_in(login, url)
+        if no_token is None:
+            self._no_token_at.clear()
+        else:
+            self._no_token_at[url] = no_token
 
-    def _may_log_in(self, url: str, *, is_needed: bool) -> bool:
-        last_failure = self._failed_logins.get(url)
-        if last_failure is None:
-            return True
-        return is_needed and time.monotonic() >= last_failure.retry_at
-
-    def _log_in(self, login: Login, url: str) -> _FailedLogin | None:
-        """Give `login` a token, or return why there is none.
+    def _log_in(self, login: Login, url: str) -> _NoToken | None:
+        """Give `login` a token and return None, or return why there is no token.
 
         A learner cannot handle a login. So if the member at `url` is a learner, the other endpoints that have a
         channel are asked in turn, and those that are learners or down are skipped.
@@ -265,22 +287,22 @@ class Channels:
             login.token = text(decode(reply), 2)
             return None
         message = f"{url} is a learner, which cannot handle a login"
-        return _FailedLogin(CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL"))
+        return _NoToken(CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL"))
 
-    def _judge_login_error(self, error: Any, url: str, asked_url: str, limit_s: float) -> _FailedLogin:
+    def _judge_login_error(self, error: Any, url: str, asked_url: str, limit_s: float) -> _NoToken:
         """Return why the login for `url` gave no token. `error` is grpcio's error of the call to `asked_url`.
 
         Raises:
             CtlError: etcd refuses the password.
         """
         if "not enabled" in (error.details() or ""):
-            return _FailedLogin(error=None)
+            return _NoToken(error=None)
         cause = self._error(error, asked_url, limit_s, is_change=False)
         if _is_down(error):
-            return _FailedLogin(cause)
-        if cause.code in _DENIED:
+            return _NoToken(cause)
+        if cause.code in _ACCESS_ERROR_CODES:
             raise cause from None
-        return _FailedLogin(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
+        return _NoToken(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
 
     def _channel(self, url: str) -> Any:
         if url not in self._open:
@@ -333,8 +355,8 @@ class Channels:
         for part, code, advice in _BY_TEXT:
             if part in message:
                 return CtlError(code, f"{url}: {message}", hint=advice)
-        if status in _DENIALS:
-            return CtlError(_DENIALS[status], f"{url}: {message}", hint=_LOGIN)
+        if status in _CODE_OF_DENIAL:
+            return CtlError(_CODE_OF_DENIAL[status], f"{url}: {message}", hint=_LOGIN)
         if is_change and not is_from_etcd and status in {"UNKNOWN", "INTERNAL", "DATA_LOSS"}:
             return _no_reply(f"{url} failed: {message}", is_change=True)
         return CtlError("refused", f"{url}: {message}")
@@ -380,7 +402,7 @@ def _may_need_new_token(error: CtlError, token: str) -> bool:
     """Return whether a call that failed with this token, which may be empty, could succeed after a login."""
     if token and error.code == "forbidden":
         return False  # the user lacks the role, and would lack it with any token
-    return error.code in _DENIED
+    return error.code in _ACCESS_ERROR_CODES
 
 
 def _is_down(error: Any) -> bool:

@@ -51,7 +51,8 @@ def connect(
         numbering = Numbering({}, lambda _new: None)
     else:
         known = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
-        numbering = Numbering(known, functools.partial(_keep, name))
+        numbering = Numbering(known, functools.partial(_save_numbers, name))
+    # A context remembers its cluster only if that is reached through the context's own endpoints.
     is_of_context = settings.endpoints_are_of_context and tuple(endpoints) == settings.endpoints
     identity = Identity(name if is_of_context else None, entry.cluster_id)
     poller = Poller(
@@ -60,7 +61,7 @@ def connect(
     return EtcdClient(channels, poller, request_timeout_s=settings.request_timeout_s, poll_timeout_s=settings.poll_timeout_s)
 
 
-def _keep(context: str, new: Mapping[str, int]) -> None:
+def _save_numbers(context: str, new: Mapping[str, int]) -> None:
     """Write the numbers of new members into the context.
 
     If the file cannot be written, the next command computes the same numbers, unless the members change.

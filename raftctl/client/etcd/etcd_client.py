@@ -19,7 +19,7 @@ from raftctl.advice import Advice, see
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
 from raftctl.checks.trigger_rules import best_successor
 from raftctl.client.etcd import messages
-from raftctl.client.etcd.alarms import NUMBERS, code_of
+from raftctl.client.etcd.alarms import ALARM_NAMES, node_and_code
 from raftctl.client.etcd.channel import Channels
 from raftctl.client.etcd.messages import Member, Place, Status, hash_of, header_of, members_of, status_of
 from raftctl.client.etcd.naming import for_unstarted, initial_cluster_of, options_to_join
@@ -71,6 +71,13 @@ class _Positions(NamedTuple):
         return self.resting_at is not None
 
 
+class _Basis(NamedTuple):
+    """The history that a hash covers: from the last compaction to a revision. Only hashes of one basis are comparable."""
+
+    revision: int
+    compacted_at: str
+
+
 class _Watched(NamedTuple):
     """What `listen` compares between two polls of a member. `alarms` has the codes of the member's own alarms."""
 
@@ -105,6 +112,7 @@ class EtcdClient:
         return self._seen.cluster if self._seen is not None else ""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
+        # All members get the same timeout, so any argument but the default gives all of them the full one.
         within_s = self._poll_timeout_s if full_timeout_for == () else self._request_timeout_s
         self._seen = self._progress.observe(lambda: self._poller.observe(within_s))
         return self._seen
@@ -152,28 +160,35 @@ class EtcdClient:
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its last compaction.
 
-        A member whose hash cannot be compared with the others has an error. Without `at`, the attempts alternate
-        between two revisions, because each can fail:
+        A member whose hash cannot be compared with the others has an error. `at` is the revision to hash, and 0 stands
+        for the lowest revision of the members. If `at` is None, the attempts alternate between two revisions, because
+        each can fail:
 
         - The present revision gives comparable hashes only while nothing is written. It is tried first if the
-          members are *at rest*, which means that all have committed and applied the same entry. Only this revision
-          reveals a member that has skipped or repeated the last entries, because its earlier revisions are right.
-        - The lowest revision of the members works under load, but not if it is the revision of a compaction. For
-          that, etcd has either no hash, or one that was cached before the compaction and is lost at a restart.
+          members are *at rest*, which means that all have committed and applied the same entry. A member that skipped
+          or repeated the last entries still has the right hash at earlier revisions, so only the present one exposes it.
+        - The lowest revision of the members works under load. But etcd cannot reliably hash the revision at which it
+          last compacted: it has that hash only if it was cached before the compaction, and loses it at a restart.
         """
-        hashes: dict[int, DigestReply | CtlError] = {}
-        prefers_present = False
-        for attempt in range(_TRIES_MAX):
-            positions = self._positions(nodes)
-            prefers_present = positions.is_at_rest if attempt == 0 else not prefers_present
+        positions = self._positions(nodes)
+        prefers_present = positions.is_at_rest
+        tries = 0
+        while True:
             revision = _revision_to_hash(at, positions, prefers_present=prefers_present)
-            replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
-            stayed_at_rest = positions.is_at_rest and self._positions(nodes).resting_at == positions.resting_at
-            hashes = _comparable(replies, is_at_rest=stayed_at_rest)
-            error_codes = [reply.code for reply in hashes.values() if isinstance(reply, CtlError)]
-            if "digest_not_available" not in error_codes:
-                break
-        return hashes
+            hashes = self._digests_at(revision, nodes, positions, wait_s)
+            tries += 1
+            if tries == _TRIES_MAX or not any(map(_is_unavailable, hashes.values())):
+                return hashes
+            positions = self._positions(nodes)
+            prefers_present = not prefers_present
+
+    def _digests_at(
+        self, revision: int, nodes: Sequence[int], before: _Positions, wait_s: float
+    ) -> dict[int, DigestReply | CtlError]:
+        """Make one attempt to get comparable hashes. `before` has the members' positions just before the attempt."""
+        replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
+        stayed_at_rest = before.is_at_rest and self._positions(nodes).resting_at == before.resting_at
+        return _comparable(replies, is_at_rest=stayed_at_rest)
 
     def _digest(self, node: int, *, revision: int, wait_s: float) -> DigestReply:
         reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
@@ -276,7 +291,7 @@ class EtcdClient:
     def members(self) -> tuple[Member, ...]:
         """Return the members that the present leader knows."""
         self.observe()
-        return members_of(self._read("Cluster/MemberList", messages.member_list_request(linearizable=True)))
+        return members_of(self._read_from_leader("Cluster/MemberList", messages.member_list_request(linearizable=True)))
 
     def members_known_to(self, node: int) -> tuple[Member, ...]:
         """Return the members that one voter lists, however far behind it is."""
@@ -327,7 +342,7 @@ class EtcdClient:
         if consistency == "stale" and (member := (self._seen or self.observe()).view) is not None:
             reply = self._ask(member.node_id, "KV/Range", messages.range_request(key, serializable=True))
         else:
-            reply = self._read("KV/Range", messages.range_request(key))
+            reply = self._read_from_leader("KV/Range", messages.range_request(key))
         found = messages.range_of(reply).items
         if not found:
             raise CtlError("key_not_found", f"there is no key {key.decode('utf-8', 'replace')}")
@@ -350,24 +365,6 @@ class EtcdClient:
             raise CtlError("precondition_failed", "the key was changed meanwhile")
         return models.WriteReply(revision=header_of(reply).revision)
 
-    def _move_leadership_off(self, node: int) -> NodeStatus:
-        """Transfer leadership from `node` to another voter, if there is one, and return the leader.
-
-        Raises:
-            CtlError: `not_observed` if the transfer is not observed in time.
-        """
-        leader = self._leader()
-        observed = self._seen or self.observe()
-        others = observed.up_without(node)
-        if leader.node_id != node or not others:
-            return leader
-        self.transfer_leader(best_successor(observed, others), expect=None, wait_s=self._call_s)
-        again = poll(_ELECTED_S)
-        while (new_leader := self.observe().leader) is None or new_leader.node_id == node:
-            if not again():
-                raise CtlError("not_observed", f"no other member became leader within {_ELECTED_S:g} s", hint=see("status"))
-        return new_leader
-
     # -- space -------------------------------------------------------------------------------------
 
     def usage(self, node: int, read_for_s: float) -> list[PrefixUsage]:
@@ -378,6 +375,7 @@ class EtcdClient:
         """Return whether a member is known to have no history before this revision."""
         request = messages.range_request(b"\0", revision=max(1, revision - 1), serializable=True)
         reply = or_error(self._ask, node, "KV/Range", request)
+        # etcd's refusal of a compacted revision has this code, whichever request it answers.
         return isinstance(reply, CtlError) and reply.code == "digest_not_available"
 
     def compact(self, upto: int) -> ActionReply:
@@ -418,7 +416,7 @@ class EtcdClient:
             raise CtlError("not_observed", error.message, hint="it is safe to run the command again") from error
 
     def append_entry(self, *, wait_s: float) -> None:  # noqa: ARG002 (the call has its own timeout)
-        self._read("Maintenance/Alarm")  # etcd appends an entry for this read, even while it refuses writes
+        self._read_from_leader("Maintenance/Alarm")  # etcd appends an entry for this read, even while it refuses writes
 
     def defragment(self, node: int) -> ActionReply:
         """Rewrite the database of a member. If the member leads, transfer leadership first.
@@ -436,6 +434,24 @@ class EtcdClient:
         message = f"its database went from {human_bytes(bytes_before)} to {human_bytes(bytes_after)}"
         sizes = {"size_bytes": bytes_after, "size_bytes_before": bytes_before}
         return _done("defragment", self._leader(), message, node=node, effective=sizes)
+
+    def _move_leadership_off(self, node: int) -> NodeStatus:
+        """Transfer leadership from `node` to another voter, if there is one, and return the leader.
+
+        Raises:
+            CtlError: `not_observed` if the transfer is not observed in time.
+        """
+        leader = self._leader()
+        observed = self._seen or self.observe()
+        others = observed.up_without(node)
+        if leader.node_id != node or not others:
+            return leader
+        self.transfer_leader(best_successor(observed, others), expect=None, wait_s=self._call_s)
+        again = poll(_ELECTED_S)
+        while (new_leader := self.observe().leader) is None or new_leader.node_id == node:
+            if not again():
+                raise CtlError("not_observed", f"no other member became leader within {_ELECTED_S:g} s", hint=see("status"))
+        return new_leader
 
     def _require_others_in_step(self, node: int) -> None:
         """Append an entry, and refuse to defragment `node` if that entry reveals that another member is stalled."""
@@ -472,7 +488,7 @@ class EtcdClient:
             CtlError: etcd still refuses writes.
         """
         leader = self._leader()
-        cleared = self.clear_alarms_if(lambda member, name: code_of(member, name, self._poller.numbers) in alarms)
+        cleared = self.clear_alarms_if(lambda member, name: node_and_code(member, name, self._poller.numbers) in alarms)
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
         reply = or_error(self._change, "Lease/LeaseGrant", messages.lease_request(ttl_s=1))
         if isinstance(reply, CtlError):
@@ -486,8 +502,8 @@ class EtcdClient:
         """
         self.observe()
         count = 0
-        for member, kind in messages.raised_alarms_of(self._read("Maintenance/Alarm")):
-            if is_meant(member, NUMBERS.get(kind, "")):
+        for member, kind in messages.raised_alarms_of(self._read_from_leader("Maintenance/Alarm")):
+            if is_meant(member, ALARM_NAMES.get(kind, "")):
                 self._change("Maintenance/Alarm", messages.clear_alarm_request(member, kind))
                 count += 1
         return count
@@ -518,19 +534,24 @@ class EtcdClient:
         return leader
 
     def _leader_as_planned(self, expect: Expect | None) -> NodeStatus:
-        """Return the leader for a change of members. etcd has no conditional changes, so the members are polled again.
+        """Return the leader for a change of members.
+
+        etcd has no conditional changes. So if there is an `expect`, whatever it holds, the members are polled again
+        and compared with those of the last poll.
 
         Raises:
             CtlError: `precondition_failed` if the members have changed since the last poll.
         """
-        planned = self._leader().membership
-        if expect is not None:
-            self.observe(full_timeout_for=ALL_NODES)
-        if self._leader().membership.differs_from(planned):
+        planned = self._leader()
+        if expect is None:
+            return planned
+        self.observe(full_timeout_for=ALL_NODES)
+        present = self._leader()
+        if present.membership.differs_from(planned.membership):
             raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
-        return self._leader()
+        return present
 
-    def _read(self, method: str, request: bytes = b"") -> bytes:
+    def _read_from_leader(self, method: str, request: bytes = b"") -> bytes:
         return self._channels.read(self._poller.urls[self._leader().node_id], method, request, within_s=self._call_s)
 
     def _change(self, method: str, request: bytes, wait_s: float = 0.0) -> bytes:
@@ -575,31 +596,39 @@ def _event(kind: str, **fields: object) -> RawEvent:
 
 
 def _revision_to_hash(at: int | None, positions: _Positions, *, prefers_present: bool) -> int:
-    if at:
-        return at
-    if at is None and prefers_present:
-        return _PRESENT_REVISION
-    return positions.lowest_revision
+    """Return the revision for one attempt of `EtcdClient.digests`, which describes `at`."""
+    if at is None:
+        return _PRESENT_REVISION if prefers_present else positions.lowest_revision
+    if at == 0:
+        return positions.lowest_revision
+    return at
+
+
+def _is_unavailable(reply: DigestReply | CtlError) -> bool:
+    return isinstance(reply, CtlError) and reply.code == "digest_not_available"
+
+
+def _basis_of(reply: DigestReply) -> _Basis:
+    _hash, _, compacted_at = reply.digest.partition("-")
+    return _Basis(reply.index, compacted_at)
 
 
 def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bool) -> dict[int, DigestReply | CtlError]:
-    """Keep the hashes with the most frequent revision and compaction. Replace the other hashes with errors.
-
-    Members that have applied the same entry (`is_at_rest`) must have the same revision. A hash of another revision
-    then shows different data, so it is kept, with the common revision as its index.
-    """
+    """Keep the hashes with the most frequent basis, and replace the other hashes with errors."""
     comparable = dict(replies)
     hashes = {node: one for node, one in replies.items() if isinstance(one, DigestReply)}
     if not hashes:
         return comparable
-    # The part of a digest after the dash is the revision of the last compaction.
-    revisions = {node: (one.index, one.digest.partition("-")[2]) for node, one in hashes.items()}
-    common_revision, common_compacted = statistics.mode(revisions.values())
-    for node, (revision, compacted) in revisions.items():
-        if is_at_rest and revision != common_revision:
-            comparable[node] = msgspec.structs.replace(hashes[node], index=common_revision)
-        elif revision != common_revision or compacted != common_compacted:
-            message = f"its hash (revision {revision}, compacted at {compacted}) cannot be compared with the other hashes"
+    basis_by_node = {node: _basis_of(one) for node, one in hashes.items()}
+    common = statistics.mode(basis_by_node.values())
+    for node, basis in basis_by_node.items():
+        if is_at_rest and basis.revision != common.revision:
+            # The same entries but another revision mean different data. With the common index, the caller
+            # compares this hash with the others, and finds the mismatch.
+            comparable[node] = msgspec.structs.replace(hashes[node], index=common.revision)
+        elif basis != common:
+            described = f"revision {basis.revision}, compacted at {basis.compacted_at}"
+            message = f"its hash ({described}) cannot be compared with the other hashes"
             comparable[node] = CtlError("digest_not_available", message, hint="run the command again")
     return comparable
 

@@ -38,15 +38,16 @@ class Identity:
         self._context = context
         self._is_named = bool(named)
         recalled = recall(context) if context is not None else None
-        self._known = recalled if recalled is not None and named in {None, recalled.id} else None
-        """The last record of the cluster. A recalled record is ignored if the context names another id."""
+        is_usable = recalled is not None and (named is None or named == recalled.id)
+        self._known = recalled if is_usable else None
+        """The last record of a cluster. After `follow` it is of an earlier `id`, and `known` ignores it."""
         self.id = named or (self._known.id if self._known is not None else "")
         self.urls: tuple[str, ...] = tuple(self._known.nodes) if self._known is not None else ()
         self._remember_at = 0.0
         self.is_in_use = False
         """Whether this process, or the run that it continues, has worked with the cluster."""
 
-    def meant_among(self, ids: Sequence[str]) -> str:
+    def choose_among(self, ids: Sequence[str]) -> str:
         """Return the known cluster id, or else the most frequent of `ids`. An id that a majority reports
         becomes the known id.
         """
@@ -92,6 +93,7 @@ class Identity:
                 peers=dict(peers),
                 revision=max(_reached_by_majority(peers, revisions), before.revision),
             )
+        # These are the present URLs, and also the earlier ones while the cluster has gone back.
         self.urls = tuple({**nodes, **known.nodes})
         self.is_in_use = True
         self._known = known

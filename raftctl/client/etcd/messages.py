@@ -41,7 +41,10 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Where a started member runs. `old_id` is the member's id in hexadecimal, before a run changes the id."""
+    """Where a started member runs, as raftctl records it. This is no message of etcd.
+
+    `old_id` is the member's id in hexadecimal when the record was made. A run that rebuilds the member may change the id.
+    """
 
     name: str
     old_id: str
@@ -146,7 +149,8 @@ def hash_of(reply: bytes) -> str:
     """Return the hash together with the revision of the last compaction. Hashes are comparable if that revision is equal."""
     fields = decode(reply)
     compacted = number(fields, 3)
-    return f"{number(fields, 2):08x}-{0 if compacted >> 63 else compacted}"  # -1 means that there was no compaction
+    was_never_compacted = compacted >> 63 != 0  # etcd then sends -1, which is read as an unsigned 64-bit number
+    return f"{number(fields, 2):08x}-{0 if was_never_compacted else compacted}"
 
 
 def range_of(reply: bytes) -> Range:

@@ -61,8 +61,11 @@ def _p99(text: str, name: str) -> float | None:
     previous_count = 0.0
     for bound, count in buckets:
         if count >= rank and math.isfinite(bound):
-            return previous_bound + (bound - previous_bound) * (rank - previous_count) / (count - previous_count)
+            width = bound - previous_bound
+            rank_in_bucket = rank - previous_count
+            samples_in_bucket = count - previous_count
+            return previous_bound + width * rank_in_bucket / samples_in_bucket
         if math.isfinite(bound):
             previous_bound = bound
             previous_count = count
-    return previous_bound
+    return previous_bound  # the rank is in the bucket +Inf, so the highest finite bound is the best estimate

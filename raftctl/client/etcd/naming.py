@@ -51,20 +51,21 @@ def _described(number: int, member: Member) -> str:
 
 def initial_cluster_of(members: Iterable[Member], names: Mapping[int, str] | None = None) -> str:
     """Return the value of --initial-cluster. `names` has the names of members that have never started, by member id."""
-    return ",".join(f"{(names or {}).get(one.id, one.name)}={url}" for one in members for url in one.peer_urls)
+    names = names or {}
+    return ",".join(f"{names.get(one.id, one.name)}={url}" for one in members for url in one.peer_urls)
 
 
 def for_unstarted(number: int, member: Member) -> Advice:
-    """Return advice for a member without a name. A restored member has none either until it has run with its new data."""
+    """Return advice for a member that has never started, or not since a restore. etcd has no name for such a member."""
     replace = Command("replace-node", number, with_=f"{NAME}={next(iter(member.peer_urls), URL)}")
-    as_voter = Advice(
+    if_voter = Advice(
         "if a restore is unfinished, resume that run on the machine where it began",
         "otherwise, to add the member again with an empty data directory",
         replace,
     )
     return Advice(
         "start it with the options that were printed",
-        None if member.is_learner else as_voter,
+        None if member.is_learner else if_voter,
         "if it is no longer wanted",
         Command("member remove", number),
     )

@@ -19,10 +19,11 @@ class Numbering:
         self._keep = keep
 
     def of(self, members: Iterable[Member]) -> dict[int, int]:
-        """Return the number of each member id.
+        """Return the number of each member id. Names that are new get a number, and are passed to `keep`.
 
         A member that has never started has no name yet. It gets the next free number, but that number is not
-        kept. Its name later gets the same number, unless the members have changed or started in another order.
+        kept. Once the member has started, it usually gets the same number again. It may get another one if the
+        members have changed meanwhile, or if several unnamed members have started in another order.
         """
         members = sorted(members, key=_named_first)
         new: dict[str, int] = {}

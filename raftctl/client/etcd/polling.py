@@ -2,6 +2,8 @@
 
 etcd's leader reports nothing about its followers. So a follower's lag is the leader's committed index minus
 the follower's own applied index.
+
+A member has two keys. Its *id* is etcd's own, and its *number* is the node number that `Numbering` gives it.
 """
 
 from __future__ import annotations
@@ -116,7 +118,7 @@ class Poller:
     def observe(self, within_s: float) -> Observation:
         """Poll all endpoints, then the members that no endpoint led to. The URLs of a member are tried in turn."""
         replies, failed = self._ask(self.endpoints, within_s)
-        expected_cluster_id = self.identity.meant_among([reply.cluster_id for reply in replies])
+        expected_cluster_id = self.identity.choose_among([reply.cluster_id for reply in replies])
         answers = _Answers(expected_cluster_id, replies, failed)
         if self._needs_remembered_members(answers):
             self._ask_also(answers, answers.not_asked(self.identity.urls), within_s)
@@ -126,19 +128,18 @@ class Poller:
         return self._observation(answers, listed)
 
     def _needs_remembered_members(self, answers: _Answers) -> bool:
-        """Return whether to ask the members that were last seen, because the endpoints may not show the whole cluster.
+        """Return whether to ask the members that were last seen, because the endpoints may not show the whole cluster."""
+        has_worked_with_cluster = self.identity.is_in_use
+        if answers.foreign and not has_worked_with_cluster:
+            return False  # the operator has to say which cluster is meant; see `Identity.hint`
+        if not _newest_members(answers.own):
+            return True  # nobody has listed the members, as when a runbook has stopped the only endpoint
+        return self._may_have_lost_data(answers.own)
 
-        A runbook may have stopped the only endpoint, or an endpoint may have lost its data. But if an endpoint
-        belongs to another cluster at the command's first contact, the remembered members are not asked.
-        """
-        is_first_contact = not self.identity.is_in_use
-        if answers.foreign and is_first_contact:
-            return False
+    def _may_have_lost_data(self, replies: Sequence[Reply]) -> bool:
+        """Return whether all replies are behind the remembered revision, or the cluster is known to have gone back."""
         known = self.identity.known
-        are_all_behind = all(reply.status.header.revision < known.revision for reply in answers.own)
-        may_have_lost_data = are_all_behind or known.went_back
-        has_member_list = bool(_newest_members(answers.own))
-        return not has_member_list or may_have_lost_data
+        return all(reply.status.header.revision < known.revision for reply in replies) or known.went_back
 
     def _next_urls(self, answers: _Answers, members: Sequence[Member]) -> list[str]:
         """Return one untried URL of each member that has not answered directly."""
@@ -158,22 +159,26 @@ class Poller:
         replies = [reply for reply in answers.own if reply.member_id not in split_off]
         reply_of = _best_replies(replies)
 
-        numbers = self.numbering.of(listed)
-        self._remember(listed, numbers, reply_of)
-        members = [self._with_best_url_first(member) for member in listed]
+        number_of_id = self.numbering.of(listed)
+        self._store_members_and_urls(listed, number_of_id, reply_of)
+        members = [self._with_stored_url_first(member) for member in listed]
 
-        view = _view(replies, members, numbers)
+        view = _view(replies, members, number_of_id)
         rows = self._rows(answers, members, view, reply_of=reply_of, split_off=split_off)
-        went_back_from = self._learn(members, [reply.status for reply in replies])
+        went_back_from = self._update_identity(members, [reply.status for reply in replies])
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
 
-    def _remember(self, listed: Sequence[Member], numbers: Mapping[int, int], reply_of: Mapping[int, Reply]) -> None:
-        """Remember the members, and the URL at which each has answered. Both mappings are by member id."""
-        self.members = {numbers[member.id]: member for member in listed}
-        self.urls |= {numbers[member_id]: reply.url for member_id, reply in reply_of.items() if member_id in numbers}
+    def _store_members_and_urls(
+        self, listed: Sequence[Member], number_of_id: Mapping[int, int], reply_of: Mapping[int, Reply]
+    ) -> None:
+        """Update `members` and `urls`. `reply_of` is by member id."""
+        self.members = {number_of_id[member.id]: member for member in listed}
+        self.urls |= {
+            number_of_id[member_id]: reply.url for member_id, reply in reply_of.items() if member_id in number_of_id
+        }
 
-    def _with_best_url_first(self, member: Member) -> Member:
-        """Return the member with its client URLs reordered. The order depends on what `_remember` has stored."""
+    def _with_stored_url_first(self, member: Member) -> Member:
+        """Return the member with its client URLs in the order of `urls_of`."""
         return msgspec.structs.replace(member, client_urls=self.urls_of(member))
 
     def _rows(
@@ -223,8 +228,8 @@ class Poller:
             if url in reported_urls and host_and_port(url) not in member_addresses
         ]
 
-    def _learn(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
-        """Let `Identity.learn` remember this poll. Return the revision that the cluster went back from, or 0."""
+    def _update_identity(self, members: Sequence[Member], statuses: Sequence[Status]) -> int:
+        """Pass this poll on to `Identity.learn`. Return the revision that the cluster went back from, or 0."""
         if not members:
             return 0
         numbers = self.numbers
@@ -244,8 +249,9 @@ class Poller:
         """Return the client URLs of a member. The URL at which the member answered comes first, and loopback
         URLs come last.
         """
-        answered = self.urls.get(self.numbers.get(member.id, 0))
-        return tuple(sorted(member.client_urls, key=lambda url: (url != answered, has_loopback_host(url))))
+        number = self.numbers.get(member.id, 0)  # 0 for a member that the last poll did not list
+        answered_at = self.urls.get(number)
+        return tuple(sorted(member.client_urls, key=lambda url: (url != answered_at, has_loopback_host(url))))
 
     def status_at(self, url: str, within_s: float) -> Status:
         """Return the status of whichever member answers at a URL, and record the answer for unfinished restores."""
@@ -386,10 +392,8 @@ def _address(member: Member) -> models.Address:
 
 def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
     """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
-    direct = [reply for reply in replies if not reply.is_balancer]
-    through_balancer = [reply for reply in replies if reply.is_balancer]
-    worst_first = reversed(direct + through_balancer)
-    return {reply.member_id: reply for reply in worst_first}  # a better reply overwrites a worse one
+    best_first = sorted(replies, key=lambda reply: reply.is_balancer)
+    return {reply.member_id: reply for reply in reversed(best_first)}  # a better reply overwrites a worse one
 
 
 def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:

@@ -23,16 +23,16 @@ def encode(fields: Mapping[int, int | bytes | str | Sequence[str]]) -> bytes:
     negative. A sequence is a repeated field.
     """
     message = bytearray()
-    for number, value in fields.items():
+    for field, value in fields.items():
         if not value:
             continue
         if isinstance(value, int):
-            message += _varint(number << 3 | _VARINT) + _varint(int(value))
+            message += _varint(field << 3 | _VARINT) + _varint(int(value))
         elif isinstance(value, bytes | str):
             data = value.encode() if isinstance(value, str) else value
-            message += _varint(number << 3 | _BYTES) + _varint(len(data)) + data
+            message += _varint(field << 3 | _BYTES) + _varint(len(data)) + data
         else:
-            message += b"".join(encode({number: one}) for one in value)
+            message += b"".join(encode({field: one}) for one in value)
     return bytes(message)
 
 
@@ -60,9 +60,10 @@ def decode(data: bytes) -> Fields:
         if kind == _VARINT:
             value, at = _read_varint(data, at)
         elif kind in {_BYTES, _FIXED32, _FIXED64}:
-            size = {_FIXED32: 4, _FIXED64: 8}.get(kind)
-            if size is None:
+            if kind == _BYTES:
                 size, at = _read_varint(data, at)
+            else:
+                size = 4 if kind == _FIXED32 else 8
             value = data[at : at + size]
             at = at + size
             if at > len(data):

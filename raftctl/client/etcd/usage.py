@@ -25,13 +25,41 @@ _PREFIX: Final = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
-_EVERY_KEY: Final = b"\0"
-"""As the start of a range, this value is the first key. As the end of a range, it means that the range has no end."""
+_FIRST_KEY: Final = b"\0"
+_NO_END: Final = b"\0"
+"""As the end of a range, etcd takes this value to mean that the range has no end."""
 _PAGE_KEYS_MIN: Final = 8
 _PAGE_KEYS_MAX: Final = 500
 """The page size that kubectl uses for its lists."""
 _PAGE_BYTES: Final = 4 << 20
 _ESTIMATING_S: Final = 2.0
+
+
+class _Tally:
+    """The number of keys and their bytes for each prefix."""
+
+    def __init__(self) -> None:
+        self._keys: Counter[bytes] = Counter()
+        self._sizes: Counter[bytes] = Counter()
+        self._estimated: set[bytes] = set()
+
+    def add_read(self, prefix: bytes, size_bytes: int) -> None:
+        self._keys[prefix] += 1
+        self._sizes[prefix] += size_bytes
+
+    def add_unread(self, prefix: bytes, count: int) -> None:
+        """Add keys that were only counted. They are taken to have the average size of the prefix's other keys."""
+        self._sizes[prefix] += count * self._sizes[prefix] // self._keys[prefix]
+        self._keys[prefix] += count
+        self._estimated.add(prefix)
+
+    def largest_first(self) -> list[PrefixUsage]:
+        return [
+            PrefixUsage(
+                prefix.decode("utf-8", "backslashreplace"), self._keys[prefix], size, exact=prefix not in self._estimated
+            )
+            for prefix, size in self._sizes.most_common()
+        ]
 
 
 def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsage]:
@@ -51,48 +79,37 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
     Raises:
         CtlError: A request failed.
     """
-    keys: Counter[bytes] = Counter()
-    sizes: Counter[bytes] = Counter()
-    estimated: set[bytes] = set()
-    estimates_from = time.monotonic() + read_for_s
-    start = _EVERY_KEY  # the first key that is not accounted for yet
+    tally = _Tally()
+    exact_until = time.monotonic() + read_for_s
+    estimates_until = exact_until + _ESTIMATING_S
+    start = _FIRST_KEY  # the first key that is not accounted for yet
     limit = _PAGE_KEYS_MIN
-    rest: list[PrefixUsage] = []
     while True:
-        reply = ask(range_request(start, end=_EVERY_KEY, limit=limit, serializable=True))
+        reply = ask(range_request(start, end=_NO_END, limit=limit, serializable=True))
         page = range_of(reply)
-        prefix = b""  # after the loop, the prefix of the page's last key
         for item in page.items:
-            prefix = _prefix_of(item.key)
-            start = item.key + b"\0"
-            keys[prefix] += 1
-            sizes[prefix] += len(item.key) + len(item.value)
-        if not page.has_more or not prefix:
-            break
+            tally.add_read(_prefix_of(item.key), len(item.key) + len(item.value))
+        last_key = page.items[-1].key if page.items else b""
+        if not page.has_more or not last_key:
+            return tally.largest_first()
+        start = last_key + b"\0"
         limit = _next_limit(limit, len(reply))
-        if time.monotonic() >= estimates_from + _ESTIMATING_S:  # phase 3
-            rest = [PrefixUsage("", _count(ask, start, _EVERY_KEY), None, exact=False)]
-            break
-        if time.monotonic() < estimates_from:  # phase 1
+
+        if time.monotonic() >= estimates_until:
+            rest = PrefixUsage("", _count(ask, start, _NO_END), None, exact=False)
+            return [*tally.largest_first(), rest]
+        if time.monotonic() < exact_until:
             continue
 
-        # In phase 2, the unread keys of the prefix are taken to have the average size of those that were read.
+        # The time for exact sizes is over, so count the rest of the last prefix, and skip it.
+        prefix = _prefix_of(last_key)
         end = _after(prefix)
-        unread = _count(ask, start, end)
-        if not unread:
-            continue
-        sizes[prefix] += unread * sizes[prefix] // keys[prefix]
-        keys[prefix] += unread
-        estimated.add(prefix)
-        if end == _EVERY_KEY:  # no key sorts after this prefix
-            break
-        start = end
-        limit = _PAGE_KEYS_MIN
-    by_size = [
-        PrefixUsage(prefix.decode("utf-8", "backslashreplace"), keys[prefix], size, exact=prefix not in estimated)
-        for prefix, size in sizes.most_common()
-    ]
-    return by_size + rest
+        if unread := _count(ask, start, end):
+            tally.add_unread(prefix, unread)
+            if end == _NO_END:  # no key sorts after this prefix
+                return tally.largest_first()
+            start = end
+            limit = _PAGE_KEYS_MIN
 
 
 def _count(ask: Callable[[bytes], bytes], start: bytes, end: bytes) -> int:
@@ -114,4 +131,4 @@ def _prefix_of(key: bytes) -> bytes:
 def _after(prefix: bytes) -> bytes:
     """Return the first key that sorts after all keys with this prefix."""
     stem = prefix.rstrip(b"\xff")
-    return stem[:-1] + bytes([stem[-1] + 1]) if stem else _EVERY_KEY
+    return stem[:-1] + bytes([stem[-1] + 1]) if stem else _NO_END

@@ -40,7 +40,11 @@ for python in "$(dirname "$(readlink -m "$RAFT_INSTALL_ROOT/usr/local/bin/raft-e
 done
 echo '"the machine has no Python 3.11 or later; install it together with its module venv"'
 """
-"""A shell script that finds a Python 3.11 or later on the machine, and runs its first argument with it."""
+"""A shell script that finds a Python 3.11 or later on the machine, and runs its first argument with it.
+
+The Python of the installed environment is tried first, and then those of the system. If none will do, the script prints
+a JSON string in place of a report, which `deliver` takes as the reason for the failure.
+"""
 _LOAD: Final = """
 import importlib.util, json, sys
 sources, request = json.load(sys.stdin.buffer)
@@ -107,7 +111,7 @@ def urls_of(inventory: Inventory) -> dict[int, str]:
 
 
 def files_of(folder: CertificateFolder, node: int) -> dict[str, str]:
-    """Return the files for a node. If its directory is gone, its machine keeps the files that are missing here."""
+    """Return the files for a node. Its key, certificate and node.toml may be missing; its machine then keeps its own."""
     stem = f"node-{node}"
     paths = [folder.certificate("ca"), folder.tokens_file]
     if folder.has_key(stem):

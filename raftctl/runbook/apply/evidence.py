@@ -17,13 +17,13 @@ from raftctl.session import Session
 _NOT_LOADED = frozenset({"certificates_not_loaded", "tokens_not_loaded"})
 
 
-def outdated_settings(report: Report, reported: NodeSettings | CtlError) -> list[str]:
+def outdated_settings(report: Report, running: NodeSettings | CtlError) -> list[str]:
     """Return the names of the tuning settings whose value in the running node differs from its node.toml.
 
     Paths and addresses are not compared, because a node reports them in another form than the file has.
     A setting is also skipped if the node does not report it, or reports a value of another type.
     """
-    used = reported.settings if isinstance(reported, NodeSettings) else {}
+    used = running.settings if isinstance(running, NodeSettings) else {}
     tuning = {name: value for name, value in report.settings.items() if name.startswith(("raft.", "storage.", "kv."))}
     comparable = {name: value for name, value in tuning.items() if type(used.get(name)) is type(value)}
     return [name for name, value in comparable.items() if used[name] != value]
@@ -42,14 +42,15 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
             return f"is not the node that answers at {url}"
         # The node must confirm the directory's tokens, and any further ones that its machine has.
         expected_tokens = [*folder.tokens(), *strays_in(folder, [report])]
-        settings = client.settings([node], tag_of(expected_tokens))[node]
+        hash_of_tokens = tag_of(expected_tokens)
+        settings = client.settings([node], hash_of_tokens)[node]
     if isinstance(settings, CtlError):
         return f"does not confirm the tokens of {folder.tokens_file}: {settings.message}"
     return _credentials_problem(status, folder, node) or _settings_or_version_problem(status, settings, report)
 
 
 def _credentials_problem(status: NodeStatus, folder: CertificateFolder, node: int) -> str:
-    """Return that the node could not load its certificates or tokens, or that it uses other certificates, or ""."""
+    """Describe certificates or tokens that the node has not loaded or does not use. Return "" if there are none."""
     for alarm in status.alarms:
         if alarm.code in _NOT_LOADED:
             return f"reports: {alarm.detail}"
@@ -61,7 +62,7 @@ def _credentials_problem(status: NodeStatus, folder: CertificateFolder, node: in
 
 
 def _settings_or_version_problem(status: NodeStatus, settings: NodeSettings, report: Report) -> str:
-    """Return that the node runs with other settings or another version than were installed, or ""."""
+    """Describe how the node's settings or version differ from the installed ones. Return "" if they do not."""
     if report.needs_restart:
         return ""  # the difference is expected until the restart, which the caller of `why_not_applied` reports as due
     if names := outdated_settings(report, settings):

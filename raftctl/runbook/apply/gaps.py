@@ -16,6 +16,7 @@ from raftctl.text import node_list
 
 
 def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Inventory) -> None:
+    """Name the machines that the run leaves out, and the members that this copy of the directory lacks."""
     warn = session.output.warn
     for node, url in inventory.unclear.items():
         anew = Command("cluster new", NAME, host_in(url))
@@ -24,8 +25,11 @@ def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Invento
     for node in sorted(inventory.removed.keys() - notes_of(folder).former):
         host = host_in(inventory.removed[node])
         session.output.note(f"node {node} ({host}) was removed from the cluster; a new node there needs a new id")
-    for place in folder.unmatched_machines():
-        warn(f"{place}/ is left out, because its certificate is not in {folder.path}", "get the latest copy of both")
+    for machine_directory in folder.unmatched_machines():
+        warn(
+            f"{machine_directory}/ is left out, because its certificate is not in {folder.path}",
+            "get the latest copy of both",
+        )
     if missing := sorted(inventory.members.keys() - folder.node_ids()):
         warn(
             f"this copy of the directory lacks {node_list(missing)}, whose settings and certificates stay as they are",
@@ -37,10 +41,11 @@ def explain_errors(
     folder: CertificateFolder, inventory: Inventory, observed: Observation, errors: Mapping[int, CtlError]
 ) -> None:
     """Add a hint to each error that a gap in the directory may have caused."""
+    has_cluster = bool(inventory.members)
     for node, error in errors.items():
         if error.code == "command_failed" and observed.status(node) is None and (hint := how_to_get_key(folder, node)):
             error.add_hint(hint)
-        if error.code == "unreachable" and inventory.members and node in inventory.new:
+        if error.code == "unreachable" and has_cluster and node in inventory.new:
             error.add_hint(how_to_record(folder, node))
 
 

@@ -116,9 +116,8 @@ class ApplyState(RestartState, kw_only=True):
 
 
 class _Restarts(NamedTuple):
-    """The nodes that a run restarts, in order, with the rules and the sentences that the plan shows for that."""
+    """The rules and the sentences that a plan shows for its restarts."""
 
-    order: list[int]
     rules: Sequence[Finding]
     sentences: Sequence[Hint]
 
@@ -127,12 +126,12 @@ class _Restarts(NamedTuple):
 class Survey:
     """The results of a dry run on every machine, from which plans are made.
 
-    `state` has what the dry run asked the machines for. `reports` and `errors` have their answers, by node.
+    `asked` has what the dry run asked the machines for. `reports` and `errors` have their answers, by node.
     """
 
     params: ApplyParams
     folder: CertificateFolder
-    state: ApplyState
+    asked: ApplyState
     reports: Mapping[int, Report]
     errors: Mapping[int, CtlError]
     lost_tokens: LostTokens = field(default_factory=LostTokens)
@@ -156,29 +155,19 @@ class Survey:
 
     @property
     def _is_urgent(self) -> bool:
-        if self.strays.kept or self.strays.revoked or self.state.removals.changes:
+        if self.strays.kept or self.strays.revoked or self.asked.removals.changes:
             return True
         return any(one.changes_credentials or one.starts for one in self.reports.values())
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         reports = self.reports
         state = self._planned_state()
-        findings = [
-            self._machines_ready(observed, forms=state.forms),
-            self._stays_revoked(),
-            *self._credentials_known(),
-            *backups_copied(reports, self.params.timers.get("backups")),
-            *settings_known(reports),
-            *no_downgrade(reports, state.cluster),
-        ]
+        findings = self._findings(observed, state)
         before_restarts = self._sentences_before_restarts(state)
-
-        restarts = self._plan_restarts(session, observed, lock_holder, state)
-        state.order = restarts.order
+        restarts = self._decide_restarts(session, observed, lock_holder, state)
         at_restart = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
         postponed = {node: one.at_restart for node, one in reports.items() if node not in state.order}
-        for node, changes in at_restart.items():
-            state.changes[node] = [*reports[node].changes, *changes]
+        state.changes |= {node: [*reports[node].changes, *changes] for node, changes in at_restart.items()}
 
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
@@ -196,18 +185,32 @@ class Survey:
             state=state,
         )
 
+    def _findings(self, observed: Observation, state: ApplyState) -> list[Finding]:
+        """Return the rules of the plan, apart from those of the restarts."""
+        return [
+            self._machines_ready(observed, forms=state.forms),
+            self._stays_revoked(),
+            *self._credentials_known(),
+            *backups_copied(self.reports, self.params.timers.get("backups")),
+            *settings_known(self.reports),
+            *no_downgrade(self.reports, state.cluster),
+        ]
+
+    def _changes_without_restart(self) -> dict[int, list[str]]:
+        return {node: one.changes for node, one in self.reports.items() if one.changes}
+
     def _planned_state(self) -> ApplyState:
         """Return the state with which a run would begin, without the restarts."""
         reports = self.reports
         return msgspec.structs.replace(
-            self.state,
-            urls={node: self.state.urls[node] for node in reports},
+            self.asked,
+            urls={node: self.asked.urls[node] for node in reports},
             starts=[node for node, one in reports.items() if one.starts],
-            forms=self.state.forms and not any(one.has_data for one in reports.values()),
+            forms=self.asked.forms and not any(one.has_data for one in reports.values()),
             new_tokens=[name for name in self.params.timers if self._needs_token(name)],
             kept=[one.id for one in self.strays.kept],
             revoked=[one.id for one in self.strays.revoked],
-            changes={node: one.changes for node, one in reports.items() if one.changes},
+            changes=self._changes_without_restart(),
             differences=differences_in(reports),
             approved={node: one.replaces for node, one in reports.items()},
             broken=[node for node, one in reports.items() if one.is_broken],
@@ -218,10 +221,10 @@ class Survey:
         steps: list[Hint] = [f"here and on every node: keep {printable(label_of(one))}" for one in self.strays.kept]
         steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]
         steps += [self._token_sentence(name) for name in state.new_tokens]
-        steps += _grouped("on", state.changes)
+        steps += _grouped("on", self._changes_without_restart())
         steps += state.removals.sentences()
         if state.forms:
-            steps.append(f"form the cluster with {node_list([*self.state.urls])}")
+            steps.append(f"form the cluster with {node_list([*self.asked.urls])}")
         return steps
 
     def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:
@@ -238,27 +241,27 @@ class Survey:
         """Return whether the run is refused if machines have failed, rather than going on without them."""
         if forms or not self.reports:
             return True
-        has_timer_node_failed = any(node in self.errors for node in self.params.timers.values())
-        return has_timer_node_failed or self._troubles_spoil_upgrade(observed)
+        if any(node in self.errors for node in self.params.timers.values()):
+            return True  # a timer should go to a machine that has failed
+        is_upgrade = bool(self.params.package)
+        return is_upgrade and not self._upgrade_may_skip_failed(observed)
 
-    def _troubles_spoil_upgrade(self, observed: Observation) -> bool:
-        """Return whether the run is an upgrade that must not go on without the machines that failed.
+    def _upgrade_may_skip_failed(self, observed: Observation) -> bool:
+        """Return whether an upgrade may go on without the machines that have failed."""
+        if self._have_only_optional_machines_failed():
+            return True
+        failed_nodes_are_down = all(observed.status(node) is None for node in self.errors)
+        return self._is_urgent and failed_nodes_are_down
 
-        An upgrade goes on if only `optional` machines failed, or if it has urgent work and the failed nodes are down.
-        """
-        if not self.params.package:
+    def _have_only_optional_machines_failed(self) -> bool:
+        """Return whether some machines have failed, all of them are `optional`, and no other reports a problem."""
+        if not self.errors or any(report.problems for report in self.reports.values()):
             return False
-        errors = self.errors
-        only_optional_failed = bool(errors) and all(node in self.state.optional for node in errors)
-        others_have_problems = any(report.problems for report in self.reports.values())
-        if only_optional_failed and not others_have_problems:
-            return False
-        failed_nodes_are_down = all(observed.status(node) is None for node in errors)
-        return not (self._is_urgent and failed_nodes_are_down)
+        return all(node in self.asked.optional for node in self.errors)
 
     def _stays_revoked(self) -> Finding:
         """Return the rule that the directory grants no access again that the machines have recorded as revoked."""
-        returning = sorted({name for one in self.reports.values() for name in one.revoked})
+        returning = sorted({name for report in self.reports.values() for name in report.returning})
         measured, hint = self._describe_returning(returning)
         return finding(
             "stays-revoked", not returning, measured, "no removed credential returns", hint=hint, overridable=True
@@ -270,10 +273,13 @@ class Survey:
         `returning` names the credentials that a machine has removed before, and that the run would bring back.
         If some of them are tokens whose revocation is recorded, the hint is to revoke them in this directory too.
         """
-        recorded = revocations(self.folder, self.reports.values())
-        revoked_tokens = [
-            one for one in self.folder.tokens() if one.id in recorded and credentials_in(str(one)).intersection(returning)
-        ]
+
+        def would_return(token: TokenLine) -> bool:
+            names_of_token = credentials_in(str(token))
+            return not names_of_token.isdisjoint(returning)
+
+        revoked_ids = revocations(self.folder, self.reports.values())
+        revoked_tokens = [token for token in self.folder.tokens() if token.id in revoked_ids and would_return(token)]
         if revoked_tokens:
             measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
             revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
@@ -289,29 +295,29 @@ class Survey:
         hint = how_to_decide(self.folder, [one.id for one in undecided])
         return [finding("credentials-known", False, measured, "--keep ID or --revoke ID", hint=hint).as_warning()]
 
-    def _plan_restarts(
+    def _decide_restarts(
         self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
     ) -> _Restarts:
-        """Return the restarts of the run. If they would be refused while there is urgent work, they are postponed.
+        """Set `order` and `stops_writes` in `state`, and return what the plan shows for these restarts.
 
-        The rules come from `rolling-restart`, which works on `state`. So `state.order` and `state.stops_writes` are
-        set first, as if every node that is due were restarted.
+        If the restarts would be refused while there is urgent work, they are postponed, and `order` is empty.
         """
         due = {node: one for node, one in self.reports.items() if one.needs_restart and not one.problems}
         state.order = [node for node in restart_order(observed, ()) if node in due]
         state.stops_writes = len(observed.membership.voters) < 3
         if not state.order:
-            return _Restarts(order=[], rules=_rules_for_overrides(session, observed), sentences=[])
+            return _Restarts(rules=_overridden_restart_rules(session, observed), sentences=[])
 
         plan = state.rolling_restart(self.params.timeout_s).plan(session, observed, lock_holder)
         covered = self._covered_rules(observed, state)
         rules = [one for one in plan.findings if one.rule not in covered]
         if self._is_urgent and _would_refuse(session, rules):
-            return _Restarts(order=[], rules=[one.as_warning() for one in rules], sentences=[])
+            state.order = []
+            return _Restarts(rules=[one.as_warning() for one in rules], sentences=[])
         sentences = [
             Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)
         ]
-        return _Restarts(state.order, rules, sentences)
+        return _Restarts(rules, sentences)
 
     def _covered_rules(self, observed: Observation, state: ApplyState) -> set[str]:
         """Return the rules of `rolling-restart` that this plan does not need."""
@@ -348,9 +354,10 @@ class Survey:
         return f"here and on every node: {'; '.join(parts)}"
 
     def _notes(self) -> list[Advice]:
-        notes = _grouped("edits that stay on", {node: one.kept for node, one in self.reports.items()})
+        kept_edits = {node: report.kept for node, report in self.reports.items()}
+        notes = _grouped("edits that stay on", kept_edits)
         notes += [
-            Advice(f"removed node {node} cannot be disabled: {why}") for node, why in self.state.removals.failed.items()
+            Advice(f"removed node {node} cannot be disabled: {why}") for node, why in self.asked.removals.failed.items()
         ]
         return [*notes, *self.missing_timers()]
 
@@ -382,8 +389,12 @@ def _would_refuse(session: Session, rules: Sequence[Finding]) -> bool:
     return bool(refusal(with_overrides(rules, overrides), ""))
 
 
-def _rules_for_overrides(session: Session, observed: Observation) -> list[Finding]:
-    """Return the rules of a restart that `--override` names, so that a repeated command may keep its overrides."""
+def _overridden_restart_rules(session: Session, observed: Observation) -> list[Finding]:
+    """Return the rules of a restart that `--override` names, for a plan without restarts.
+
+    An `--override` of a rule that the plan lacks is an error. With these rules, the same command is still accepted
+    when it is repeated after the last restart.
+    """
     writes = finding("writes-go-on", True, "no node is restarted", "at least 3 voters", overridable=True)
     return [one for one in (writes, no_lock(observed, NO_NODE, None)) if one.rule in session.flags.override]
 

@@ -1,6 +1,10 @@
 """What `cluster apply` does about removed nodes: it disables their machines, and revokes the tokens of their timers.
 
-Such a machine may be gone or hang, so it has short time limits, and its failure never ends the run.
+The *timers* are the systemd timers for backups and repairs. `record` notes where they run, on members too, so that
+their tokens can be found after a removal.
+
+The machine of a removed node may be gone or hang, so it has short time limits, and its failure never ends the
+run.
 """
 
 from __future__ import annotations
@@ -52,7 +56,8 @@ class Removals(msgspec.Struct, kw_only=True):
     @property
     def is_incomplete(self) -> bool:
         """Whether a machine that is known to run something was not disabled."""
-        return any(node in self.serving or node in self.changes for node in self.failed)
+        known_to_run = {*self.serving, *self.changes}
+        return any(node in known_to_run for node in self.failed)
 
     def sentences(self) -> list[Advice]:
         return [
@@ -72,13 +77,13 @@ class LostTokens:
 
     marks: set[str] = field(default_factory=set, repr=False)
 
-    def among(self, clients: Iterable[TokenLine], members: Collection[Report]) -> list[TokenLine]:
+    def among(self, clients: Iterable[TokenLine], member_reports: Collection[Report]) -> list[TokenLine]:
         """Return the lost tokens among `clients`, which are to be revoked.
 
         A token that an operator has made, or that a timer of a member uses, stays valid.
         """
         owners = {timer.owner for timer in TIMERS.values()}
-        used = {digest for report in members for digest in report.timers.values()}
+        used = {digest for report in member_reports for digest in report.timers.values()}
         unused_timer_tokens = [one for one in clients if one.name in owners and one.digest.hex() not in used]
         return [one for one in unused_timer_tokens if one.id in self.marks or one.digest.hex() in self.marks]
 

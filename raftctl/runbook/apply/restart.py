@@ -29,13 +29,13 @@ class Restart:
     """The change of one node.
 
     Attributes:
-        plain: The node's step of `rolling-restart`.
+        restart_step: The node's step of `rolling-restart`.
         request: The basic request for the node's machine. The steps add the fields that switch or roll back.
         deliver: Runs the installer.
         command: The command that makes a new plan.
     """
 
-    plain: Step
+    restart_step: Step
     request: Request
     deliver: Callable[[Run, Mapping[int, Request]], dict[int, Report]]
     command: Command | str
@@ -43,11 +43,32 @@ class Restart:
 
     @property
     def step(self) -> Step:
-        return msgspec.structs.replace(self.plain, do=self._do, undo=self._undo, undo_rules=self._rollback_rules)
+        return msgspec.structs.replace(self.restart_step, do=self._do, undo=self._undo, undo_rules=self._rollback_rules)
 
     @property
     def _node(self) -> int:
         return self.request.node
+
+    def _has_finished(self, run: Run) -> bool:
+        return self.restart_step.name in run.progress.done
+
+    def _switch_request(self, *, is_up: bool) -> Request:
+        """Return the request that puts the new settings and software in place."""
+        return replace(self.request, switches=True, is_up=is_up)
+
+    def _rollback_request(self, *, is_up: bool) -> Request:
+        return replace(self.request, rolls_back=True, is_up=is_up)
+
+    def _failure_inquiry(self) -> Request:
+        """Return the dry run of a rollback, which changes nothing, and reports the error in the node's log."""
+        return replace(self.request, rolls_back=True, dry_run=True)
+
+    def _confirmation(self) -> Request:
+        """Return the request that tells the machine that the change works, so that it forgets the previous state.
+
+        Without `approved`, the machine does not compare the request with the confirmed plan again.
+        """
+        return replace(self.request, is_up=True, approved=None)
 
     def _send(self, run: Run, request: Request) -> Report:
         return self.deliver(run, {self._node: request})[self._node]
@@ -56,13 +77,13 @@ class Restart:
         return run.client.observe(full_timeout_for=[self._node])
 
     def _do(self, run: Run) -> str:
-        switch = replace(self.request, switches=True, is_up=takes_part(self._observe(run), self._node))
+        switch = self._switch_request(is_up=takes_part(self._observe(run), self._node))
         if problems := self._send(run, switch).problems:
             raise CtlError(
                 "command_failed", printable(f"node {self._node}: {problems[0]}"), hint=Advice("then", self.command)
             )
         try:
-            return self.plain.do(run)
+            return self.restart_step.do(run)
         except CtlError as error:
             error.add_hint("once the cause is fixed, to go on", self.command)
             if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run)):
@@ -73,36 +94,33 @@ class Restart:
         """Return the node's own error, or "" if the node is back or has logged none."""
         with suppress(CtlError):
             if not takes_part(self._observe(run), self._node):
-                # The dry run of a rollback changes nothing, and reports the error in the node's log.
-                inquiry = replace(self.request, rolls_back=True, dry_run=True)
-                return printable(self._send(run, inquiry).failure)
+                return printable(self._send(run, self._failure_inquiry()).failure)
         return ""
 
     def _rollback_rules(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the rollback, which stops only a node that has not come back."""
-        if self.plain.name in run.progress.done or takes_part(observed, self._node):
+        if self._has_finished(run) or takes_part(observed, self._node):
             return []
-        assert self.plain.rules is not None
-        return [*self.plain.rules(run, observed)]
+        assert self.restart_step.rules is not None
+        return [*self.restart_step.rules(run, observed)]
 
     def _undo(self, run: Run) -> None:
         """Leave the node running. If it has come back, it keeps the change."""
-        if self.plain.name in run.progress.done:
-            # `is_up` tells the machine that the change works, so it forgets the previous software and settings.
-            with suppress(CtlError):  # if this fails, the next run tells it
-                self._send(run, replace(self.request, is_up=True, approved=None))
+        if self._has_finished(run):
+            with suppress(CtlError):  # if this fails, the next run confirms the change
+                self._send(run, self._confirmation())
             run.note(f"node {self._node} has come back, and keeps the change")
         else:
             self._put_back(run)
-        assert self.plain.undo is not None
-        self.plain.undo(run)
+        assert self.restart_step.undo is not None
+        self.restart_step.undo(run)
 
     def _put_back(self, run: Run) -> None:
         observed = self._observe(run)
         # The machine acts on this observation, so the rules must hold for the same one.
         if failed := [str(one) for one in self._rollback_rules(run, observed) if one.verdict.refuses]:
             raise CtlError("refused", "; ".join(failed))
-        report = self._send(run, replace(self.request, rolls_back=True, is_up=takes_part(observed, self._node)))
+        report = self._send(run, self._rollback_request(is_up=takes_part(observed, self._node)))
         for change in report.changes:
             run.note(printable(change))
         if report.problems:

@@ -5,12 +5,13 @@ Credentials are never rolled back. An unfinished run is not continued: the machi
 repeated command makes a new plan.
 
 A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`). A *stray* is a
-credential that a machine has, and that the certificate directory does not know (`strays.py`).
+credential that a machine has, and that the certificate directory does not know (`strays.py`). Each operator may have
+their own *copy* of that directory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -55,6 +56,8 @@ from raftctl.text import listed, node_list, printable
 
 _LOADED_S: Final = 30.0
 """The time limit for the nodes to load their files."""
+_NO_NODE: Final = 0
+"""The node of a timer that is removed."""
 
 
 class Apply(Runbook):
@@ -97,22 +100,30 @@ class Apply(Runbook):
     def _package(self) -> Package:
         return read_package(Path(self.params.package)) if self.params.package else Package("", {})
 
-    def _digest(self) -> str:
+    def _digest(self, *, ignored_token_ids: Collection[str]) -> str:
         """Return a digest of the package, the nodes' files and the tokens, to notice a change after the plan was made.
 
         The run itself creates, keeps and revokes some tokens, and that must not change the digest. So the tokens file
-        counts as empty, and only the other tokens are included.
+        counts as empty, and its tokens count one by one, except those of the timers and the ignored ones.
         """
         timer_owners = {TIMERS[name].owner for name in self.params.timers}
-        decided = {*self.state.kept, *self.state.revoked}
-        files = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
-        tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in decided]
+        empty_tokens_file = {TOKENS_FILE: ""}
+        files = [files_of(self._folder, node) | empty_tokens_file for node in self._folder.node_ids()]
+        tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in ignored_token_ids]
         return digest_of([self._package.environment, files, tokens])
 
-    def _request(self, node: int, *, with_files: bool = False, with_timers: bool = False) -> Request:
-        """Return a request for a node's machine. Only a request with files may start the service."""
+    def _digest_without_decided_tokens(self) -> str:
+        return self._digest(ignored_token_ids={*self.state.kept, *self.state.revoked})
+
+    def _has_files_of_plan(self) -> bool:
+        return self._digest_without_decided_tokens() == self.state.digest
+
+    # -- the requests ------------------------------------------------------------------------------
+
+    def _base_request(self, node: int) -> Request:
+        """Return a request without files and timers. Only a request with files may start the service."""
         state = self.state
-        request = Request(
+        return Request(
             cluster=state.cluster,
             node=node,
             environment=state.environment,
@@ -122,19 +133,33 @@ class Apply(Runbook):
             approved=state.approved.get(node),
             is_tried=node in state.approved and node not in state.broken,
         )
-        if with_timers:
-            is_enabled_here = {name: timer_node == node for name, timer_node in self.params.timers.items()}
-            request = replace(request, timers=is_enabled_here)
-        if with_files:
-            request = replace(
-                request,
-                files=files_of(self._folder, node),
-                wheels=self._package.wheels,
-                starts=node in state.starts,
-                sender=sender_of(self._folder.path),
-                copy=copy_id(self._folder.path),
-            )
-        return request
+
+    def _files_request(self, node: int) -> Request:
+        """Return a request that installs the node's files and the package."""
+        return replace(
+            self._base_request(node),
+            files=files_of(self._folder, node),
+            wheels=self._package.wheels,
+            starts=node in self.state.starts,
+            sender=sender_of(self._folder.path),
+            copy=copy_id(self._folder.path),
+        )
+
+    def _dry_run_request(self, node: int) -> Request:
+        """Return a request that only reports what installing the files would do."""
+        return replace(self._files_request(node), dry_run=True, allows_revoked=True)
+
+    def _survey_request(self, node: int, observed: Observation) -> Request:
+        """Return a dry run of all that the run asks of a machine: the files and the timers."""
+        return replace(self._dry_run_request(node), timers=self._timers_of(node), is_up=takes_part(observed, node))
+
+    def _timers_request(self, node: int, observed: Observation) -> Request:
+        """Return a request that sets the timers, and installs no files."""
+        return replace(self._base_request(node), timers=self._timers_of(node), is_up=takes_part(observed, node))
+
+    def _timers_of(self, node: int) -> dict[str, bool]:
+        """Return for each timer that the command names whether it runs on this node's machine."""
+        return {name: timer_node == node for name, timer_node in self.params.timers.items()}
 
     # -- the plan ----------------------------------------------------------------------------------
 
@@ -152,24 +177,26 @@ class Apply(Runbook):
         members = observed.membership.members
         has_existed = self._has_existed(session, observed, urls)
         unfinished = current_run(session, observed)
+        # The id of a run contains the name of its runbook.
         is_of_other_runbook = unfinished is not None and self.name not in unfinished.id
         is_locked = lock_holder is not None and "no-lock" not in session.flags.override
         # Another run may have stopped its nodes on purpose, so this run does not start them.
-        left_alone = unfinished.nodes if unfinished is not None and (is_locked or is_of_other_runbook) else ()
+        nodes_of_other_run = unfinished.nodes if unfinished is not None and (is_locked or is_of_other_runbook) else ()
+        endpoint_nodes = members or urls  # before the cluster is formed, every machine is an endpoint
         self.state = ApplyState(
             cluster=session.cluster_name(observed) or self._folder.domain,
-            optional=[node for node, url in inventory.new.items() if members and not is_in_context(session, url)],
+            optional=_optional_machines(session, observed, inventory),
             urls=urls,
-            endpoints=[urls[node] for node in members or urls],
+            endpoints=[urls[node] for node in endpoint_nodes],
             environment=self._package.environment,
-            starts=[node for node in urls if node not in left_alone],
+            starts=[node for node in urls if node not in nodes_of_other_run],
             forms=self.params.may_init and not has_existed,
         )
         return self._examine(session, observed, inventory, is_busy=is_of_other_runbook)
 
     def _check_timer_nodes(self, urls: Mapping[int, str]) -> None:
         """Refuse a timer for a node that is not among `urls`."""
-        timer_nodes = {node for node in self.params.timers.values() if node != 0}  # 0 removes a timer
+        timer_nodes = {node for node in self.params.timers.values() if node != _NO_NODE}
         if unknown := sorted(timer_nodes - urls.keys()):
             raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
 
@@ -188,7 +215,7 @@ class Apply(Runbook):
             is_busy: Whether a run of another runbook is unfinished.
         """
         urls = self.state.urls
-        digest_before = self._digest()
+        digest_before = self._digest(ignored_token_ids=())
         settings_in_use = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
         requests = {node: self._survey_request(node, observed) for node in urls}
@@ -204,20 +231,15 @@ class Apply(Runbook):
         self._record_digest(survey, digest_before)
         return survey
 
-    def _survey_request(self, node: int, observed: Observation) -> Request:
-        request = self._request(node, with_files=True, with_timers=True)
-        return replace(request, dry_run=True, allows_revoked=True, is_up=takes_part(observed, node))
-
     def _record_digest(self, survey: Survey, digest_before: str) -> None:
         """Enter into `state` the digest that the rule `same-files` will compare.
 
         If the files have changed during the survey, the digest stays empty, so that the rule refuses the run.
         """
-        if self._digest() != digest_before:
+        if self._digest(ignored_token_ids=()) != digest_before:
             return
-        # `_digest` leaves out the tokens of `state.revoked`, and only the survey tells which tokens those are.
         self.state.revoked = [one.id for one in survey.strays.revoked]
-        self.state.digest = self._digest()
+        self.state.digest = self._digest_without_decided_tokens()
 
     # -- the steps ---------------------------------------------------------------------------------
 
@@ -231,16 +253,16 @@ class Apply(Runbook):
         if state.forms:
             steps.append(Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form))
         steps += [self._restart_of(node) for node in state.order]
-        steps.append(Step(name="check", title="Check the nodes", do=self._check))
+        steps.append(Step(name="check", title="Check the nodes", do=self._finish))
         return steps
 
     def _restart_of(self, node: int) -> Step:
         plain = self.state.rolling_restart(self.params.timeout_s).step_of(node)
         if node in self.state.broken:  # the driver would try the software that this step replaces
             plain = msgspec.structs.replace(plain, try_tools=lambda _run: None)
-        return Restart(plain, self._request(node), self._deliver, self.command, self.params.timeout_s).step
+        return Restart(plain, self._base_request(node), self._deliver_or_fail, self.command, self.params.timeout_s).step
 
-    def _deliver(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
+    def _deliver_or_fail(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
         run.session.changes.has_changed |= self.state.has_work
         reports, errors = deliver(self.state.urls, requests, run.poll(LIMIT_S))
         if errors:
@@ -250,7 +272,7 @@ class Apply(Runbook):
         return reports
 
     def _same_files(self, _run: Run, _observed: Observation) -> list[Finding]:
-        is_same = self._digest() == self.state.digest
+        is_same = self._has_files_of_plan()
         hint = Advice("to make a new plan", self.command)
         measured = "unchanged" if is_same else "the files or the package have changed"
         return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
@@ -275,24 +297,19 @@ class Apply(Runbook):
         """
         if self._survey is not None:
             return self._survey.reports
-        requests = {
-            node: replace(self._request(node, with_files=True), dry_run=True, allows_revoked=True)
-            for node in self.state.urls
-        }
-        return self._deliver(run, requests)
+        requests = {node: self._dry_run_request(node) for node in self.state.urls}
+        return self._deliver_or_fail(run, requests)
 
     def _install(self, run: Run) -> str:
         if self.state.kept or self.state.revoked:
             self._record_decisions(run)
         tokens = self._replace_timer_tokens()
         allows_revoked = "stays-revoked" in run.overrides
-        requests = {
-            node: replace(self._request(node, with_files=True), allows_revoked=allows_revoked) for node in self.state.urls
-        }
+        requests = {node: replace(self._files_request(node), allows_revoked=allows_revoked) for node in self.state.urls}
         for name, token in tokens.items():
             node = self.params.timers[name]
             requests[node].files[TIMERS[name].token] = f"{token.secret}\n"
-        self._deliver(run, requests)
+        self._deliver_or_fail(run, requests)
         return f"started {node_list(self.state.starts)}" if self.state.starts else ""
 
     def _replace_timer_tokens(self) -> dict[str, Token]:
@@ -300,7 +317,8 @@ class Apply(Runbook):
         names = self.state.new_tokens
         if not names:
             return {}
-        tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in names if self.params.timers[name]}
+        placed = [name for name in names if self.params.timers[name] != _NO_NODE]
+        tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in placed}
         owners = {TIMERS[name].owner for name in names}
         with self._folder.together():
             earlier = [line for line in self._folder.tokens() if line.name in owners]
@@ -343,46 +361,47 @@ class Apply(Runbook):
             raise
         return ""
 
-    def _check(self, run: Run) -> str:
-        """Start the timers, which need a cluster, and record every node that is not as intended."""
+    def _finish(self, run: Run) -> str:
+        """Set the timers, which need a cluster, and record what the run has achieved and what is left to do."""
         state = self.state
-        session = run.session
-        reports = self._final_reports(run)
-        _default_to_ssh_driver(session)
-
-        again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
-        for node, report in reports.items():
-            if reasons := self._why_not_as_intended(session, node, report, again):
-                state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
+        reports = self._send_last_requests(run)
+        _default_to_ssh_driver(run.session)
+        self._record_unapplied_nodes(run, reports)
 
         observed = run.client.observe()
         removals.record(self._folder, state.removals, observed, reports, self.params.timers)
         self._next_commands = self._what_next(observed, reports)
         state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
         if state.left or state.undecided or state.removals.is_incomplete:
-            session.exit_code = ExitCode.DEGRADED
+            run.session.exit_code = ExitCode.DEGRADED
         return ""
 
-    def _final_reports(self, run: Run) -> Mapping[int, Report]:
-        """Start the timers, and return the machines' reports. A run without work reuses the reports of its survey."""
+    def _send_last_requests(self, run: Run) -> Mapping[int, Report]:
+        """Set the timers, and return the machines' reports.
+
+        A run without work only introduces this copy of the directory, and reuses the reports of its survey.
+        """
         if self._survey is not None and not self.state.has_work:
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
             return reports
         observed = run.client.observe()
-        requests = {
-            node: replace(self._request(node, with_timers=True), is_up=takes_part(observed, node))
-            for node in self.state.urls
-        }
-        return self._deliver(run, requests)
+        return self._deliver_or_fail(run, {node: self._timers_request(node, observed) for node in self.state.urls})
 
-    def _why_not_as_intended(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
+    def _record_unapplied_nodes(self, run: Run, reports: Mapping[int, Report]) -> None:
+        """Enter into `state.left` every node that is not as intended, with the reasons."""
+        again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
+        for node, report in reports.items():
+            if reasons := self._problems_of(run.session, node, report, again):
+                self.state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
+
+    def _problems_of(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
         """Return all that is wrong with a node, once it has had time to load its files."""
         not_applied = self._wait_until_applied(session, node, report, again)
         reasons = [*report.problems, not_applied]
         if report.needs_restart:
             reasons.append("needs a restart, which waits until it is a member of a healthy cluster")
-        reasons.append(self._why_not_as_planned(node, report))
+        reasons.append(self._changes_since_plan(node, report))
         return [reason for reason in reasons if reason]
 
     def _wait_until_applied(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> str:
@@ -396,15 +415,16 @@ class Apply(Runbook):
         return ""
 
     def _introduce_copy(self, nodes: list[int]) -> None:
-        """Tell these machines that this copy of the directory has their settings, as it does after a pull.
+        """Record on these machines that this copy of the directory has the same settings as they do.
 
-        A later change from this copy then does not look like overwriting a colleague's settings. A failure is
-        ignored, because it only causes that needless warning.
+        A machine records which copies had its settings, so that a change from another copy causes a warning about
+        overwriting a colleague's settings. This copy may match although it never sent them, for example after
+        `git pull`. A failure is ignored, because it only causes a needless warning later.
         """
-        if nodes and self._digest() == self.state.digest:
-            deliver(self.state.urls, {node: replace(self._request(node, with_files=True), wheels={}) for node in nodes})
+        if nodes and self._has_files_of_plan():
+            deliver(self.state.urls, {node: replace(self._files_request(node), wheels={}) for node in nodes})
 
-    def _why_not_as_planned(self, node: int, report: Report) -> str:
+    def _changes_since_plan(self, node: int, report: Report) -> str:
         """Return a sentence if an edit, or a colleague's command, has changed a machine's settings during the run."""
         if self._survey is None:
             return ""
@@ -414,7 +434,7 @@ class Apply(Runbook):
         return f"{listed(names)} changed on its machine after the plan was made"
 
     def _what_next(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
-        """Return the commands that make members of the machines, which this runbook never does."""
+        """Return the commands that add the machines' nodes to the cluster, which this runbook never does itself."""
         members = observed.membership.nodes
         urls = self.state.urls
         if not members:
@@ -488,6 +508,7 @@ class Apply(Runbook):
             result = "was not changed"
         lines: list[Part] = [f"Cluster {data['cluster']} {result}. Up to date: {node_list(data['applied'])}."]
         lines += [f"Not up to date: {why}" for why in data["left"].values()]
+        # A node that is not in `urls` is one whose machine the plan has skipped.
         if skipped := [node for node in self.state.left if node not in self.state.urls]:
             lines.append(f"No tokens reached {node_list(skipped)}, so revoked ones may still work there.")
         if data["left"]:
@@ -519,6 +540,13 @@ class Apply(Runbook):
         if lines and self._survey:
             lines += self._survey.missing_timers()
         return lines
+
+
+def _optional_machines(session: Session, observed: Observation, inventory: Inventory) -> list[int]:
+    """Return the nodes whose machines may fail without stopping the run, because they may be long gone."""
+    if not observed.membership.members:  # forming a cluster needs every machine
+        return []
+    return [node for node, url in inventory.new.items() if not is_in_context(session, url)]
 
 
 def _default_to_ssh_driver(session: Session) -> None:

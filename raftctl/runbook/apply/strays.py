@@ -2,6 +2,8 @@
 
 A stray may come from a colleague's copy of the directory, or its line may have been deleted by hand. It stays valid
 until the operator decides. Each decision is written into the directory's tokens file, and reaches the machines from there.
+
+A *timer* is a systemd timer that runs backups or repairs on one machine, with a token of its own.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ def decide(
         timers: The timers that the command line moves, installs or removes.
 
     Raises:
-        CtlError: An id is not that of a stray, and its decision is not in the directory yet.
+        CtlError: An id of `--keep` or `--revoke` is unknown, or the opposite has been decided for it.
     """
     all_strays = strays_in(folder, reports)
     revoked_ids = revocations(folder, reports)
@@ -66,7 +68,8 @@ def decide(
         elif one.id in keep or _is_kept_for_timer(folder, one, reports):
             strays.kept.append(one)
         elif any(one.name == TIMERS[name].owner for name in timers):
-            strays.revoked.append(one)  # an earlier token of a timer that the command line names
+            # The command line moves, installs or removes this timer, and no timer needs this earlier token kept.
+            strays.revoked.append(one)
         else:
             strays.undecided.append(one)
     return strays
@@ -86,7 +89,8 @@ def _serves_timer(client: TokenLine, reports: Collection[Report]) -> bool:
 def _was_deleted(folder: CertificateFolder, client: TokenLine) -> bool:
     """Return whether the line may have been deleted by hand from the directory's tokens file.
 
-    Such an edit does not reach the copies of that file in the machines' directories, so the line is still there.
+    The directory keeps a copy of the tokens file for each machine, which such an edit does not reach. A stray
+    that is in a copy was once in the main file, so somebody has deleted it there.
     """
     copies = [directory / TOKENS_FILE for directory in folder.machines.values()]
     return any(client in clients_in(text_of(copy)) for copy in copies)

@@ -2,6 +2,7 @@
 
 The node's elections are switched off first, so that the node does not regain leadership. The switch is in the
 memory of the node, so a restart or `raftctl drain NODE --undo` reverses the switch.
+The step `mute` turns this switch off, and the step `campaign` turns it on.
 Source: openraft `runtime_config().elect`.
 """
 
@@ -58,13 +59,14 @@ class Drain(Runbook):
 
     def __init__(self, params: DrainParams) -> None:
         self.params: DrainParams = params
-        self.node = self._node = params.node
+        self.node: int = params.node
         self.command = Command("drain", params.node, undo=params.undo)
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        node = self._node
+        node = self.node
         check_member(observed, node)
         status = observed.status(node)
+        # A node that does not answer may have its elections switched on, so it counts as not drained.
         campaigned = status is None or status.runtime_config.enable_elect
         if self.params.undo:
             what = f"undo the drain of node {node} of cluster {observed.cluster}"
@@ -81,7 +83,7 @@ class Drain(Runbook):
 
     def _sentences(self, *, leads: bool) -> list[str]:
         """Return the steps of a drain as the plan lists them."""
-        node = self._node
+        node = self.node
         if leads:
             transfer = f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
         else:
@@ -93,7 +95,7 @@ class Drain(Runbook):
         ]
 
     def steps(self) -> Sequence[Step]:
-        node = self._node
+        node = self.node
         if self.params.undo:
             return [Step(name="campaign", title=f"Allow node {node} to become leader", do=partial(undrain, node=node))]
         return [
@@ -113,18 +115,18 @@ class Drain(Runbook):
 
     def _may_go(self, _run: Run, observed: Observation) -> list[Finding]:
         """Return the rule that a quorum remains without the node, because the operator stops a drained node next."""
-        return [quorum_stays(observed, self._node)]
+        return [quorum_stays(observed, self.node)]
 
     def _disable_elections(self, run: Run) -> str:
-        set_campaigns(run, self._node, campaigns=False)
-        return f"node {self._node} starts no elections"
+        set_campaigns(run, self.node, campaigns=False)
+        return f"node {self.node} starts no elections"
 
     def _enable_elections_again(self, run: Run) -> None:
         if self.state.campaigned:
-            undrain(run, self._node)
+            undrain(run, self.node)
 
     def _hand_over(self, run: Run) -> str:
-        self.state.handed_to, summary = drain(run, self._node)
+        self.state.handed_to, summary = drain(run, self.node)
         return summary
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)

@@ -28,7 +28,7 @@ from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
 from raftctl.runbook.steps.digest_proof import Proof, no_proof, prove_equal
-from raftctl.runbook.steps.goal import is_settled, reach, same_members
+from raftctl.runbook.steps.goal import expect_same_members, is_settled, reach
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner
 from raftctl.runbook.steps.node_outage import preflight
 from raftctl.session import Session
@@ -67,7 +67,9 @@ class FinishRecovery(Runbook):
     name = "recover-finish"
     state: GrowState
     awaits = frozenset({"all-running", "one-leader"})
+    """Planning waits for these rules, because they fail for a short time after the nodes were started."""
     command = "repeat the command that began it, recover finish or backup restore"
+    """How to finish the run without its journal. This is a sentence, because two commands begin such a run."""
 
     def __init__(self, params: GrowParams) -> None:
         self.params: GrowParams = params
@@ -193,6 +195,7 @@ class FinishRecovery(Runbook):
         return statuses
 
     def _preflight(self, run: Run) -> str:
+        """Pin the context to the new cluster, and return the step's summary. The step has checked its rules already."""
         run.session.pin_context(run.session.observe())
         return "all checks passed"
 
@@ -218,7 +221,7 @@ class FinishRecovery(Runbook):
             return is_settled(observed) and self._voters(observed) == sorted(observed.membership.voters)
 
         def promote(observed: Observation) -> None:
-            expect = same_members(observed)
+            expect = expect_same_members(observed)
             if is_settled(observed):
                 run.guard()
                 run.client.set_voters(self._voters(observed), retain=True, expect=expect, wait_s=BARRIER_WAIT_S)
@@ -228,14 +231,15 @@ class FinishRecovery(Runbook):
         return are("voter", self.state.voters)
 
     def _prove(self, run: Run) -> str:
-        proofs = {node: prove_equal(run, node) for node in self._others_than_leader(run)}
+        """Compare the data. `prove_equal` raises for a proven difference, so a proof without `equal` is only inconclusive."""
+        proofs = {node: prove_equal(run, node) for node in self._nodes_to_compare(run)}
         self.state.proofs = proofs
         for proof in proofs.values():
             if not proof.equal:
                 return str(proof)
         return f"the data is equal on {len(proofs) + 1} nodes"
 
-    def _others_than_leader(self, run: Run) -> list[int]:
+    def _nodes_to_compare(self, run: Run) -> list[int]:
         """Return the nodes to compare with the leader: every named node, and every voter that is up."""
         observed = run.client.observe()
         nodes = {*self.params.members, *filter(observed.is_up, observed.membership.voters)}

@@ -2,6 +2,7 @@
 
 A *barrier* is a log entry that marks a point in time: a voter that holds it also holds every earlier entry. The
 *permission* lets the leader accept that the node comes back with a shorter log (`runbook/steps/leadership.py`).
+`disarm` revokes the permission, and the leader reports it as `revert_armed`.
 
 The steps are:
 
@@ -49,7 +50,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
-from raftctl.runbook.drivers.interface import Driver, WipeOrder, is_up, status_if_up
+from raftctl.runbook.drivers.interface import Driver, WipeOrder, is_up, status_if_answering
 from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
 from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, facts_of
@@ -58,11 +59,11 @@ from raftctl.runbook.steps.catch_up import watch_catch_up
 from raftctl.runbook.steps.digest_proof import no_proof, prove_equal
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
-    allow_revert,
     barrier_without,
     clean_up,
     disarm,
-    grant_revert,
+    grant_permission,
+    grant_permission_through,
     hand_over,
     leader_without,
 )
@@ -120,7 +121,14 @@ class RejoinState(wipe.WipeState, kw_only=True):
 
 
 class Rebuild(Runbook):
-    """What the two procedures of `rejoin-node` share. `is_asked` says whether the operator typed `--blank`."""
+    """What the two procedures of `rejoin-node` share.
+
+    `Rejoin` is for a node that has its vote. `RejoinBlank` (rejoin_blank.py) is for a node that has lost it, and
+    `rejoin_choice.py` chooses between them.
+
+    Args:
+        is_asked: Whether the operator typed `--blank`. `params.blank` is also true if raftctl chose that procedure.
+    """
 
     name = "rejoin-node"
     rebuilds = True
@@ -133,6 +141,7 @@ class Rebuild(Runbook):
         self._is_asked = is_asked
         self.node = params.node
         self._target = params.node
+        """The same as `node`, which other runbooks may leave at None."""
         command = Command("rejoin-node", params.node, blank=is_asked, discard_old_data=params.discards)
         self.command = with_driver(command, [params.driver])
 
@@ -195,26 +204,23 @@ class Rejoin(Rebuild):
         self.rolled_back = f"node {params.node} has its old data"
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
-        """Return the progress of an earlier run, or None to start anew.
-
-        A run is not continued if its node is faulty again after the wipe, if its node is gone and the run is not
-        being rolled back, or if it has not begun to stop its node.
-        """
+        """Return the progress of an earlier run, or None to start anew."""
         if self._is_faulty_again(observed, progress):
-            return None
-        is_gone = why_gone(self._target, observed, incarnation=progress.facts.get("incarnation", ""))
-        if is_gone and not progress.undoing:
-            return None
+            return None  # the earlier wipe has not helped, so the node needs another one
+        reason_if_gone = why_gone(self._target, observed, incarnation=progress.facts.get("incarnation", ""))
+        if reason_if_gone and not progress.undoing:
+            return None  # the node for which that run was planned cannot be rebuilt any more
         if "stop" not in progress.begun:
-            return None
+            return None  # that run has not touched the node's engine or data
         return with_own_driver(session, self.params, progress)
 
     def _is_faulty_again(self, observed: Observation, progress: RunProgress) -> bool:
-        """Return whether an earlier run has wiped the node, the node has come back, and a fresh check has found it faulty."""
+        """Return whether an earlier run has wiped the node, the node has come back, and there is a `doubt` about it."""
         replication = observed.replication(self._target)
         if replication is not None and replication.revert_armed:
             return False  # the permission is unused, so the node has not come back empty yet
-        return bool(self.doubt and progress.facts.get("wipe_order"))
+        has_wiped = bool(progress.facts.get("wipe_order"))
+        return has_wiped and bool(self.doubt)
 
     def why_needless(self, run: Run, observed: Observation) -> str:
         """Return a sentence if another run has rebuilt the node. Retired data that is newer than this run shows that."""
@@ -245,7 +251,8 @@ class Rejoin(Rebuild):
         tolerance = tolerance_left(observed, node)
         status = observed.status(node)
         notes: list[Hint] = []
-        if findings[0].verdict is Verdict.OK:  # the first rule is `identity`, which the note relies on
+        identity = findings[0]  # `rejoin_rules` returns this rule first
+        if identity.verdict is Verdict.OK:  # the note describes the node's data, so it must be the right node
             notes.append(self._procedure_note(status))
         notes.append(rollback_note(self._point_of_no_return(session)))
         return Plan(
@@ -328,7 +335,7 @@ class Rejoin(Rebuild):
                 title=f"Write a barrier to the other voters, and let node {node} come back empty",
                 rules=self._rules_to_stop,
                 do=self._protect,
-                undo=self._revoke_permission,
+                undo=self._undo_protect,
             ),
             Step(
                 name="wipe",
@@ -337,7 +344,7 @@ class Rejoin(Rebuild):
                 precheck=self._check_source,
                 rules=self._rules_to_wipe,
                 do=lambda run: wipe.wipe(run, state, node, self._driver(run), lambda: self._order(run)),
-                verify=lambda run: wipe.check_wiped(run, state, node),
+                verify=lambda run: wipe.check_wipe_while_stopped(run, state, node),
                 undo=self._restore,
                 undo_rules=self._rules_to_undo,
                 why_gone=self._why_gone,
@@ -406,12 +413,12 @@ class Rejoin(Rebuild):
     # -- before the wipe ---------------------------------------------------------------------------
 
     def _before_stop(self, run: Run) -> None:
-        self._check_incarnation(status_if_up(run.client, self._target))
+        self._check_incarnation(status_if_answering(run.client, self._target))
         self._check_source(run)
 
     def _stop(self, run: Run) -> str:
         """Stop the node, and record which run of its engine ends here. The wipe applies only to that run."""
-        status = status_if_up(run.client, self._target)
+        status = status_if_answering(run.client, self._target)
         self._check_incarnation(status)
         if status is not None:
             if status.leads and not status.stopped:  # the node was elected after the plan was made
@@ -440,21 +447,21 @@ class Rejoin(Rebuild):
             set_campaigns(run, self._target, campaigns=False)
 
     def _start_again(self, run: Run) -> None:
-        """Undo the stop.
-
-        A node that has run with wiped data needs the permission to come back with its old log. So
-        `_revoke_permission` has left the permission in place, and it is revoked here, after the start.
-        """
+        """Undo the step `stop`. Steps are undone in reverse order, so `_undo_protect` has run already."""
         if self.state.ran_wiped:
-            engine_runs = self._start_with_old_data(run)
-            if engine_runs:
-                self._until_followed(run)
-            disarm(run, self._target)
+            self._start_and_revoke_permission(run)
             return
         # If only the node's process ran before the stop, and it still answers, the node is already as it was found.
-        is_as_found = not self.state.ran and status_if_up(run.client, self._target) is not None
+        is_as_found = not self.state.ran and status_if_answering(run.client, self._target) is not None
         if not is_as_found:
             self._start_with_old_data(run)
+
+    def _start_and_revoke_permission(self, run: Run) -> None:
+        """Start a node that has run with wiped data, and then revoke the permission that `_permit_old_log` has granted."""
+        has_started = self._start_with_old_data(run)
+        if has_started:
+            self._until_followed(run)
+        disarm(run, self._target)
 
     def _start_with_old_data(self, run: Run) -> bool:
         """Start the node for an undo, and return whether its engine runs.
@@ -494,7 +501,7 @@ class Rejoin(Rebuild):
                 self._stop(run)
             leader = leader_without(observed, self._target)
             barrier = barrier_without(run, observed, leader, self._target)
-            grant_revert(run, leader, self._target)
+            grant_permission_through(run, leader, self._target)
             self.state.leader = leader.node_id
             self.state.term = leader.term
             self.state.barrier = barrier
@@ -505,12 +512,8 @@ class Rejoin(Rebuild):
     def _has_run_since_stop(self, status: NodeStatus | None) -> bool:
         return status is not None and (not status.stopped or status.engine_run != self.state.engine_run)
 
-    def _revoke_permission(self, run: Run) -> None:
-        """Undo the step `protect`.
-
-        A node that has run with wiped data needs the permission once more, to come back with its old log. So the
-        permission is granted again here, and `_start_again` revokes it afterwards.
-        """
+    def _undo_protect(self, run: Run) -> None:
+        """Revoke the permission, unless the node needs it once more to come back with its old log."""
         if not self.state.ran_wiped:
             disarm(run, self._target)
             return
@@ -518,11 +521,19 @@ class Rejoin(Rebuild):
         if self._why_gone(observed):
             disarm(run, self._target)
             return
-        if self.state.stops_writes or tolerance_left(observed, self._target) < 0:
-            # No leader can be elected without the node's vote; the node lacks the barrier, so it cannot win.
+        self._permit_old_log(run, observed)
+
+    def _permit_old_log(self, run: Run, observed: Observation) -> None:
+        """Grant the permission again. `_start_and_revoke_permission` revokes it when the stop is undone.
+
+        The undo discards what the node acknowledged after the wipe, so the leader must accept a shorter log.
+        """
+        others_lack_quorum = self.state.stops_writes or tolerance_left(observed, self._target) < 0
+        if others_lack_quorum:
+            # Only a leader can grant the permission, and none can be elected without the node's vote. The node
+            # cannot become the leader itself, because its old log lacks the barrier.
             self._start_node(run)
-        # The undo discards what the node acknowledged after the wipe, so the leader must accept the shorter log.
-        allow_revert(run, self._target)
+        grant_permission(run, self._target)
 
     # -- the wipe ----------------------------------------------------------------------------------
 
@@ -587,10 +598,10 @@ class Rejoin(Rebuild):
         state = self.state
         if not self.params.discards:
             return
-        status = status_if_up(run.client, node)
+        status = status_if_answering(run.client, node)
         if status is not None and status.can_discard:
-            wipe.check_seen(run, state, node)
-            state.recovered = f"the old data of node {node} is deleted"
+            wipe.check_wipe_after_start(run, state, node)
+            state.forbid_undo(f"the old data of node {node} is deleted")
             state.discarded = True
             run.save()
             wipe.discard_retired(run, node)
@@ -598,7 +609,7 @@ class Rejoin(Rebuild):
     def _check_started(self, run: Run) -> None:
         if run.client.status(self._target).stopped:
             raise CtlError("not_observed", f"the engine of node {self._target} is stopped, although it was started")
-        wipe.check_seen(run, self.state, self._target)
+        wipe.check_wipe_after_start(run, self.state, self._target)
 
     def _stop_again(self, run: Run) -> None:
         if self.state.wipe_order is not None:
@@ -608,18 +619,19 @@ class Rejoin(Rebuild):
         state = self.state
         self._discard(run)
         state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params)
-        state.recovered = f"node {self._target} has already received new data (beyond {self._barrier})"
+        state.forbid_undo(f"node {self._target} has already received new data (beyond {self._barrier})")
         return f"caught up to entry {state.catch_up.matching} in {human_seconds(state.catch_up.seconds)}"
 
     def _prove(self, run: Run) -> str:
-        wipe.check_seen(run, self.state, self._target)  # an earlier version may have begun the run
+        # The step `start` makes this check, but a run that an earlier version of raftctl began may have passed without it.
+        wipe.check_wipe_after_start(run, self.state, self._target)
         return super()._prove(run)
 
     def why_no_undo(self, run: Run) -> str | None:
         """Return why the run cannot be undone. After the wipe, an undo is possible until the node holds
         entries beyond the barrier.
         """
-        return wipe.why_not_taken_back(run, self.state, self._target) if run.has_begun("wipe") else None
+        return wipe.why_undo_is_impossible(run, self.state, self._target) if run.has_begun("wipe") else None
 
     def secure(self, run: Run) -> None:
         if self.state.wipe_order is not None:

@@ -3,9 +3,9 @@
 For Raft a blank node is a new server with the id and addresses of the old server. With permission, the leader
 adds the node as a learner. Once the node has caught up, the leader replaces the old incarnation with the new
 incarnation in one joint change. This runbook grants the permission, waits, and compares the data. If the
-leader changes before the permission is used, the runbook grants the permission again. Rollback: the
-permission is revoked, until the new incarnation is in the configuration. From then on every leader finishes
-the change.
+leader changes before the permission is used, the runbook grants the permission again. A rollback revokes
+the permission. That is possible only until the new incarnation is in the configuration. From then on every
+leader finishes the change.
 
 An older copy of the directory may lack votes, so it counts as lost. The node moves the copy aside first, and
 starts empty. The move is not rolled back: the copy can never be used again, and is kept.
@@ -37,12 +37,12 @@ from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.builtin.rejoin import Rebuild, proof_lines, rollback_note, with_own_driver
-from raftctl.runbook.drivers.interface import status_if_up
+from raftctl.runbook.drivers.interface import status_if_answering
 from raftctl.runbook.framework import Detail, Plan, Run, Step
 from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, CatchUp, Watch, progress_text
 from raftctl.runbook.steps.goal import is_settled, reach, retry_on_leader_change
-from raftctl.runbook.steps.leadership import disarm, grant_revert, leader_without
+from raftctl.runbook.steps.leadership import disarm, grant_permission_through, leader_without
 from raftctl.runbook.steps.node_outage import preflight, why_gone
 from raftctl.runbook.steps.source_check import SOURCE_AGREES
 from raftctl.runbook.steps.wipe import RebuildState, discard_retired
@@ -59,9 +59,9 @@ class BlankState(RebuildState, kw_only=True):
     """What a rejoin with a new incarnation remembers.
 
     Attributes:
-        starts: Whether the node was down when the plan was made, so that the run starts it.
-        is_chosen: Whether raftctl chose this procedure, and not the operator.
-        retires: Whether the plan allows the run to set an older copy of the directory aside.
+        starts: Whether the plan has the step `start`, because the node was down.
+        is_chosen: Whether raftctl chose this procedure by itself. It is the opposite of `has_blank_option`.
+        retires: Whether the plan has the step `retire`, which sets the directory aside if it is an older copy.
         drained: Whether the node was drained when the plan was made.
         incarnation: The incarnation that will be admitted; empty until it was observed.
         old_incarnations: The node's incarnations in the configuration when the plan was made.
@@ -73,6 +73,11 @@ class BlankState(RebuildState, kw_only=True):
     retires: bool = False
     old_incarnations: list[str] = msgspec.field(default=[], name="old_lives")
     allowed_again: int = 0
+
+    @property
+    def has_blank_option(self) -> bool:
+        """Whether the operator typed `--blank`, and so has said that the directory is lost."""
+        return not self.is_chosen
 
 
 class RejoinBlank(Rebuild):
@@ -89,13 +94,18 @@ class RejoinBlank(Rebuild):
         return None if has_other_directory else with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        """Return the rules that no longer apply. The admission changes the configuration, and fills the blank node."""
         admitted = observed.membership.incarnations.get(self._target, ())
-        return {"blank-target", "config-settled"} if state_of(progress.facts, BlankState).incarnation in admitted else ()
+        new_incarnation = state_of(progress.facts, BlankState).incarnation
+        if new_incarnation in admitted:
+            return {"blank-target", "config-settled"}
+        return ()
 
     def plan(self, _session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
         status = observed.status(node)
-        starts = status is None and self.params.driver != "http"
+        can_start_process = self.params.driver != "http"
+        starts = status is None and can_start_process
         # A node that is down cannot show what its directory holds, so the plan allows for an older copy.
         retires = starts or (status is not None and must_retire(observed, status))
         notes: list[Hint] = []
@@ -128,8 +138,11 @@ class RejoinBlank(Rebuild):
         node = self._target
         first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
         if retires:
-            which = "if its data directory is an older copy, move it" if starts else f"move the outdated data of node {node}"
-            first.append(f"{which} aside, and restart the node empty (a rollback does not reverse this)")
+            restart = "and restart the node empty (a rollback does not reverse this)"
+            if starts:
+                first.append(f"if its data directory is an older copy, move it aside, {restart}")
+            else:
+                first.append(f"move the outdated data of node {node} aside, {restart}")
             first += self._draining(observed)
         tolerance = tolerates(tolerance_left(observed, node))
         return [
@@ -164,8 +177,8 @@ class RejoinBlank(Rebuild):
                 do=self._allow,
                 undo=partial(disarm, target=node),
             ),
-            Step(name="admit", title=f"Wait until node {node} is a learner", do=self._admit),
-            Step(name="replace", title=f"Wait until node {node} has caught up and votes again", do=self._replace),
+            Step(name="admit", title=f"Wait until node {node} is a learner", do=self._await_admission),
+            Step(name="replace", title=f"Wait until node {node} has caught up and votes again", do=self._await_replacement),
             *self._last_steps(),
         ]
 
@@ -191,18 +204,18 @@ class RejoinBlank(Rebuild):
         """
         done = run.progress.done
         state = self.state
-        starts = state.starts and "start" not in done
-        retires = state.retires and "retire" not in done
+        start_is_pending = state.starts and "start" not in done
+        retire_is_pending = state.retires and "retire" not in done
         findings = blank_rules(
             observed,
             self._target,
-            None,
-            starts=starts,
-            retires=retires,
-            is_asked=not state.is_chosen,
+            lock_holder=None,
+            starts=start_is_pending,
+            retires=retire_is_pending,
+            is_asked=state.has_blank_option,
             discards=self.params.discards,
         )
-        if retires:
+        if retire_is_pending:
             # The older copy may come from a node that was recovering, which `no-lock` would mistake for another run.
             return [one for one in findings if one.rule != "no-lock"]
         return findings
@@ -237,9 +250,10 @@ class RejoinBlank(Rebuild):
         return f"node {node} runs with an empty data directory"
 
     def _preflight(self, run: Run) -> str:
-        """Record the node's new incarnation. Only this incarnation will be admitted."""
+        """Record the node's new incarnation, which alone will be admitted, and check the source of its data."""
         self.state.incarnation = retry_on_leader_change(run, lambda: run.client.status(self._target)).incarnation
-        return f"{self._check_source(run)}, and the new incarnation is {self.state.incarnation[:8]}"
+        source_verdict = self._check_source(run)
+        return f"{source_verdict}, and the new incarnation is {self.state.incarnation[:8]}"
 
     # -- the permission ----------------------------------------------------------------------------
 
@@ -249,16 +263,16 @@ class RejoinBlank(Rebuild):
             if self._is_admitted(observed):
                 return f"the leader has already admitted node {self._target}"
             self._check_source(run)
-            self._check_incarnation(status_if_up(run.client, self._target))
+            self._check_incarnation(status_if_answering(run.client, self._target))
             if self.params.discards and run.client.status(self._target).can_discard:
                 discard_retired(run, self._target)
             leader = leader_without(observed, self._target)
-            grant_revert(run, leader, self._target)
+            grant_permission_through(run, leader, self._target)
             return f"node {leader.node_id}, leader of term {leader.term}, may admit node {self._target} once"
 
         return retry_on_leader_change(run, attempt)
 
-    def _admit(self, run: Run) -> str:
+    def _await_admission(self, run: Run) -> str:
         """Wait until a leader admits the node. A permission ends with its leader's term, so each new leader
         gets a new permission.
         """
@@ -272,7 +286,7 @@ class RejoinBlank(Rebuild):
                 )
                 self._allow(run)
             if not again():
-                self._check_incarnation(status_if_up(run.client, self._target))
+                self._check_incarnation(status_if_answering(run.client, self._target))
                 raise CtlError("not_observed", f"no leader admitted node {self._target} within {human_seconds(ADMIT_S)}")
         return f"node {self._target} is a member with its new incarnation"
 
@@ -281,12 +295,12 @@ class RejoinBlank(Rebuild):
 
     # -- catch-up ----------------------------------------------------------------------------------
 
-    def _replace(self, run: Run) -> str:
+    def _await_replacement(self, run: Run) -> str:
         again = run.poll(math.inf, every_s=_POLL_EVERY_S)
         watch = Watch(self.params)
         with run.output.progress() as bar:
             while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
-                self._check_incarnation(status_if_up(run.client, self._target))
+                self._check_incarnation(status_if_answering(run.client, self._target))
                 watch.note(observed, self._target, index_of(observed.membership.log_id))
                 show_catch_up(bar, observed, self._target)
                 if why := watch.why_give_up():

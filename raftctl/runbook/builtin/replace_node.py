@@ -40,7 +40,7 @@ from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step, point_of
 from raftctl.runbook.state import Facts, State
 from raftctl.runbook.steps.catch_up import wait_for_learner
 from raftctl.runbook.steps.digest_proof import Proof, no_proof, prove_equal
-from raftctl.runbook.steps.goal import is_settled, reach, same_members
+from raftctl.runbook.steps.goal import expect_same_members, is_settled, reach
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S, add_learner, hand_over
 from raftctl.runbook.steps.node_outage import preflight
 from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
@@ -49,7 +49,7 @@ from raftctl.text import are, human_bytes, human_seconds, listed, node_list
 
 
 class ReplaceParams(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a replacement. `timeout_s` and `has_timeout` are the `Limit` of the catch-up."""
+    """The parameters of a replacement. `timeout_s` and `has_timeout` limit the wait for the new node to catch up."""
 
     old: int
     new: int
@@ -83,6 +83,7 @@ class ReplaceNode(Runbook):
         return is_settled(observed) and is_replaced
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
+        """Return the rules that no longer apply once the new node has become a voter."""
         is_changed = "replace" in progress.begun and self.params.new in observed.membership.voters
         return {"target-voter", "new-node", "config-settled"} if is_changed else ()
 
@@ -180,7 +181,7 @@ class ReplaceNode(Runbook):
             if new in observed.membership.voters:
                 raise point_of_no_return(f"node {new} is already a voter")
             if new in observed.membership.learners:
-                run.client.remove_member(new, expect=same_members(observed), wait_s=BARRIER_WAIT_S)
+                run.client.remove_member(new, expect=expect_same_members(observed), wait_s=BARRIER_WAIT_S)
 
         def is_removed(observed: Observation) -> bool:
             return is_settled(observed) and observed.role(new) == Role.NONE
@@ -211,12 +212,13 @@ class ReplaceNode(Runbook):
         new = self.params.new
 
         def replace(observed: Observation) -> None:
-            expect = same_members(observed)
+            expect = expect_same_members(observed)
             if not is_settled(observed):
                 return
             if expect.leader == old:  # the old node was elected again
                 hand_over(run, old)
             elif observed.role(old) == Role.LEARNER and observed.role(new) == Role.VOTER:
+                # The voters are as wanted, but the old node was kept as a learner, so only its removal remains.
                 run.client.remove_member(old, expect=expect, wait_s=BARRIER_WAIT_S)
             else:
                 run.guard()
@@ -254,7 +256,7 @@ class ReplaceNode(Runbook):
         proof = data["proof"]
         votes = f"Node {data['new']} of cluster {data['cluster']} votes instead of node {data['node']}"
         left = f"  left over: process and data directory of node {data['node']}; the cluster no longer uses them"
-        if not proof.get("equal", True):
+        if not proof.get("equal", True):  # the default of `Proof.equal`
             return [f"{votes}.", no_proof(proof), left]
         return [
             f"{votes}, and its data equals the leader's.",

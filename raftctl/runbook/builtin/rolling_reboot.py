@@ -37,7 +37,7 @@ _REBOOT_ONCE: Final = f'[ "$(cat {_BOOT_ID})" != "$1" ] || exec systemctl reboot
 class RebootState(RestartState, kw_only=True):
     """What a reboot remembers. `boot_ids` has the boot id of each machine before its reboot."""
 
-    boot_ids: dict[int, str] = msgspec.field(default={}, name="boot_id_")
+    boot_ids: dict[int, str] = msgspec.field(default={}, name="boot_id_")  # the name under which runs store it
 
 
 class RollingReboot(RollingRestart):
@@ -68,19 +68,20 @@ class RollingReboot(RollingRestart):
 
     def _restart(self, run: Run, *, node: int) -> str:
         machine = SshDriver(run, node)
-        driver = self._driver(run, node)
+        service = self._driver(run, node)  # stops and starts the node, whereas `machine` reboots its host
         boot_id = _boot_id(machine)
         if node not in self.state.boot_ids:
+            # An entry in `engine_runs` tells `RollingRestart` that the restart of this node has begun.
             self.state.engine_runs[node] = run.client.status(node).engine_run
             self.state.boot_ids[node] = boot_id
             run.save()
         if boot_id == self.state.boot_ids[node]:  # the machine has not rebooted yet
             if is_up(run.client, node):
                 self._hand_over(run, node)
-            driver.stop()
+            service.stop()
             run.guard()
             self._reboot(run, machine, boot_id)
-        driver.start()
+        service.start()
         wait_until_healthy(run, self.params.timeout_s)
         return f"{machine.host} has booted again, and node {node} has caught up"
 

@@ -30,7 +30,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.sites import site_among
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
-from raftctl.runbook.drivers.interface import Driver, is_up, status_if_up
+from raftctl.runbook.drivers.interface import Driver, is_up, status_if_answering
 from raftctl.runbook.drivers.selection import check_driver, driver_of, with_driver
 from raftctl.runbook.framework import Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, State
@@ -81,8 +81,9 @@ class RestartState(State, kw_only=True):
         made for a cluster that would keep its quorum.
         """
         plan_keeps_quorum = self.stops_writes is False  # None means that the journal does not say
-        is_planned = len(observed.membership.voters) < 3 and not plan_keeps_quorum
-        return quorum_stays(observed, node, planned=is_planned)
+        has_no_spare_voter = len(observed.membership.voters) < 3
+        outage_is_accepted = has_no_spare_voter and not plan_keeps_quorum
+        return quorum_stays(observed, node, planned=outage_is_accepted)
 
 
 class RollingRestart(Runbook):
@@ -189,8 +190,8 @@ class RollingRestart(Runbook):
             wait_until_healthy(run, self.params.timeout_s)
 
     def _restart(self, run: Run, *, node: int) -> str:
-        """Restart a node, unless it already runs with a new engine run, as it may when this run is resumed."""
-        status = status_if_up(run.client, node)
+        """Restart a node, unless its engine has already been restarted, as it may have been before a resume."""
+        status = status_if_answering(run.client, node)
         old_engine_run = self._engine_run_before_restart(run, node)
         if status is None or status.stopped:
             self._stop_and_start(run, node)
@@ -280,7 +281,10 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
 
 
 def _is_of_other_node(fact: str, node: int) -> bool:
-    """Return whether the name of a fact ends with the id of another node, as `life_2` does for node 1."""
+    """Return whether a fact belongs to a node other than `node`.
+
+    The name of such a fact ends with the node's id. For example, a journal stores `engine_runs[2]` as `life_2`.
+    """
     suffix = fact.rpartition("_")[2]
     return suffix.isdecimal() and int(suffix) != node
 

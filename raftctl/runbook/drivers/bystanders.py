@@ -58,7 +58,7 @@ def sparing_others(run: Run, node: int, start: Callable[[int], object]) -> Itera
 def _silent_among(run: Run, nodes: list[int]) -> list[int]:
     """Poll the cluster once, and return those of `nodes` that are silent or down."""
     observed = run.client.observe(full_timeout_for=nodes)
-    return [node for node in nodes if observed.absence(node) in {Absence.SILENT, Absence.DOWN}]
+    return [node for node in nodes if observed.absence(node) in {Absence.SILENT, Absence.STOPPED}]
 
 
 def _lastingly_silent(run: Run, nodes: list[int]) -> list[int]:

@@ -49,6 +49,8 @@ _EXAMPLES: Final = {
     "restore": "ssh HOST sudo -u raft /usr/local/bin/raft-engine restore --config FILE --retired {retired}",
     "check": "ssh HOST sudo true",
 }
+_VERBS: Final = tuple(_EXAMPLES)
+"""The commands that a node of raft_engine may have in the context."""
 REPORT_LINE: Final = re.compile(r"^raftctl: ([a-z-]+)=([^\r\n]*)", re.MULTILINE)
 """A line of output in which a command reports to raftctl. It is not meant for people."""
 _TAIL_LINES: Final = 5
@@ -97,14 +99,22 @@ def check_templates(
         required.add("wipe")
     if loads:
         required |= {"load", "restore"}
+    dummy_values = dict.fromkeys(_NAMES, "x")
     programs: dict[str, str] = {}
     for verb, example in examples.items():
         if getattr(entry, verb) is not None:
-            programs[f"{verb} of node {node}"] = verb_words(entry, node, verb, dict.fromkeys(_NAMES, "x"))[0]
+            words = verb_words(entry, node, verb, dummy_values)
+            programs[f"{verb} of node {node}"] = words[0]
         elif verb in required:
             message = f"the driver command needs contexts.{context}.nodes.{node}.{verb}"
             raise CtlError("config", message, hint=f"for example: {verb} = {example!r}")
     return programs
+
+
+def _uses_placeholder(entry: NodeEntry, name: str) -> bool:
+    """Return whether any command of a node contains `{name}`."""
+    placeholder = "{" + name + "}"
+    return any(placeholder in (getattr(entry, verb) or "") for verb in _VERBS)
 
 
 def time_limit_s(entry: NodeEntry) -> float:
@@ -114,7 +124,7 @@ def time_limit_s(entry: NodeEntry) -> float:
 
 def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
     """Warn once about each command of a node that may expect a shell."""
-    for verb in (*_EXAMPLES, "load"):
+    for verb in (*_VERBS, "load"):
         for warning in doubts_about(getattr(entry, verb) or "", _NAMES, f"{verb} of node {node}"):
             if warning not in output.warnings:
                 output.warn(warning)
@@ -193,7 +203,7 @@ class CommandDriver(Driver):
         self.undoes_wipes = entry.restore is not None
         check_templates(entry, node, wipes=wipes)
         for name, value in (("cluster", run.state.cluster), ("host", self.host)):
-            if any(f"{{{name}}}" in (getattr(entry, verb) or "") for verb in _EXAMPLES):
+            if _uses_placeholder(entry, name):
                 check_harmless(value, f"the {name}'s name", f"commands of node {node}")
 
     def check(self) -> None:

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from raftctl.errors import CtlError, ignoring
 from raftctl.local_cluster import Sandbox
-from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import START_STOP_S, Driver, WipeOrder, status_if_answering
 from raftctl.runbook.framework import Run
 
 T = TypeVar("T")
@@ -21,23 +21,26 @@ class HttpDriver(Driver):
     """Stops, wipes and starts the engine over the endpoint of the node. A request is repeated for `limit_s`."""
 
     def _stop(self) -> None:
-        self._until(self.run.session.engine.stop_raft, stopped=True)
+        self._send_and_await(self.run.session.engine.stop_raft, stopped=True)
 
     def _wipe(self, order: WipeOrder) -> str:
         wipe = partial(self.run.session.engine.wipe, self.node, cluster=self.run.state.cluster, reason=order.reason)
-        return self._answered(lambda: wipe(recover_until=order.recover_until, expect_run=order.engine_run)).retired_to
+        reply = self._repeat_until_answered(lambda: wipe(recover_until=order.recover_until, expect_run=order.engine_run))
+        return reply.retired_to
 
     def _restore(self, retired: str) -> None:
         name = Path(retired).name  # a node may report the directory's whole path
-        self._answered(lambda: self.run.session.engine.restore(self.node, cluster=self.run.state.cluster, retired=name))
+        self._repeat_until_answered(
+            lambda: self.run.session.engine.restore(self.node, cluster=self.run.state.cluster, retired=name)
+        )
 
     def start(self) -> None:
-        self._until(self.run.session.engine.start_raft, stopped=False)
+        self._send_and_await(self.run.session.engine.start_raft, stopped=False)
 
-    def _until(self, send: Callable[[int], object], *, stopped: bool) -> None:
+    def _send_and_await(self, send: Callable[[int], object], *, stopped: bool) -> None:
         """Send the request until it is answered, then wait for the effect.
 
-        If the request cannot reach the node or is not allowed, the step still succeeds if the effect is
+        If another node answers, or the request is forbidden, the step still succeeds if the effect is
         already there.
         """
 
@@ -47,14 +50,14 @@ class HttpDriver(Driver):
             return False
 
         try:
-            self._answered(lambda: send(self.node))
+            self._repeat_until_answered(lambda: send(self.node))
         except CtlError as error:
             if error.code not in {"other_node", "forbidden"} or not is_seen():
                 raise
         otherwise = f"the engine of node {self.node} did not {'stop' if stopped else 'start'} within {self.limit_s:g} s"
         self.run.wait(is_seen, self.limit_s, otherwise)
 
-    def _answered(self, ask: Callable[[], T]) -> T:
+    def _repeat_until_answered(self, ask: Callable[[], T]) -> T:
         """Repeat a request until it is answered.
 
         Raises:
@@ -68,13 +71,13 @@ class HttpDriver(Driver):
             try:
                 return ask()
             except CtlError as error:
-                if error.outcome_unknown or error.code == "unreachable":
-                    if not is_reported:
-                        is_reported = True
-                        self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
-                    was_reply_lost = was_reply_lost or error.outcome_unknown
-                    if again():
-                        continue
+                is_retryable = error.outcome_unknown or error.code == "unreachable"
+                if is_retryable and not is_reported:
+                    is_reported = True
+                    self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
+                was_reply_lost = was_reply_lost or error.outcome_unknown
+                if is_retryable and again():
+                    continue
                 if not was_reply_lost:
                     raise
                 message = f"a reply of node {self.node} was lost, and repeating the request failed: {error.message}"
@@ -104,6 +107,6 @@ class LocalDriver(Driver):
         while not self._is_up():
             self._sandbox.check_alive([self.node])
             if not again():
-                if was_running and status_if_up(self.run.client, self.node) is None:
+                if was_running and status_if_answering(self.run.client, self.node) is None:
                     raise self._sandbox.hung(self.node)
                 raise CtlError("not_observed", f"the process of node {self.node} was started, but does not answer")

@@ -38,8 +38,10 @@ START_STOP_S: Final = 30.0
 class WipeOrder(msgspec.Struct, frozen=True, kw_only=True, rename={"engine_run": "life"}):
     """The instruction to wipe a node.
 
-    `engine_run` is the run of the engine that was stopped before the barrier `recover_until`. The order
-    applies to no other run. In journals, that field is called `life`.
+    Attributes:
+        recover_until: The barrier, which was written after the node's engine was stopped.
+        engine_run: Identifies the start of the engine that was stopped. The order does not apply to an engine that
+            has started again since. Journals store this field as `life`.
     """
 
     recover_until: LogId
@@ -53,11 +55,11 @@ class Driver(abc.ABC):
     Attributes:
         limit_s: The time limit for a request, a command or a person, depending on the driver.
         undoes_wipes: Whether the driver can restore the old data.
-        names_retired: Whether a wipe, even a repeated wipe, returns where the old data is.
+        reports_retired_path: Whether a wipe, even a repeated wipe, returns where the old data is.
     """
 
     undoes_wipes = True
-    names_retired = True
+    reports_retired_path = True
 
     def __init__(self, run: Run, node: int, limit_s: float) -> None:
         self.run = run
@@ -101,11 +103,11 @@ class Driver(abc.ABC):
 
 def is_up(client: ClusterClient, node: int) -> bool:
     """Return whether the node answers, and reports that its engine runs."""
-    status = status_if_up(client, node)
+    status = status_if_answering(client, node)
     return status is not None and not status.stopped
 
 
-def status_if_up(client: ClusterClient, node: int) -> NodeStatus | None:
+def status_if_answering(client: ClusterClient, node: int) -> NodeStatus | None:
     """Return the status of the node, None if it does not answer."""
     with ignoring("unreachable", "node_not_found", "shutting_down"):
         return client.status(node)

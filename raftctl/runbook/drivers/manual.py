@@ -13,7 +13,7 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from raftctl.advice import NAME, Advice, Command, EngineCommand
-from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_answering
 from raftctl.runbook.framework import Run
 from raftctl.text import human_seconds
 
@@ -27,7 +27,7 @@ lost.
 class ManualDriver(Driver):
     """Asks a person, and waits up to `limit_s` for the effect."""
 
-    names_retired = False
+    reports_retired_path = False
 
     def __init__(self, run: Run, node: int, limit_s: float) -> None:
         super().__init__(run, node, limit_s)
@@ -42,7 +42,7 @@ class ManualDriver(Driver):
             return polls >= POLLS_UNTIL_DOWN
 
         # A process with a stopped engine still locks the directory.
-        is_gone = status_if_up(self.run.client, self.node) is None
+        is_gone = status_if_answering(self.run.client, self.node) is None
         self._ask(f"stop the process of node {self.node}", seen, "stop", is_done=is_gone)
 
     def _wipe(self, order: WipeOrder) -> str:
@@ -52,7 +52,7 @@ class ManualDriver(Driver):
 
         def seen() -> bool:
             """Return whether the node runs and recovers up to the barrier, or has booted again and recovers no more."""
-            status = status_if_up(self.run.client, self.node)
+            status = status_if_answering(self.run.client, self.node)
             if status is None or status.stopped:
                 return False
             recovering = status.recovering
@@ -65,7 +65,7 @@ class ManualDriver(Driver):
 
     def _restore(self, retired: str) -> None:
         def seen() -> bool:
-            status = status_if_up(self.run.client, self.node)
+            status = status_if_answering(self.run.client, self.node)
             return status is not None and (not status.stopped or status.cannot_start) and status.recovering is None
 
         name = PurePosixPath(retired).name

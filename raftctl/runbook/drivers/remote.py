@@ -29,8 +29,14 @@ _SSH_FAILED: Final = 255
 _MARK: Final = "raftctl-command-begins"
 _ESCAPES: Final = {ord(one): f"\\0{ord(one):03o}" for one in "\\\n!"}
 """The login shell may be tcsh or fish, in which single quotes do not protect these characters. `printf` restores them."""
-_UNESCAPE: Final = 'for word do word=$(printf %b. "$word"); shift; set -- "$@" "${word%.}"; done'
-"""Shell code that restores the characters of `_ESCAPES` in each argument. The dot protects trailing line ends."""
+_UNESCAPE: Final = (
+    "for word do "
+    'word=$(printf %b. "$word"); '  # the dot keeps `$(…)` from dropping trailing line ends
+    "shift; "  # drop the escaped word from the front of the arguments,
+    'set -- "$@" "${word%.}"; '  # and append the restored word, without the dot
+    "done"
+)
+"""Shell code that restores the characters of `_ESCAPES` in each argument."""
 _MARKED: Final = f'{_UNESCAPE}; echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
 """Shell code that prints the mark on both streams, and then runs its arguments as the command."""
 _LOGIN_TROUBLES: Final = {
@@ -81,17 +87,17 @@ def run_on(
         ["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *(word.translate(_ESCAPES) for word in words)]
     )
     where = f"{what} on {host}"
-    login = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
-    _banner, mark, stdout = login.stdout.partition(f"{_MARK}\n")
+    ssh_result = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
+    _banner, mark, stdout = ssh_result.stdout.partition(f"{_MARK}\n")
     if not mark:
-        raise _not_begun(host, where, login)
-    stderr = login.stderr.partition(f"{_MARK}\n")[2]
-    if login.status == _SSH_FAILED or login.status < 0:  # a negative status means that a signal ended ssh
+        raise _not_begun(host, where, ssh_result)
+    stderr = ssh_result.stderr.partition(f"{_MARK}\n")[2]
+    if ssh_result.status == _SSH_FAILED or ssh_result.status < 0:  # a negative status means that a signal ended ssh
         hint = "when the machine is reachable, repeat the command"
         raise CtlError("connection_lost", f"{where}: the connection was lost, so the outcome is unknown", hint=hint)
-    if check and login.status != 0:
-        raise CtlError("command_failed", f"{where} failed with exit status {login.status}{last_lines(stdout + stderr)}")
-    return Result(login.status, stdout, stderr)
+    if check and ssh_result.status != 0:
+        raise CtlError("command_failed", f"{where} failed with exit status {ssh_result.status}{last_lines(stdout + stderr)}")
+    return Result(ssh_result.status, stdout, stderr)
 
 
 def _run(words: list[str], where: str, stdin: bytes | Path, limit_s: float, poll: Poll | None) -> Result:
@@ -127,16 +133,16 @@ def _text(file: IO[bytes]) -> str:
     return file.read().decode("utf-8", "backslashreplace")
 
 
-def _not_begun(host: str, where: str, login: Result) -> CtlError:
+def _not_begun(host: str, where: str, ssh_result: Result) -> CtlError:
     """Return the error for a failure of ssh or sudo. Only their last line is quoted, because a banner may precede it."""
-    reason = printable(login.stderr.strip().rpartition("\n")[2]) or f"exit status {login.status}"
-    if login.status != _SSH_FAILED:
+    reason = printable(ssh_result.stderr.strip().rpartition("\n")[2]) or f"exit status {ssh_result.status}"
+    if ssh_result.status != _SSH_FAILED:
         remedy = "install sudo there, and add `USER ALL=(ALL) NOPASSWD: ALL` with visudo, so that this works"
         hint = Advice(remedy, OtherCommand("ssh", host, "sudo -n true"))
         return CtlError("login_failed", where, reasons=[f"sudo did not run the command: {reason}"], hint=hint)
     attempt = OtherCommand("ssh", host, "true")
     for pattern, (cause, remedy) in _LOGIN_TROUBLES.items():
-        if re.search(pattern, login.stderr):
+        if re.search(pattern, ssh_result.stderr):
             return CtlError("login_failed", where, reasons=[cause], hint=Advice(remedy, attempt))
     hint = Advice("check that the machine and its sshd run, and that ~/.ssh/config is right", attempt)
     return CtlError("unreachable", where, reasons=[f"ssh cannot connect: {reason.rpartition(': ')[2]}"], hint=hint)

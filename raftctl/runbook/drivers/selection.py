@@ -58,7 +58,7 @@ def _is_private_group(group: int) -> bool:
 
 
 def driver_name(session: Session, node: int, asked: str | None) -> str:
-    """Return the name of a node's driver.
+    """Return the name of a node's driver. For the driver `command`, also check its commands, and warn of doubtful ones.
 
     Raises:
         CtlError: `usage` if there is no such driver; `config` if other users could change the driver's
@@ -98,7 +98,8 @@ def check_driver(session: Session, node: int, name: str, *, wipes: bool = False)
     Raises:
         CtlError: `usage` if there is no such driver; `config` if the driver's settings are missing or wrong.
     """
-    if driver_name(session, node, name) == "command":
+    checked_name = driver_name(session, node, name)  # refuses an unknown driver
+    if checked_name == "command":
         for where, program in check_templates(session.settings.node(node), node, wipes=wipes).items():
             check_program(program, where)
     elif name == "local":

@@ -35,14 +35,39 @@ _LOGIN_S: Final = 10.0
 """The time that may pass until a command begins on the machine."""
 _NOT_INSTALLED = 97
 _OTHER_NODE = 98
-_IF_THIS_NODE: Final = rf"""
+
+_DEFINE_TEXT: Final = rf"text() {{ tr -d '\000' < {SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}"
+"""Defines `text`, which prints node.toml without the zero bytes of UTF-16 and without a byte order mark."""
+
+_KEY: Final = r"[\"']?$1[\"']?"
+"""Matches the key that is the argument of `setting`, with or without quotes."""
+_DOUBLE_QUOTED: Final = r"\"+([^\"]*)\""
+_SINGLE_QUOTED: Final = r"'+([^']*)'"
+_NUMBER: Final = r"([0-9]+)"
+_ASSIGNMENT: Final = rf"^\s*{_KEY}\s*=\s*({_DOUBLE_QUOTED}|{_SINGLE_QUOTED}|{_NUMBER}).*"
+"""Matches a line of node.toml. The value is in one of the groups 2 to 4, and the other two are empty."""
+_DEFINE_SETTING: Final = rf'setting() {{ text | LC_ALL=C sed -nE "s/{_ASSIGNMENT}/\2\3\4/p"; }}'
+"""Defines `setting PATTERN`, which prints the value of the key that matches the pattern."""
+
+_FIND_IDS: Final = """grep -Easo '"cluster_id": *"[0-9a-f]*"|"replaces"' "$(setting data.dir)/identity.json\""""
+"""Prints each cluster id in identity.json with its key, and the key `replaces`, one on each line."""
+_FIRST_VALUE: Final = """head -n 1 | cut -d '"' -f 4"""
+"""Prints the value in the first of these lines, which is empty for `replaces`.
+
+`replaces` has the ids of the clusters before a recovery or a restore. The node's own id stands before that key, so the
+node has none if `replaces` comes first.
+"""
+_IDS_AGREE: Final = '[ "${id:-$2}" = "${2:-$id}" ]'
+"""Tests that `$id` and `$2` are equal, or that one of them is empty. An empty side is replaced by the other side."""
+
+_IF_THIS_NODE: Final = f"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
-text() {{ tr -d '\000' < {SERVICE_CONFIG} | tr '\r' '\n' | LC_ALL=C sed '1s/^[^ -~]*//'; }}
-setting() {{ text | LC_ALL=C sed -nE "s/^\s*[\"']?$1[\"']?\s*=\s*(\"+([^\"]*)\"|'+([^']*)'|([0-9]+)).*/\2\3\4/p"; }}
-id=$(cd /etc/raft && grep -Easo '"cluster_id": *"[0-9a-f]*"|"replaces"' "$(setting data.dir)/identity.json" | head -n 1 | cut -d '"' -f 4)
+{_DEFINE_TEXT}
+{_DEFINE_SETTING}
+id=$(cd /etc/raft && {_FIND_IDS} | {_FIRST_VALUE})
 found="node $(setting node.id) of cluster $(setting cluster)"
 [ "$found" = "$1" ] || {{ echo "this machine has $found"; exit {_OTHER_NODE}; }}
-[ "${{id:-$2}}" = "${{2:-$id}}" ] || {{ echo "this machine has another cluster of that name"; exit {_OTHER_NODE}; }}
+{_IDS_AGREE} || {{ echo "this machine has another cluster of that name"; exit {_OTHER_NODE}; }}
 shift 2 && exec "$@"
 """
 """Runs the command in `$3` and the later arguments, but only on the machine of the intended node.
@@ -50,11 +75,7 @@ shift 2 && exec "$@"
 `$1` is the text "node N of cluster NAME", which must agree with the machine's node.toml. `$2` is the cluster id. It
 must agree with the id in identity.json, unless either of the two is empty.
 
-The script needs no Python, so that it can stop a node whose environment is broken. `text` prints node.toml without
-byte order marks and the zero bytes of UTF-16, and `setting` prints the value of the key that matches a pattern.
-
-In identity.json, `replaces` has the ids of the clusters before a recovery or a restore. The node's own id stands before
-that key, so `id` stays empty if `replaces` is found first.
+The script needs no Python, so that it can stop a node whose environment is broken.
 """
 
 

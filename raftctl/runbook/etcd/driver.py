@@ -4,8 +4,8 @@ static pod of this machine, or by asking a person.
 The driver's *verbs* are `check`, `stop`, `wipe`, `load`, `restore` and `start`. A *report* is what the commands of
 `check` and `stop` print about the member's machine (`machine_report.py`).
 
-A person has to act (`Machine.asks`) with the driver `manual`, and also for a static pod whose commands raftctl
-can only print (`Machine.is_typed`).
+A person has to act (`Machine.needs_person`) with the driver `manual`, and also for a static pod whose commands raftctl
+can only print (`Machine.has_typed_commands`).
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a member that answers with the wrong identity is stopped.
@@ -111,12 +111,12 @@ class MemberDriver:
         """
         machine = self.machine
         run = self._run
-        if not machine.is_typed or self._report is not None:
+        if not machine.has_typed_commands or self._report is not None:
             return
         path = runs_path() / f"{run.run_id}.{machine.node}.check"
         path.unlink(missing_ok=True)
         run.output.say(printable(f"please check {machine} with these commands, which change nothing"))
-        self._print("check", {}, f" > {for_shell(str(path))}")
+        self._print_command("check", {}, f" > {for_shell(str(path))}")
         output = self._wait_for_check_output(path)
         path.unlink()
         self._report = MachineReport(output, machine.node)
@@ -147,8 +147,9 @@ class MemberDriver:
         Args:
             is_first: This is the run's first stop of the member. With the driver `command`, a mistake in the
                 context may stop another member instead. So the first stop watches the other members, and starts
-                any that went down. After a later stop, such a start would not be safe. The other drivers need
-                no watch, because they identify the member before they act.
+                any that went down. A later stop does not, because by then the run may have wiped or replaced
+                data, so that a start is not safe. The other drivers need no watch, because they identify the
+                member before they act.
         """
         run = self._run
         machine = self.machine
@@ -157,25 +158,27 @@ class MemberDriver:
         request = f"stop the process of {machine}, and keep it stopped"
         if is_first and machine.driver == "command":
             with sparing_others(run, machine.node, partial(self._undo_wrong_stop, members)) as check_others:
-                self._stop(request, check_others, guarded=machine.asks)
+                self._stop(request, check_others, guarded=machine.needs_person)
         else:
-            self._stop(request, guarded=machine.asks)
+            self._stop(request, guarded=machine.needs_person)
 
-    def _undo_wrong_stop(self, members: Mapping[int, Member], node: int) -> None:
-        """Try to bring back another member that this member's `stop` has hit, by running the `start` of `node`.
+    def _undo_wrong_stop(self, members: Mapping[int, Member], whose_start: int) -> None:
+        """Try to bring back another member that this member's `stop` has hit.
 
-        If `node` is that other member, its own `start` is run. If `node` is this member, its `start` may reach the
-        same wrong machine as its `stop` did. That is not tried if the report shows the right machine.
+        `sparing_others` first tries the `start` of the member that went down, and then that of this member.
         """
-        machine = self.machine
         values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
-        if node != machine.node:
-            other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
-            self._run_verb(other, "start", values)
-            return
-        reaches_right_machine = self._report is not None and self._report.name == machine.place.name
-        if not reaches_right_machine:
-            self._run_verb(machine, "start", values)
+        if whose_start == self.machine.node:
+            self._start_where_stop_went(values)
+        else:
+            other = Machine(node=whose_start, driver="command", place=Place.of(members[whose_start]), process=None, pod=None)
+            self._run_command(other, "start", values)
+
+    def _start_where_stop_went(self, values: Mapping[str, str]) -> None:
+        """Run this member's `start`. If its `stop` reached the wrong machine, its `start` may too, and repair that."""
+        stop_reached_right_machine = self._report is not None and self._report.name == self.machine.place.name
+        if not stop_reached_right_machine:
+            self._run_command(self.machine, "start", values)
 
     def _stop(self, request: str, check_others: Callable[[], None] = lambda: None, *, guarded: bool) -> None:
         """Stop the member, and wait until it neither answers nor accepts connections.
@@ -189,7 +192,7 @@ class MemberDriver:
             return self._run.session.etcd.is_silent(place.client_url) and not accepts_connections(place.peer_url, CONNECT_S)
 
         self._ask_person(request)
-        self._do("stop", {})
+        self._do_verb("stop", {})
         check_others()
         self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN, guarded=guarded)
         self.has_stopped = True
@@ -247,35 +250,56 @@ class MemberDriver:
 
     def start_as_before(self, initial_cluster: str) -> None:
         """Undo a stop. The member may still be running, and may be unable to answer because there is no quorum."""
-        machine = self.machine
         self._ask_person(self._start_request)
-        if self._local is None:  # even if the member runs, because its manifest may have been moved away
-            self._do("start", {"initial_cluster": initial_cluster})
-        elif not machine.listens():
+        self._start_with_old_options(initial_cluster)
+        if not self.machine.needs_person:
+            self._until(self.machine.listens, self._start_request)
+        knows_earlier_commit_index = self._state.committed != 0
+        if knows_earlier_commit_index:
+            self._stop_if_stranger()
+
+    def _start_with_old_options(self, initial_cluster: str) -> None:
+        """Give the command that undoes a stop. Only a local process is left alone if it still runs."""
+        if self._local is None:
+            # A static pod needs the start even if it still runs, because its manifest may have been moved away.
+            self._do_verb("start", {"initial_cluster": initial_cluster})
+        elif not self.machine.listens():
             self._show(f"$ {self._local.start(initial_cluster, as_before=True)}")
-        if not machine.asks:
-            self._until(machine.listens, self._start_request)
-        if self._state.committed:
-            self.answers(machine.place.old_id)  # stops the member and raises if it has the wrong identity
+
+    def _stop_if_stranger(self) -> None:
+        """Stop the member and raise `needs_attention` if it answers with the wrong identity. Silence is accepted."""
+        self.answers(self.machine.place.old_id)
 
     @property
     def _start_request(self) -> str:
         return f"start the process of {self.machine} again, with its data"
 
     def join(self, new_id: str, limit: Limit) -> None:
-        """Start the empty member with the new member list, and wait until it answers; see `answers`."""
+        """Start the empty member with the new member list, and wait until it answers; see `answers`.
+
+        How the member gets that list depends on its driver:
+
+        - `manual`: A person is asked to start it with the printed options.
+        - `kubeadm`: `start` reads an edited manifest. For a pod on this machine, a new `check` reports the manifest.
+          For typed commands, `try_typed` has got that report.
+        - Otherwise the list is an argument of `start`.
+        """
         machine = self.machine
         initial_cluster = self._state.initial_cluster
         values = {"member_id": new_id}
         request = f"start node {machine.node} with an empty data directory"
+
+        def wait_for_answer() -> None:
+            self._until(lambda: self.answers(new_id), request, guarded=machine.has_typed_commands)
+
+        is_pod_on_this_machine = machine.pod is not None and not machine.has_typed_commands
         if machine.driver == "manual":
             self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
-        elif machine.pod is not None and not machine.is_typed:
-            self._do("check", values)  # its report has the present manifest
+        elif is_pod_on_this_machine:
+            self._do_verb("check", values)
         with self._joining_manifest(initial_cluster) as stdin:
-            self._do("start", values, stdin)
-            wait = partial(self._until, lambda: self.answers(new_id), request, guarded=machine.is_typed)
-            while_progressing(self._run, new_id, limit, wait)
+            self._do_verb("start", values, stdin)
+            while_progressing(self._run, new_id, limit, wait_for_answer)
 
     @contextlib.contextmanager
     def _joining_manifest(self, initial_cluster: str) -> Iterator[Path | None]:
@@ -294,7 +318,7 @@ class MemberDriver:
     def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
         """Carry out `verbs`, which are separated by spaces, or ask a person to carry them out.
 
-        Every verb except `start` checks the rules of the step first.
+        The rules of the step are checked first, unless `start` is the only verb.
 
         Args:
             request: What a person is asked to do.
@@ -304,20 +328,21 @@ class MemberDriver:
         Raises:
             CtlError: `command_failed` if a command fails; `refused` if a rule of the step does not hold.
         """
-        if verbs != "start":
+        only_starts = verbs == "start"
+        if not only_starts:
             self._run.guard()
         self._ask_person(request)
         for verb in verbs.split():
-            self._do(verb, {"retired": retired}, archive if verb == "load" else None)
+            self._do_verb(verb, {"retired": retired}, archive if verb == "load" else None)
 
-    def check_runs(self) -> None:
+    def check_still_running(self) -> None:
         """Check that a process which this driver has started is still running.
 
         Raises:
             CtlError: `command_failed` if the process has exited.
         """
         if self._local is not None:
-            self._local.check_runs()
+            self._local.check_still_running()
 
     def _until(self, holds: Callable[[], bool], request: str, *, polls: int = 1, guarded: bool = False) -> None:
         """Wait until `holds` is true in `polls` polls in a row. `request` says in the error what did not happen."""
@@ -327,7 +352,7 @@ class MemberDriver:
             in_a_row = in_a_row + 1 if holds() else 0
             if in_a_row >= polls:
                 return
-            self.check_runs()
+            self.check_still_running()
             if not again():
                 raise self._not_observed(request)
 
@@ -337,18 +362,18 @@ class MemberDriver:
         hint = Advice(_BY_HAND, log) if self.machine.driver == "manual" else log
         return CtlError("not_observed", message, hint=hint)
 
-    def _do(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
+    def _do_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         """Carry out one verb: print its command for a person, run its command, or act on a local process."""
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
-        if self.machine.asks:
+        if self.machine.needs_person:
             redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
-            self._print(verb, values, redirection)
+            self._print_command(verb, values, redirection)
         elif self._local is None or verb in {"load", "restore"}:  # for these two, a local member has a script too
-            self._run_verb(self.machine, verb, values, stdin)
+            self._run_command(self.machine, verb, values, stdin)
         else:
-            self._do_locally(self._local, verb, values["initial_cluster"])
+            self._act_on_process(self._local, verb, values["initial_cluster"])
 
-    def _do_locally(self, local: LocalMember, verb: str, initial_cluster: str) -> None:
+    def _act_on_process(self, local: LocalMember, verb: str, initial_cluster: str) -> None:
         """Carry out `stop`, `wipe` or `start` for a process of this machine."""
         if verb == "stop":
             local.stop()
@@ -357,7 +382,7 @@ class MemberDriver:
         elif not self.machine.listens():  # a killed run may have started the member already
             self._show(f"$ {local.start(initial_cluster)}")
 
-    def _run_verb(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
+    def _run_command(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
         run = self._run
         limit_s = time_limit_s(run.session.settings.node(machine.node))
         if verb == "stop" and self._limit_s:
@@ -366,7 +391,7 @@ class MemberDriver:
         if verb in {"check", "stop"} and REPORT_LINE.search(output):
             self._report = MachineReport(output, machine.node)
 
-    def _print(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
+    def _print_command(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
         """Print the command of a verb, if raftctl knows the command.
 
         Until the machine has sent a report, the scripts may be missing there, so the command that copies them
@@ -382,7 +407,7 @@ class MemberDriver:
 
     def _ask_person(self, request: str) -> None:
         """Print the request if a person operates this member."""
-        if self.machine.asks:
+        if self.machine.needs_person:
             self._run.output.say(printable(f"please {request}"))
 
     def _show(self, line: str) -> None:

@@ -35,14 +35,15 @@ class Etcdutl(msgspec.Struct, frozen=True):
     version: str
     bumps: bool
 
-    def revision_of(self, snapshot: Path, again: Poll = poll) -> int:
+    def revision_of(self, snapshot: Path, polling: Poll = poll) -> int:
         """Return the latest revision in a snapshot.
 
         Raises:
             CtlError: `damaged` if the snapshot cannot be read.
         """
         try:
-            found = re.search(r'"revision":(\d+)', _run(self.program, ["snapshot", "status", "-w", "json", snapshot], again))
+            status = _run(self.program, ["snapshot", "status", "-w", "json", snapshot], polling)
+            found = re.search(r'"revision":(\d+)', status)
         except CtlError as error:
             hint = Advice(
                 "use another snapshot", "for the details", OtherCommand("", self.program, "snapshot", "status", snapshot)
@@ -50,7 +51,7 @@ class Etcdutl(msgspec.Struct, frozen=True):
             raise CtlError("damaged", f"etcdutl cannot read {snapshot}", hint=hint) from error
         return int(found[1]) if found is not None else 0
 
-    def build(self, snapshot: Path, options: Sequence[str], archive: Path, again: Poll) -> None:
+    def build(self, snapshot: Path, options: Sequence[str], archive: Path, polling: Poll) -> None:
         """Write the directory `member` of one member as a tar file.
 
         Raises:
@@ -59,7 +60,7 @@ class Etcdutl(msgspec.Struct, frozen=True):
         """
         data = archive.with_suffix("")  # a temporary data directory next to the archive
         shutil.rmtree(data, ignore_errors=True)
-        _run(self.program, ["snapshot", "restore", snapshot, "--data-dir", data, *options], again)
+        _run(self.program, ["snapshot", "restore", snapshot, "--data-dir", data, *options], polling)
         with tarfile.open(archive, "w") as file:
             file.add(data / "member", "member")
         shutil.rmtree(data)
@@ -71,19 +72,24 @@ def find_etcdutl(named: Path | None) -> Etcdutl:
     Raises:
         CtlError: `config` if no such program is found.
     """
-    names = ["etcdutl", "etcdctl"] if named is None else [str(path_of(str(named), "--etcdutl", code="usage").absolute())]
+    if named is None:
+        names = ["etcdutl", "etcdctl"]
+    else:
+        path = path_of(str(named), "--etcdutl", code="usage")
+        names = [str(path.absolute())]
     for program in filter(None, map(shutil.which, names)):
         try:
             version = re.search(r"version: (\d+\.\d+\S*)", _run(program, ["version"]))
             options = _run(program, ["snapshot", "restore", "--help"])
         except CtlError:
             continue
-        if version is not None and "--initial-cluster-token" in options:
+        can_restore = "--initial-cluster-token" in options  # a real `snapshot restore` lists this option
+        if version is not None and can_restore:
             return Etcdutl(str(Path(program).absolute()), version[1], "--bump-revision" in options)
     what = "there is no etcdutl on PATH" if named is None else f"{names[0]} is not etcdutl"
     raise CtlError("config", f"a restore needs etcdutl on this machine, and {what}", hint=TO_GET_ETCDUTL)
 
 
-def _run(program: str, words: Sequence[str | Path], again: Poll = poll) -> str:
+def _run(program: str, words: Sequence[str | Path], polling: Poll = poll) -> str:
     """Run the program and return its output. The output is a log in JSON, which is shown only after a failure."""
-    return run_words([program, *map(str, words)], Path(program).name, _LIMIT_S, again, lambda _line: None)
+    return run_words([program, *map(str, words)], Path(program).name, _LIMIT_S, polling, lambda _line: None)

@@ -169,10 +169,10 @@ def _with_its_file(process: MemberProcess) -> MemberProcess:
         CtlError: `refused` if the file cannot be read, or if the member would start as a cluster of its own.
     """
     # While `file_options` is set, `option` does not look at the command line, which may name another file.
-    process = msgspec.structs.replace(process, file_options=None)
-    path = process.path("config-file")
+    without_file = msgspec.structs.replace(process, file_options=None)
+    path = without_file.path("config-file")
     if path is None:
-        return process
+        return without_file
     return msgspec.structs.replace(process, file_options=_options_in_file(path))
 
 
@@ -326,7 +326,8 @@ class LocalMember:
         Args:
             as_before: Whether the member gets the command line with which it ran before.
         """
-        words = self._process.before if as_before and self._process.before else self._process.words
+        previous_words = self._process.before
+        words = previous_words if as_before and previous_words else self._process.words
         process = joining(msgspec.structs.replace(self._process, words=words), initial_cluster)
         inherited = {name: value for name, value in without_secrets().items() if not name.startswith(("ETCD_", "RAFTCTL_"))}
         try:
@@ -345,7 +346,7 @@ class LocalMember:
             raise CtlError("command_failed", f"{process.words[0]} cannot be started: {error}") from error
         return shlex.join(process.words)
 
-    def check_runs(self) -> None:
+    def check_still_running(self) -> None:
         """Check that the started process is still running.
 
         Raises:

@@ -1,17 +1,14 @@
 """A member of etcd as its driver sees it: where the member runs, the command of each verb, and whether the commands work.
 
-The `check` of each shipped script requires the following:
+A *verb* is one thing that a driver does to a member: `check`, `stop`, `wipe`, `load`, `restore` or `start`.
+The drivers are:
 
-- all scripts: The machine has this member.
-- all scripts, for a rebuild or a restore: The directories are known and can be changed, and a `--wal-dir` is not a
-  mount point. The data disk has room for the database and 128 MB of log. A restore also needs `etcd-data.sh` and `tar`.
-- `kubeadm.sh`: No other file among the manifests defines the member, and the manifest has no
-  `--force-new-cluster`. The data is on a hostPath, because a stop deletes the pod. For a rebuild, the manifest is
-  this member's, and `--initial-cluster` can be set in it.
-- `systemd.sh`: The unit exists, and starts the member with its data. For a rebuild or a restore, the user of the
-  unit can write to the directories. For a rebuild, `initial-cluster` and its state can be set where they are written.
-- `docker.sh`: The daemon answers, and the container outlasts a stop or can be made again. For a rebuild or a
-  restore, `OPTIONS_FILE` is complete.
+- `ssh`: raftctl runs its shipped scripts on the member's machine.
+- `command`: raftctl runs the commands that the context names.
+- `local`: The member is a process of this machine, which raftctl stops and starts.
+- `kubeadm`: The member is a static pod. On this machine, raftctl runs `kubeadm.sh`. For another machine, it prints
+  the commands, and a person types them.
+- `manual`: raftctl asks a person to act.
 """
 
 from __future__ import annotations
@@ -109,14 +106,17 @@ class Machine(msgspec.Struct, frozen=True):
         return f"node {self.node} ({self.place.name})"
 
     @property
-    def is_typed(self) -> bool:
-        """Whether a person types the commands that raftctl prints for this member."""
+    def has_typed_commands(self) -> bool:
+        """Whether a person types the commands that raftctl prints, because the member is a pod on another machine.
+
+        A `StaticPod` has a `data_dir` only if it is on this machine.
+        """
         return self.pod is not None and self.pod.data_dir is None
 
     @property
-    def asks(self) -> bool:
-        """Whether a person has to act."""
-        return self.driver == "manual" or self.is_typed
+    def needs_person(self) -> bool:
+        """Whether raftctl asks a person to act, either in words (the driver `manual`) or with printed commands."""
+        return self.driver == "manual" or self.has_typed_commands
 
     @property
     def how_driven(self) -> str:
@@ -124,8 +124,15 @@ class Machine(msgspec.Struct, frozen=True):
         process_or_pod = self.process or self.pod
         if process_or_pod is not None and process_or_pod.data_dir is not None:
             return f"in {process_or_pod.data_dir}"
-        ways = {"command": "with the commands of the context", "kubeadm": "with commands that you run", "ssh": "over ssh"}
-        return ways.get(self.driver, "by hand")
+        match self.driver:
+            case "command":
+                return "with the commands of the context"
+            case "kubeadm":  # a pod without a `data_dir` is on another machine
+                return "with commands that you run"
+            case "ssh":
+                return "over ssh"
+            case _:
+                return "by hand"
 
     @property
     def host(self) -> str:
@@ -144,17 +151,24 @@ class Machine(msgspec.Struct, frozen=True):
         `load` and `restore`.
 
         Args:
-            values: The placeholders that the run knows.
+            values: The placeholders that the run knows. They include `member_id` only for a member that joins
+                under a new id, and therefore has no data yet.
             report: The latest report of the machine, if any.
         """
-        argument = values.get(_ARGUMENTS[verb], "") if verb in _ARGUMENTS else ""
+        argument = _argument_of(verb, values)
         if self.pod is not None:
             return self._words_for_pod(self.pod, verb, argument, report)
         if self.driver == "ssh":
-            is_joining = "member_id" in values  # only a member that joins has a new id
-            return self._words_for_ssh(session, verb, argument, is_joining=is_joining)
+            return self._words_for_ssh(session, verb, argument, has_data="member_id" not in values)
         if self.driver == "command":
             return self._words_from_context(session, verb, values)
+        return self._words_for_data_script(verb, argument)
+
+    def _words_for_data_script(self, verb: str, argument: str) -> list[str]:
+        """Return the call of `etcd-data.sh` for the drivers `local` and `manual`.
+
+        With `manual`, the directory is unknown, so a person fills in `DATA-DIR`. The script takes `-` for no argument.
+        """
         directories = self.process.directories if self.process else ["DATA-DIR"]
         return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
 
@@ -166,18 +180,18 @@ class Machine(msgspec.Struct, frozen=True):
     def _words_for_pod(self, pod: StaticPod, verb: str, argument: str, report: MachineReport | None) -> list[str]:
         if verb == "stop":
             argument = "--quiet"
-        if not self.is_typed:
+        if not self.has_typed_commands:
             return pod.words(verb, argument)
         reported = report.manifest if report is not None else None
         return pod.words(verb, argument, reported, self._member_variables())
 
-    def _words_for_ssh(self, session: Session, verb: str, argument: str, *, is_joining: bool) -> list[str]:
+    def _words_for_ssh(self, session: Session, verb: str, argument: str, *, has_data: bool) -> list[str]:
         """Return a command that needs no installed scripts: `ssh.sh` gets the other scripts as arguments."""
         scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
         main_script = scripts.pop("ssh.sh")
         names_and_texts = itertools.chain.from_iterable(scripts.items())
         variables = self._member_variables()
-        if not is_joining:
+        if has_data:
             variables.append("RAFTCTL_HAS_DATA=yes")
         variables += manifest_variables(manifest_of(session))
         return ["env", *variables, "sh", "-c", main_script, "sh", *names_and_texts, "--", verb, argument]
@@ -210,6 +224,14 @@ class Machine(msgspec.Struct, frozen=True):
         report.check(self.place.name, needs, finds_directories=self.pod is None, peer_url=self.place.peer_url)
 
 
+def _argument_of(verb: str, values: Mapping[str, str]) -> str:
+    """Return the argument that follows a verb, or "" if the verb takes none or its value is not known."""
+    placeholder = _ARGUMENTS.get(verb)
+    if placeholder is None:
+        return ""
+    return values.get(placeholder, "")
+
+
 def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place, *, wipes: bool = False) -> Machine:
     """Record what a driver must know about a member before the member is stopped, and return the member.
 
@@ -227,14 +249,28 @@ def locate(session: Session, state: DrivenState, node: int, driver: str, place: 
 
 
 def check_machines(session: Session, machines: Sequence[Machine]) -> dict[int, MachineReport | CtlError]:
-    """Run the command `check` on each machine that has this command, and return its report or its failure."""
+    """Run the command `check` on each machine that has this command, and return its report or its failure.
+
+    The `check` of each shipped script requires the following:
+
+    - all scripts: The machine has this member.
+    - all scripts, for a rebuild or a restore: The directories are known and can be changed, and a `--wal-dir` is not a
+      mount point. The data disk has room for the database and 128 MB of log. A restore also needs `etcd-data.sh` and `tar`.
+    - `kubeadm.sh`: No other file among the manifests defines the member, and the manifest has no
+      `--force-new-cluster`. The data is on a hostPath, because a stop deletes the pod. For a rebuild, the manifest is
+      this member's, and `--initial-cluster` can be set in it.
+    - `systemd.sh`: The unit exists, and starts the member with its data. For a rebuild or a restore, the user of the
+      unit can write to the directories. For a rebuild, `initial-cluster` and its state can be set where they are written.
+    - `docker.sh`: The daemon answers, and the container outlasts a stop or can be made again. For a rebuild or a
+      restore, `OPTIONS_FILE` is complete.
+    """
 
     def check(machine: Machine) -> MachineReport:
         words = machine.words(session, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
         return MachineReport(machine.run(words, "check", _CHECK_S, poll, lambda _line: None), machine.node)
 
     def has_check(machine: Machine) -> bool:
-        if machine.asks:
+        if machine.needs_person:
             return False
         if machine.driver == "command":
             return session.settings.node(machine.node).check is not None
@@ -275,8 +311,8 @@ def _failure_of(machine: Machine, report: MachineReport | CtlError | None, needs
 
 def _why_unchecked(machines: Sequence[Machine], checked: Container[int]) -> list[str]:
     """Return a phrase for each reason why the `check` of some machines was not run."""
-    by_hand = [one.node for one in machines if one.asks]
-    without_command = [one.node for one in machines if not one.asks and one.node not in checked]
+    by_hand = [one.node for one in machines if one.needs_person]
+    without_command = [one.node for one in machines if not one.needs_person and one.node not in checked]
     reasons = []
     if without_command:
         reasons.append(f"{node_list(without_command, 'has', 'have')} no `check` command in the context")

@@ -46,9 +46,17 @@ class Needs(msgspec.Struct, frozen=True):
     join_bytes: int = 0
 
     @property
+    def is_restore(self) -> bool:
+        return self.load_bytes is not None
+
+    @property
+    def is_rebuild(self) -> bool:
+        return self.wipes
+
+    @property
     def keeps_data(self) -> bool:
         """Whether the member is only restarted."""
-        return not self.wipes and self.load_bytes is None
+        return not self.is_rebuild and not self.is_restore
 
     @property
     def written_bytes(self) -> int:
@@ -59,7 +67,7 @@ class Needs(msgspec.Struct, frozen=True):
     def if_unreachable(self) -> Advice:
         """What to do about a command that fails on a machine."""
         repair = "repair that machine, or correct its driver in the context"
-        if self.load_bytes is None:
+        if not self.is_restore:
             return Advice(repair)
         return Advice(repair, "to restore without a machine that is off, name the other members with --member NAME")
 
@@ -119,10 +127,10 @@ class MachineReport:
         if needs.keeps_data and (why := self._values.get("cannot-restart")):
             hint = Advice("correct its directories", "if its data is lost", Command("rejoin-node", self._node))
             raise CtlError("refused", f"{name} cannot be restarted: {printable(why)}", hint=hint)
-        if needs.load_bytes is not None and (why := self._values.get("cannot-load")):
+        if needs.is_restore and (why := self._values.get("cannot-load")):
             hint = Advice("correct that on the machine", "to replace the data by hand instead, add --driver manual")
             raise CtlError("refused", f"{name} cannot load a snapshot: {printable(why)}", hint=hint)
-        if needs.wipes and (why := self._values.get("cannot-join")):
+        if needs.is_rebuild and (why := self._values.get("cannot-join")):
             hint = Advice("to stop, empty and start it by hand", Command("rejoin-node", self._node, driver="manual"))
             raise CtlError("refused", f"{name} could not join again: {printable(why)}", hint=hint)
         if needs.written_bytes and (why := self._values.get("cannot-write")):

@@ -83,11 +83,12 @@ def rules_before_removal(
 
 
 def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
-    """Return the node number of the member that `is_meant` selects in the last poll.
-
-    The result is 0 if there is no such member, so callers also use it to ask whether the member exists.
-    """
+    """Return the node number of the member that `is_meant` selects in the last poll, or 0 if there is none."""
     return next((node for node, member in run.session.etcd.listed_members().items() if is_meant(member)), 0)
+
+
+def _is_listed(run: Run, is_meant: Callable[[Member], bool]) -> bool:
+    return number_of(run, is_meant) != 0
 
 
 def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member], bool]) -> list[Finding]:
@@ -121,21 +122,21 @@ def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
             run.client.remove_member(node, expect=None, wait_s=0.0)
 
     def is_gone(observed: Observation) -> bool:
-        return observed.leader is not None and not number_of(run, is_meant)
+        return observed.leader is not None and not _is_listed(run, is_meant)
 
     reach(run, is_gone, act, f"the removal of {what} is not confirmed", within_s=_SETTLED_S, passing=_PASSING)
 
 
-def clear_alarms(run: Run, is_meant: Callable[[int, str], bool]) -> None:
-    """Clear some alarms. `is_meant` is as for `EtcdClient.clear_alarms_if`."""
-    retry_on_leader_change(run, lambda: run.session.etcd.clear_alarms_if(is_meant), within_s=_SETTLED_S, passing=_PASSING)
+def clear_alarms(run: Run, is_to_clear: Callable[[int, str], bool]) -> None:
+    """Clear some alarms. `is_to_clear` selects them, as for `EtcdClient.clear_alarms_if`."""
+    retry_on_leader_change(run, lambda: run.session.etcd.clear_alarms_if(is_to_clear), within_s=_SETTLED_S, passing=_PASSING)
 
 
 def remove_old(run: Run, state: ExchangeState) -> str:
     """Remove the old member and clear all alarms. etcd would otherwise keep the alarms, and refuse writes.
 
-    The alarm `corrupt` may name any member or no member, and the member with the different data is gone. etcd
-    raises `nospace` again by itself.
+    It is safe to clear all of them: the member with the different data is gone, whichever member the alarm
+    `corrupt` names, and etcd raises `nospace` again by itself.
     """
     if node := number_of(run, state.is_old):
         hand_over(run, node)
@@ -151,7 +152,7 @@ def add_new(run: Run, state: ExchangeState) -> str:
     client = run.session.etcd
 
     def is_added(observed: Observation) -> bool:
-        return observed.leader is not None and bool(number_of(run, state.has_url))
+        return observed.leader is not None and _is_listed(run, state.has_url)
 
     def add(_observed: Observation) -> None:
         client.add_urls(state.peer_urls or [state.peer_url], as_learner=state.as_learner)
@@ -159,7 +160,8 @@ def add_new(run: Run, state: ExchangeState) -> str:
     reach(run, is_added, add, f"the addition of {state.name} is not confirmed", within_s=_SETTLED_S, passing=_PASSING)
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
-    if member.name and "wipe" in run.progress.done:
+    has_started = bool(member.name)  # a member publishes its name when it starts
+    if has_started and "wipe" in run.progress.done:
         message = f"{member.name} was started as {member.id:x} outside this run, and then this run emptied its directory"
         raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
     if state.is_old(member):

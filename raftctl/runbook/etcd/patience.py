@@ -27,19 +27,20 @@ def while_progressing(run: Run, member_id: str, limit: Limit, wait: Callable[[],
         CtlError: The error of the last wait, which is `not_observed` if its time ran out.
     """
     headway = Headway()
-    _note_headway(run, member_id, headway)  # records the point at which the wait begins
+    _measure_progress(run, member_id, headway)  # records the point at which the wait begins
     while True:
         try:
             return wait()
         except CtlError as error:
-            if error.code != "not_observed" or limit.has_timeout:
+            operator_chose_limit = limit.has_timeout
+            if error.code != "not_observed" or operator_chose_limit:
                 raise
-            if not (_note_headway(run, member_id, headway) or _receives_snapshot(run, member_id)):
+            if not (_measure_progress(run, member_id, headway) or _receives_snapshot(run, member_id)):
                 raise
         run.note("the new member makes progress; still waiting")
 
 
-def _note_headway(run: Run, member_id: str, headway: Headway) -> bool:
+def _measure_progress(run: Run, member_id: str, headway: Headway) -> bool:
     """Record in `headway` how far the member is, and return whether it has come closer to the leader since the last call."""
     observed = run.client.observe()
     members = run.session.etcd.listed_members()

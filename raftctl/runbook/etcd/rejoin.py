@@ -82,7 +82,14 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
 
 
 class EtcdRejoin(Runbook):
-    """The runbook for one member."""
+    """The runbook for one member.
+
+    Who operates the member decides which step empties its directory:
+
+    - With a driver that raftctl runs, the step `wipe` does. After a failed start, the step `start` wipes again.
+    - With the driver `manual`, the step `wipe` asks a person to do it.
+    - If a person types commands that raftctl prints, the step `start` prints the wipe together with the start.
+    """
 
     name = "etcd-rejoin-node"
     rebuilds = True
@@ -270,7 +277,7 @@ class EtcdRejoin(Runbook):
 
     def _wipe(self, run: Run) -> str:
         driver = self._driver(run)
-        if driver.machine.is_typed:
+        if driver.machine.has_typed_commands:
             # raftctl cannot observe a wipe that a person types, so the wipe is printed together with the start.
             _wait_for_new_id(run)
             return "you empty the directory when you start the member"
@@ -287,26 +294,23 @@ class EtcdRejoin(Runbook):
         try:
             if not driver.answers(state.new_id):  # a resumed run may have started the member already
                 membership.await_listed(run, state, self.params.timeout_s)
-                self._make_ready(run)
+                self._stop_and_wipe_if_due(run)
                 driver.join(state.new_id, self.params)
         except CtlError as error:
             if _puts_wipe_in_doubt(error, driver.machine):
                 state.start_failed = True
-                state.retired = ""
+                state.retired = ""  # the next wipe needs a new name, or it would do nothing
                 run.save()
             raise
         return f"node {self.node} answers under its new id {state.new_id}"
 
-    def _make_ready(self, run: Run) -> None:
-        """Stop and wipe the member again if the earlier stop or wipe is in doubt.
-
-        Data that the member has received under its new id must be kept.
-        """
+    def _stop_and_wipe_if_due(self, run: Run) -> None:
+        """Do the stop and the wipe that are still due before the start. Data received under the new id is kept."""
         driver = self._driver(run)
-        if driver.machine.is_typed:
-            self._ask_to_stop_and_wipe(run, driver)
-        elif driver.machine.asks:
-            return  # with the driver `manual`, the step `wipe` has made the request
+        if driver.machine.has_typed_commands:
+            self._ask_to_stop_and_wipe(run, driver)  # the step `wipe` has left this to the start
+        elif driver.machine.driver == "manual":
+            return  # the step `wipe` has made the request
         elif self.state.start_failed:
             self._stop_and_wipe_again(run, driver)
         elif not driver.has_stopped and not driver.machine.listens():
@@ -317,7 +321,7 @@ class EtcdRejoin(Runbook):
         """Stop the member after a failed start, and wipe it if that is safe."""
         driver.stop()
         if self._may_wipe(run, driver):
-            driver.act("wipe", "")
+            driver.act("wipe", request="")  # raftctl runs this driver itself, so nobody is asked
         self.state.start_failed = False
         run.save()
 
@@ -334,20 +338,18 @@ class EtcdRejoin(Runbook):
             driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
 
     def _may_wipe(self, run: Run, driver: MemberDriver) -> bool:
-        """Return whether the new member certainly has no data that must be kept.
-
-        A member publishes its name when it first reaches a quorum, so a nameless member has received
-        nothing. But without a leader, it may have voted in an election. It is then wiped only if a person
-        types its commands and no start has failed yet.
-        """
+        """Return whether a wipe loses nothing that the member has received or promised under its new id."""
         state = self.state
         has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
-        is_nameless = bool(number_of(run, lambda member: state.is_new(member) and not member.name))
-        if not is_nameless:
+        # A member publishes its name when it first reaches a quorum, so a nameless member has received nothing.
+        is_listed_without_name = number_of(run, lambda member: state.is_new(member) and not member.name) != 0
+        if not is_listed_without_name:
             return False
         if has_leader:
             return True
-        return driver.machine.is_typed and not state.start_failed
+        # Without a leader, the member may have voted in an election. Only a typed wipe is safe then, and only until a
+        # start has failed: it is either the first wipe, or it repeats the name `state.retired` and does nothing.
+        return driver.machine.has_typed_commands and not state.start_failed
 
     def _catch_up(self, run: Run) -> str:
         _node, lag = membership.catch_up(run, self.state, self.params)
@@ -394,7 +396,7 @@ def _puts_wipe_in_doubt(error: CtlError, machine: Machine) -> bool:
         return True  # for example, the member has answered under its old id
     if error.code == "lock_lost":
         return False  # that says nothing about the member
-    return not machine.asks  # a person may simply not have started the member yet
+    return not machine.needs_person  # a person may simply not have started the member yet
 
 
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:

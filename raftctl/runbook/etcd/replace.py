@@ -68,9 +68,7 @@ class EtcdReplace(Runbook):
         findings = membership.rules_before_removal(session, observed, old, lock_holder)
         old_first = _must_leave_first(observed, old)
         old_member = session.etcd.listed_members().get(old)
-        # A new voter that has not started must not raise the quorum. So the new member joins as a voter only if it
-        # fills the place of a removed member among an odd number of voters.
-        joins_as_voter = old_first and len(observed.membership.voters) % 2 == 1
+        joins_as_voter = _may_join_as_voter(observed, old_first=old_first)
         state = EtcdReplaceState(
             cluster=observed.cluster,
             old_id=f"{old_member.id:x}" if old_member is not None else "",
@@ -102,7 +100,7 @@ class EtcdReplace(Runbook):
                 title=f"Add {state.name}",
                 do=lambda run: membership.add_new(run, state),
                 undo=lambda run: membership.remove(run, state.has_url, state.name),
-                undo_rules=lambda run, observed: rules_to_remove(run, observed, state.has_url),
+                undo_rules=lambda run, observed: rules_to_remove(run, observed, is_meant=state.has_url),
             ),
             Step(name="start", title=f"Start {state.name}", do=self._start),
             Step(name="catch-up", title=f"Wait until {state.name} has caught up", do=self._catch_up),
@@ -112,9 +110,11 @@ class EtcdReplace(Runbook):
 
     def _to_remove(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for the removal. A running member is removed only while its replacement is up."""
-        rules = rules_to_remove(run, observed, self.state.is_old)
         state = self.state
-        if rules and "catch-up" in run.progress.done:
+        rules = rules_to_remove(run, observed, is_meant=state.is_old)
+        if not rules:
+            return []  # the old member is removed already
+        if "catch-up" in run.progress.done:
             is_up = number_of(run, state.is_new) in observed.up_without(self.params.old)
             measured = f"{state.name} {'is up' if is_up else 'is unreachable, or is not a voter'}"
             rules.append(finding("new-member-up", is_up, measured, "the new member votes", hint=f"start {state.name}"))
@@ -134,9 +134,14 @@ class EtcdReplace(Runbook):
         run.output.say(f"waiting up to {human_seconds(limit_s)}")
         late = f"{state.name} was not started in time"
 
+        def is_started(_observed: Observation) -> bool:
+            return bool(number_of(run, state.has_started))
+
+        def leave_to_person(_observed: Observation) -> None:
+            """Do nothing, because a person starts the member."""
+
         def wait() -> Observation:
-            # A person starts the member, so there is nothing to do but wait.
-            return reach(run, lambda _: bool(number_of(run, state.has_started)), lambda _: None, late, within_s=limit_s)
+            return reach(run, is_started, leave_to_person, late, within_s=limit_s)
 
         while_progressing(run, state.new_id, self.params, wait)
         return f"{state.name} has started"
@@ -164,10 +169,21 @@ def _must_leave_first(observed: Observation, old: int) -> bool:
     return observed.status(old) is None or any(alarm.node == old or alarm.code == "corrupt" for alarm in alarms)
 
 
+def _may_join_as_voter(observed: Observation, *, old_first: bool) -> bool:
+    """Return whether the new member joins as a voter instead of a learner.
+
+    A voter counts toward the quorum before it has started, so its addition must not raise the quorum. After a removal
+    from 3 voters the quorum is 2, and it stays 2 when a voter is added. After a removal from 4 it is 2 too, but would
+    rise to 3. So the member joins as a voter only if it fills a place that was freed among an odd number of voters.
+    """
+    return old_first and len(observed.membership.voters) % 2 == 1
+
+
 def _new_member(observed: Observation, name: str, url: str, *, removed_first: Member | None) -> Finding:
     """Check that the name and the peer URL of the new member are unused.
 
-    A member that never started may pass its URL on, because it has no name, which `rejoin-node` would need.
+    To rebuild a member at the same URL, the operator normally uses `rejoin-node`. That command needs the member's
+    name, and a member that has never started has none. So here the new member may take the URL of such a member.
     """
     inherits_url = removed_first is not None and not removed_first.name and url in removed_first.peer_urls
     is_url_free = inherits_url or not has_peer_url(observed, url)

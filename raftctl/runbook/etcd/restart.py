@@ -7,6 +7,7 @@ at the first member that does not return. Source: etcd's upgrade guides (one mem
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
@@ -34,6 +35,9 @@ from raftctl.runbook.steps.node_outage import all_healthy, wait_until_healthy
 from raftctl.session import Session
 from raftctl.text import counted
 
+_ONLY_RESTART: Final = Needs()
+"""A restart neither wipes a member nor needs space on its disk."""
+
 
 class EtcdRestart(RollingRestart):
     """The steps of `RollingRestart`, with the rules and drivers of etcd."""
@@ -43,17 +47,17 @@ class EtcdRestart(RollingRestart):
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> RunProgress | None:
         """Take over from a run that left a member stopped. Return None if there is nothing to take over."""
-        kept = stopped_node_first(observed, progress, self.params.only)
-        if kept is None:
+        inherited = stopped_node_first(observed, progress, self.params.only)
+        if inherited is None:
             return None
-        state = state_of(kept.facts, EtcdRestartState)
+        state = state_of(inherited.facts, EtcdRestartState)
         for node in state.order:
             place = state.members.get(node)
             report = observed.report(node)
             if place is None or report is None or report.name != place.name:
                 return None  # the members or their numbers have changed
-            locate(session, state, node, self.params.drivers[node], place)
-        return msgspec.structs.replace(kept, facts=facts_of(state))
+            locate(session, state, node, self.params.drivers[node], place)  # records its pod or process in `state`
+        return msgspec.structs.replace(inherited, facts=facts_of(state))
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         order = self._order(observed)
@@ -64,19 +68,19 @@ class EtcdRestart(RollingRestart):
             state.initial_cluster = initial_cluster_of(session.etcd.listed_members().values())
             state.committed = index_of(observed.leader.committed)
             machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]
-            findings += drivers_work(machines, check_machines(session, machines), Needs())
+            findings += drivers_work(machines, check_machines(session, machines), _ONLY_RESTART)
         notes = ["after a failure or Ctrl-C, raftctl starts the stopped member and restarts no other"]
         return self._plan_of(observed, state, findings, notes)
 
     def _try_tools(self, run: Run, *, node: int) -> None:
         """Check the driver of a member, unless the run has a member stopped.
 
-        Another machine that has failed meanwhile must not keep a resumed run from starting the stopped
-        member.
+        A resumed run checks the drivers again. It skips that while a member is stopped, so that the failure of
+        another machine cannot prevent the member's start.
         """
         has_unfinished_restart = any(not _is_restarted(run, member) for member in self.state.stopping)
         if not has_unfinished_restart:
-            try_drivers(run, [self._member(run, node).machine], Needs())
+            try_drivers(run, [self._member(run, node).machine], _ONLY_RESTART)
 
     def _wait_until_safe_to_stop(self, run: Run, *, node: int) -> None:
         """Wait for a healthy cluster, unless this member's stop has begun: it may be down until the run starts it."""
@@ -96,7 +100,7 @@ class EtcdRestart(RollingRestart):
                 hand_over(run, node)
             state.stopping[node] = True
             run.save()
-            driver.stop(is_first=True)
+            driver.stop(is_first=True)  # a first stop also watches that no other member goes down
             state.stopped[node] = True
             run.save()
         driver.start()
@@ -109,14 +113,15 @@ class EtcdRestart(RollingRestart):
         state = self.state
         # A member that listens is back only if its stop was observed. Otherwise it may be the old process, about to end.
         is_back = _is_restarted(run, node) or (node in state.stopped and driver.machine.listens())
-        if node in state.strangers:
+        has_wrong_identity = node in state.strangers
+        if has_wrong_identity:
             run.output.warn(f"node {node} stays stopped; to rebuild it", Command("rejoin-node", node))
         elif node in state.stopping and not is_back:
             driver.start_as_before(state.initial_cluster)
 
     def _member(self, run: Run, node: int) -> MemberDriver:
         machine = Machine.of(self.state, node, self.params.drivers[node], self.state.members[node])
-        return MemberDriver(run, self.state, machine, self.params.timeout_s, Needs())
+        return MemberDriver(run, self.state, machine, self.params.timeout_s, _ONLY_RESTART)
 
 
 def _is_restarted(run: Run, node: int) -> bool:

@@ -5,17 +5,18 @@ etcdutl. The revision goes up and is marked as compacted: a client that watches 
 is renamed, and is put back if the run is undone. An undo is possible until a majority of the restored members
 runs.
 
-Machines that were off may return at any time, and their old cluster may then acknowledge writes. So no member
-is loaded, and no `load` is printed, once a member has answered for any cluster other than the new cluster.
+A member is *driven* if raftctl stops and starts it without a person. For any other member, raftctl prints the
+commands that a person must run. A *sighting* is a note that a URL has answered for a cluster id. While a restore is
+unfinished, every command on this machine records its sightings (`client/etcd/sightings.py`). A *stranger* is a
+member that the run has started, and has stopped again because it answered for the wrong cluster.
+
+Machines that were off may return at any time, and their old cluster may then acknowledge writes. So once a member
+has answered for any cluster other than the new one, the run neither loads a member nor tells a person to load one.
 
 Members that are already down are stopped first, so a machine that is off ends the run before a working member
-is stopped. If the cluster had no quorum at the plan, `quorum-lost` and `snapshot-latest` are checked before each
-stop. The rules remember what any command with the same state directory has seen of the old cluster, and
-`snapshot-latest` also needs the same context.
-
-A *sighting* is a note that a URL has answered for a cluster id. While a restore is unfinished, every command on
-this machine records its sightings (`client/etcd/sightings.py`). A member is *driven* if raftctl stops and starts it
-without a person.
+is stopped. If the old cluster had no quorum at the plan, it may regain one. So before each stop, the run checks
+that the quorum is still lost, and that no write is newer than the plan and the saved snapshot know of. The second
+check uses the highest revision that any command with the same state directory and context has recorded.
 
 Source: etcd's guide to disaster recovery.
 """
@@ -89,6 +90,24 @@ class _ChangedByHand(NamedTuple):
     stopped: list[int]
 
 
+class _UndoPlan(NamedTuple):
+    """What an undo has to do with which members.
+
+    Attributes:
+        driven_stopped: The driven members that the run has stopped, and that no earlier attempt has put back.
+        driven_to_restore: Those of them that may have the new data.
+        by_hand_to_restore: The other members that may have the new data.
+        to_start: The stopped members that ran at the plan, or have returned since.
+        left_to_person: The members for which a person has to finish the undo.
+    """
+
+    driven_stopped: list[int]
+    driven_to_restore: list[int]
+    by_hand_to_restore: list[int]
+    to_start: list[int]
+    left_to_person: set[int]
+
+
 class EtcdRestore(Runbook):
     """The runbook for all members."""
 
@@ -100,7 +119,7 @@ class EtcdRestore(Runbook):
         self.params: EtcdRestoreParams = params
         self._nodes = sorted(params.members)
         self._drivers: dict[int, MemberDriver] = {}
-        self._is_undoing = False
+        self._has_begun_to_put_back = False
         self._loaded: set[int] = set()
         """The members that this process has loaded."""
 
@@ -152,15 +171,14 @@ class EtcdRestore(Runbook):
     def _check_old_cluster_stopped(self, run: Run) -> None:
         """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep."""
         if self._successor(run) is None:
-            self._survey_members(run)  # raises if the old cluster is back
+            self._check_members(run)
 
     def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
         state = self.state
-        rules = [self._is_latest(run), left_out_stopped(listening(self.params.given_up))]
+        rules = [self._latest_restore_rule(run), left_out_stopped(listening(self.params.given_up))]
         has_regained_quorum = observed.quorum.reached and not state.had_quorum
-        is_from_survivor = self.params.file is None
-        if observed.statuses and (is_from_survivor or has_regained_quorum):
+        if observed.statuses and (self.params.is_from_survivor or has_regained_quorum):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.
         if not state.had_quorum and state.known_revision is not None:
@@ -170,20 +188,18 @@ class EtcdRestore(Runbook):
 
     def _rules_to_load(self, run: Run, _observed: Observation) -> list[Finding]:
         returned = self._returned(run, self._clusters(run))
-        return [self._is_latest(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
+        return [self._latest_restore_rule(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
 
     def _rules_to_prove(self, run: Run, _observed: Observation) -> list[Finding]:
-        return [self._is_latest(run)]
+        return [self._latest_restore_rule(run)]
 
     def _rules_to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
-        """Return the rule that stops an undo if the new cluster forms meanwhile. `why_no_undo` decides
-        whether an undo begins.
-        """
-        serves = self._is_undoing and self._cluster_id in self._clusters(run).values()
-        wanted = "the restored cluster has not formed"
-        return [finding("not-serving", not serves, "the restored cluster answers" if serves else wanted, wanted)]
+        """Return the rule that stops an undo if the new cluster forms while the members are being put back."""
+        if not self._has_begun_to_put_back:
+            return [_not_serving(has_formed=False)]  # whether an undo may begin is for `why_no_undo` to decide
+        return [_not_serving(has_formed=self._cluster_id in self._clusters(run).values())]
 
-    def _is_latest(self, run: Run) -> Finding:
+    def _latest_restore_rule(self, run: Run) -> Finding:
         successor = self._successor(run)
         measured = f"{successor} has replaced this restore" if successor else "no later restore is known"
         hint = Advice("to close this run and leave the members as they are", Command("runs abort", run.run_id))
@@ -210,13 +226,13 @@ class EtcdRestore(Runbook):
 
         A restore from another machine has no journal here, so it shows only in this way.
         """
-        old_and_new = {self.state.old_id, self._cluster_id}
-        strangers = self.state.strangers
-        members_by_cluster = Counter(
-            cluster for node, cluster in self._sighted(run) if cluster not in old_and_new and node not in strangers
-        )
+        sighted = self._sighted(run)
         if not self.state.old_id:
             return None  # any other cluster may be the old one
+        old_and_new = {self.state.old_id, self._cluster_id}
+        members_by_cluster = Counter(
+            cluster for node, cluster in sighted if cluster not in old_and_new and node not in self.state.strangers
+        )
         for cluster, count in members_by_cluster.items():
             if count >= majority(len(self._nodes)):
                 return cluster
@@ -227,14 +243,14 @@ class EtcdRestore(Runbook):
     def _save(self, run: Run) -> str:
         best = best_copy(run.client.observe(full_timeout_for=ALL_NODES))
         if best is None or best.etcd is None:
-            if self.params.file is None:
+            if self.params.is_from_survivor:
                 raise CtlError("unreachable", "the survivor no longer answers", hint=see("doctor"))
             return "no snapshot was saved, because no member answers"
         path = runs_path() / f"{run.run_id}.db"
         try:
             size, _sha256 = save(run.session.etcd.snapshot_pieces(best.node_id), path)
         except CtlError as error:
-            if self.params.file is None:
+            if self.params.is_from_survivor:
                 error.add_hint(FROM_A_DATABASE)
                 raise
             return f"no snapshot could be saved, so the old data is only in the data directories: {error.message}"
@@ -295,14 +311,20 @@ class EtcdRestore(Runbook):
         self._stop_driven(run, driven_and_down)
         self._stop_by_hand(run, by_hand)
         self._stop_driven(run, driven_and_running)
-        for _ in range(POLLS_UNTIL_DOWN):
-            self._await(run, "stopped", driven, lambda: [*listening(members)])
+        self._await_all_down(run, driven)
 
         run.session.etcd.log_out()
-        # Until now, the old cluster was expected to answer. So drop those sightings, and begin to record anew.
-        sightings.forget(run.run_id)
-        sightings.seen(run.run_id)
+        _record_sightings_anew(run)  # until now, the old cluster was expected to answer
         return "all members are stopped"
+
+    def _await_all_down(self, run: Run, driven: list[int]) -> None:
+        """Wait until no member listens. One such poll is not enough, so the wait is repeated.
+
+        Only `driven` is passed to the wait, because a person has stopped the other members already, and need
+        not be told again that the run waits.
+        """
+        for _ in range(POLLS_UNTIL_DOWN):
+            self._await(run, "stopped", driven, lambda: [*listening(self.params.members)])
 
     def _stop_driven(self, run: Run, nodes: Iterable[int]) -> None:
         for node in nodes:
@@ -325,7 +347,10 @@ class EtcdRestore(Runbook):
 
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
-        waiting = self._survey_members(run) if self.state.serves else self._nodes
+        if self.state.serves:
+            waiting = self._not_in_new_cluster(self._check_members(run))
+        else:
+            waiting = self._nodes
         driven = self._driven(run)
         for node in driven:
             if node in waiting:
@@ -346,7 +371,7 @@ class EtcdRestore(Runbook):
         self._loaded.add(node)
 
     def _start(self, run: Run) -> str:
-        waiting = self._survey_members(run)
+        waiting = self._not_in_new_cluster(self._check_members(run))
         driven = self._driven(run)
         self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
         to_start = [node for node in waiting if node in driven]
@@ -358,7 +383,11 @@ class EtcdRestore(Runbook):
             self._act(run, node, "start")
         for node in by_hand:
             self._act(run, node, "stop load start", "stop it, load its data, and start it")
-        self._await(run, "running with the new data", waiting, lambda: self._survey_members(run, started=to_start))
+
+        def still_waiting() -> list[int]:
+            return self._not_in_new_cluster(self._check_members(run, started=to_start))
+
+        self._await(run, "running with the new data", waiting, still_waiting)
         return f"all members belong to the new cluster {self._cluster_id}"
 
     def _prove(self, run: Run) -> str:
@@ -392,11 +421,11 @@ class EtcdRestore(Runbook):
         return "load" in progress.begun
 
     def why_final(self, run: Run) -> str:
-        serves = self.state.serves or any(cluster == self._cluster_id for _node, cluster in self._sighted(run))
-        if not serves or not run.has_begun("start"):
-            return ""
-        is_replaced = self._successor(run) is not None
-        return "" if is_replaced else _SERVES
+        """Like `why_no_undo`, but from the records alone, without asking a member. An empty string means no reason."""
+        has_served = self.state.serves or any(cluster == self._cluster_id for _node, cluster in self._sighted(run))
+        if has_served and run.has_begun("start") and self._successor(run) is None:
+            return _SERVES
+        return ""
 
     def why_no_undo(self, run: Run) -> str | None:
         """Return a reason if any member has answered for the restored cluster.
@@ -437,28 +466,36 @@ class EtcdRestore(Runbook):
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
-        self._is_undoing = True
-        # The members to start in the end: those that ran at the plan, and those that have returned since.
-        ran = {*state.running, *self._returned(run, answering)}
-
-        # The driven members that the run has stopped, and that no earlier attempt of this undo has put back.
-        stopped = [node for node in driven if node in state.stopping and node not in state.back]
-        loaded = stopped if run.has_begun("load") else []
-        by_hand = self._changed_by_hand(run, answering)
-        to_start = [node for node in (*stopped, *by_hand.stopped) if node in ran]
-
-        old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
-        phases = [
-            _Phase(loaded, lambda node: self._driver(run, node).stop()),
-            _Phase(loaded, lambda node: self._act(run, node, "restore")),
-            _Phase(by_hand.loaded, lambda node: self._act(run, node, "stop restore", "stop it, and put its old data back")),
-            _Phase(to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster)),
-        ]
-        failed = self._undo_in_phases(run, phases)
-        state.back = [*state.back, *(node for node in stopped if node not in failed)]
+        self._has_begun_to_put_back = True
+        plan = self._undo_plan(run, driven, answering)
+        failed = self._undo_in_phases(run, self._phases_of(run, plan))
+        state.back = [*state.back, *(node for node in plan.driven_stopped if node not in failed)]
         run.save()
-        to_start_by_hand = ran.intersection(by_hand.stopped)
-        self._report_put_back(run, failed, left_to_person={*by_hand.loaded, *to_start_by_hand})
+        self._report_put_back(run, failed, left_to_person=plan.left_to_person)
+
+    def _undo_plan(self, run: Run, driven: Sequence[int], answering: Mapping[int, str]) -> _UndoPlan:
+        state = self.state
+        should_run = {*state.running, *self._returned(run, answering)}
+        driven_stopped = [node for node in driven if node in state.stopping and node not in state.back]
+        by_hand = self._changed_by_hand(run, answering)
+        return _UndoPlan(
+            driven_stopped=driven_stopped,
+            driven_to_restore=driven_stopped if run.has_begun("load") else [],
+            by_hand_to_restore=by_hand.loaded,
+            to_start=[node for node in (*driven_stopped, *by_hand.stopped) if node in should_run],
+            left_to_person={*by_hand.loaded, *should_run.intersection(by_hand.stopped)},
+        )
+
+    def _phases_of(self, run: Run, plan: _UndoPlan) -> list[_Phase]:
+        old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
+        request = "stop it, and put its old data back"
+        return [
+            # The run may have started these members again, with the new data.
+            _Phase(plan.driven_to_restore, lambda node: self._driver(run, node).stop()),
+            _Phase(plan.driven_to_restore, lambda node: self._act(run, node, "restore")),
+            _Phase(plan.by_hand_to_restore, lambda node: self._act(run, node, "stop restore", request)),
+            _Phase(plan.to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster)),
+        ]
 
     def _changed_by_hand(self, run: Run, answering: Collection[int]) -> _ChangedByHand:
         driven = self._driven(run)
@@ -527,7 +564,7 @@ class EtcdRestore(Runbook):
 
     def _driven(self, run: Run) -> list[int]:
         """Return the members that need no person."""
-        return [node for node in self._nodes if not self._driver(run, node).machine.asks]
+        return [node for node in self._nodes if not self._driver(run, node).machine.needs_person]
 
     def _await(
         self, run: Run, goal: str, nodes: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
@@ -601,8 +638,10 @@ class EtcdRestore(Runbook):
             run.save()
             self._switch_to_new_cluster(run)
 
-    def _survey_members(self, run: Run, started: Sequence[int] = ()) -> list[int]:
-        """Ask all members, record what their answers show, and return those that do not answer for the new cluster.
+    def _check_members(self, run: Run, started: Sequence[int] = ()) -> dict[int, str]:
+        """Check that no member answers for the old cluster, and return the id of the cluster for which each answers.
+
+        The first answer for the new cluster is recorded, and switches the context to that cluster.
 
         Args:
             started: The members that this process has started with the new data.
@@ -613,12 +652,19 @@ class EtcdRestore(Runbook):
         """
         clusters = self._clusters(run)
         self._note_serving(run, clusters)
+        self._check_started_members(run, clusters, started)
+        self._refuse_if_old_cluster_is_back(run, clusters)
+        return clusters
+
+    def _check_started_members(self, run: Run, clusters: Mapping[int, str], started: Sequence[int]) -> None:
+        """Fail if a started member has exited. Stop a member that answers for another cluster, and fail too."""
         for node in started:
             driver = self._driver(run, node)
-            driver.check_runs()
+            driver.check_still_running()
             if node in clusters and clusters[node] != self._cluster_id:
                 driver.stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
-        self._refuse_if_old_cluster_is_back(run, clusters)
+
+    def _not_in_new_cluster(self, clusters: Mapping[int, str]) -> list[int]:
         return [node for node in self._nodes if clusters.get(node) != self._cluster_id]
 
     def _refuse_if_old_cluster_is_back(self, run: Run, clusters: Mapping[int, str]) -> None:
@@ -642,7 +688,7 @@ class EtcdRestore(Runbook):
             "nodes": self._nodes,
             "revision": state.revision_now,
             "bumped": self.params.etcdutl.bumps,
-            "left_out": sorted(self.params.given_up),
+            "left_out": sorted(self.params.given_up),  # includes the members that have moved to other addresses
         }
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
@@ -663,6 +709,11 @@ class EtcdRestore(Runbook):
             lines.append(f"  warning:   {never_start(data['left_out'])}")
         lines.append(Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))))
         return lines
+
+
+def _not_serving(*, has_formed: bool) -> Finding:
+    wanted = "the restored cluster has not formed"
+    return finding("not-serving", not has_formed, "the restored cluster answers" if has_formed else wanted, wanted)
 
 
 def _archives(run: Run) -> Path:
@@ -702,6 +753,11 @@ def _explaining_old_passwords(run: Run) -> Iterator[None]:
             Command("runs resume", run.run_id),
         )
         raise CtlError(AWAITS_OPERATOR, error.message, hint=Advice(hint, error.hint)) from error
+
+
+def _record_sightings_anew(run: Run) -> None:
+    sightings.forget(run.run_id)
+    sightings.seen(run.run_id)  # the first call starts the recording
 
 
 def _clean_up(run: Run) -> None:

@@ -57,8 +57,11 @@ class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         file: The snapshot, or None to restore the data of a survivor.
+        members: The members of the new cluster, with their new URLs.
+        left_out: The members of the old cluster that are not restored.
         before: The restored members whose URLs change, with their old URLs.
-        own_urls: The URLs that are known to belong to this cluster, if only the file names the members.
+        own_urls: The URLs that are known to belong to this cluster. They are set only if the list of members
+            comes from the snapshot instead of the cluster.
         quota_bytes: The smallest quota of a member; 0 if none is known.
     """
 
@@ -72,6 +75,11 @@ class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
     before: dict[int, Member] = {}
     own_urls: list[str] | None = None
     quota_bytes: int = 0
+
+    @property
+    def is_from_survivor(self) -> bool:
+        """Whether the data comes from a member that has survived, instead of a snapshot file."""
+        return self.file is None
 
     @property
     def given_up(self) -> dict[int, Member]:
@@ -97,10 +105,12 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         retired: The name that the old data gets.
         load_bytes: The space that the new data takes on each member.
         backup: The snapshot of the old cluster, at `saved_revision`.
+        snapshot: The snapshot from which the new data was made, at `snapshot_revision`.
         stopping: The members whose driver was told to stop them.
         returned: The members that have answered for the old cluster after the stop.
         serves: Whether a member has answered for the new cluster.
         back: The members that an undo has put back.
+        revision_now: The lowest revision that a member of the new cluster has reported in the last step.
     """
 
     revision: int = 0
@@ -218,7 +228,7 @@ def _first_state(
         had_quorum=observed.quorum.reached,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
-        load_bytes=_database_bytes(params, observed) + 2 * LOG_BYTES,
+        load_bytes=_database_bytes(params, observed) + 2 * LOG_BYTES,  # a running member keeps a second log file ready
     )
 
 

@@ -6,8 +6,8 @@ the member of this machine, and prints the script's commands for the other membe
 raftctl reads the manifest as YAML. It finds etcd's options in `command`, in `args` and in `ETCD_*`
 variables. An option may be quoted, and its name and value may be one word or two. Only a rebuild
 changes the manifest. raftctl then sets `--initial-cluster` and `--initial-cluster-state`, keeps the
-comments, and reads the result back. Without that manifest on its standard input, `start` refuses a
-member that has no data.
+comments, and reads the result back. Without that manifest on its standard input, `kubeadm.sh start`
+refuses a member that has no data.
 
 If raftctl does not pass the data directories to the script, `kubeadm.sh` looks them up itself, but it
 understands only the layout that kubeadm writes. If the script and raftctl find different directories,
@@ -56,7 +56,8 @@ class StaticPod(msgspec.Struct, frozen=True):
             variables.append(f"DATA_DIR={data}")
         if wal:
             variables.append(f"WAL_DIR={wal}")
-        script = KUBEADM_SCRIPT.name if self.data_dir is None else str(KUBEADM_SCRIPT)
+        is_remote = self.data_dir is None  # there the script lies in the home directory (see `copy_command`)
+        script = KUBEADM_SCRIPT.name if is_remote else str(KUBEADM_SCRIPT)
         command = ["sh", script, verb]
         if argument:
             command.append(argument)
@@ -99,10 +100,11 @@ def is_pod_of(manifest: Manifest, name: str, peer_url: str, client_url: str = ""
     options = manifest.options
     if options.get("name") != name:
         return False
-    peer_urls = options.get("initial-advertise-peer-urls", peer_url).split(",")
-    # The default is not "", because that would match an omitted `client_url`.
-    client_urls = options.get("advertise-client-urls", "-").split(",")
-    return peer_url in peer_urls or client_url in client_urls
+    peer_urls = options.get("initial-advertise-peer-urls", peer_url)  # without the option, the member's URL matches
+    if peer_url in peer_urls.split(","):
+        return True
+    client_urls = options.get("advertise-client-urls")
+    return client_urls is not None and client_url in client_urls.split(",")
 
 
 def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> StaticPod:

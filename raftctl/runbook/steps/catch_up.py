@@ -1,7 +1,7 @@
 """Waits until a wiped node has caught up: shows progress, and detects a stall.
 
 A leader fences a node that comes back with less data than it has acknowledged, unless the leader has granted that
-node the *permission* to rejoin (`allow_revert`). The permission exists only in that leader's memory, so it is
+node the *permission* to rejoin (`grant_permission`). The permission exists only in that leader's memory, so it is
 granted again after a change of leader.
 
 Source: docs/rejoin.md.
@@ -22,7 +22,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
-from raftctl.runbook.steps.leadership import allow_revert
+from raftctl.runbook.steps.leadership import grant_permission
 from raftctl.text import human_seconds
 from raftctl.views.catch_up import show_catch_up
 
@@ -67,8 +67,8 @@ class Watch:
     def __init__(self, limit: Limit) -> None:
         self._limit = limit
         self.begun = time.monotonic()
-        self.moved_at = self.begun
-        self._gained_at = self.begun
+        self._last_activity_at = self.begun
+        self._came_closer_at = self.begun
         self._headway = Headway()
         self.progress: tuple[int, ...] = ()
         self.snapshot_bytes = 0
@@ -81,9 +81,9 @@ class Watch:
         progress = (*observed.progress(node), *more)
         if progress != self.progress:
             self.progress = progress
-            self.moved_at = time.monotonic()
+            self._last_activity_at = time.monotonic()
         if self._headway.note(observed, node):
-            self._gained_at = time.monotonic()
+            self._came_closer_at = time.monotonic()
 
     def result(self, replication: Replication | None, until: LogId) -> CatchUp:
         lag = replication.lag if replication is not None else 0
@@ -93,7 +93,7 @@ class Watch:
     @property
     def still_s(self) -> float:
         """The time since the node last made any progress."""
-        return time.monotonic() - self.moved_at
+        return time.monotonic() - self._last_activity_at
 
     @property
     def waited_s(self) -> float:
@@ -106,7 +106,7 @@ class Watch:
             return f"no progress for {human_seconds(self.still_s)}"
         if self._limit.has_timeout and self.waited_s >= limit_s:
             return f"not done after {human_seconds(self.waited_s)}, and --timeout allows {human_seconds(limit_s)}"
-        if time.monotonic() - self._gained_at >= limit_s:
+        if time.monotonic() - self._came_closer_at >= limit_s:
             return f"it receives data, but has come no closer to the leader for {human_seconds(limit_s)}"
         return ""
 
@@ -115,13 +115,14 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
     """Return when the node has recovered, and holds `until` and the entries after it.
 
     A new leader fences the node, because the permission belonged to the previous leader. The permission is
-    then granted again. The acknowledgements of the old data are protected by the barrier, under every leader.
+    then granted again, which is safe under any leader. Before the wipe, enough other voters stored a new entry,
+    the *barrier*, and with it every entry that this node had acknowledged.
 
     Raises:
         CtlError: `needs_attention` if the node failed, is stuck, or did not finish in time.
     """
     watch = Watch(limit)
-    again = run.poll(math.inf, every_s=_POLL_EVERY_S)
+    pause = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
         while not _is_done(observed := run.client.observe(full_timeout_for=[target]), target, until):
             _check_node(observed, target, incarnation)
@@ -131,7 +132,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
             watch.note(observed, target)
             show_catch_up(bar, observed, target, until.index)
             _check_time(watch, observed, target, limit.timeout_s)
-            again()
+            pause()
         bar.finish()
         return watch.result(observed.replication(target), until)
 
@@ -139,14 +140,14 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
 def wait_for_learner(run: Run, node: int, limit: Limit) -> str:
     """Wait until a learner has caught up. Return an empty string, or why the learner did not catch up in time."""
     watch = Watch(limit)
-    again = run.poll(math.inf, every_s=_POLL_EVERY_S)
+    pause = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
         while not (observed := run.client.observe(full_timeout_for=[node])).has_caught_up(node, LAG_SMALL):
             watch.note(observed, node)
             show_catch_up(bar, observed, node)
             if why := watch.why_give_up():
                 return f"node {node} has not caught up: {why} ({progress_text(observed, node)})"
-            again()
+            pause()
         bar.finish()
     return ""
 
@@ -179,7 +180,7 @@ def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> 
         return
     watch.rearmed += 1
     run.note(f"the new leader (term {observed.term}) has fenced node {target}; renewing the node's permission to rejoin")
-    allow_revert(run, target)
+    grant_permission(run, target)
 
 
 def progress_text(observed: Observation, target: int) -> str:

@@ -41,12 +41,14 @@ _NEEDS_NEW_MARKER: Final = LEADER_CHANGED | {"digest_not_available", "unreachabl
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """Two state machines had this digest at this applied index. `compared_with` is the leader, or
-    another voter if the node itself leads.
+    """The result of comparing a node's digest with that of `compared_with` at the applied entry `index`.
 
-    If `equal` is false, only `compared_with` had this digest. That proves neither that the states are equal nor that
-    they differ, because equal states may have different digests in two cases: the nodes run different programs
-    (`comparable` is false), or an application encodes its own snapshots (`comparable` is true).
+    `compared_with` is the leader, or another voter if the node itself leads. `digest` is its digest. There are three
+    outcomes, and only the first proves anything, because equal states may have different digests in the others:
+
+    - `equal`: Both nodes had this digest.
+    - Not `equal`, and not `comparable`: The nodes run different programs.
+    - Not `equal`, but `comparable`: An application encodes its own snapshots.
     """
 
     index: int
@@ -99,7 +101,7 @@ def _first_proof(run: Run, target: int) -> Proof | None:
 
     The first comparison uses the installed database, unless the run was resumed. Each retry uses a marker entry.
     """
-    again = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
+    renew_lock_and_pause = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
     proof = _compare_at_marker(run, target) if run.inherited_steps else _compare_installed(run, target)
     if proof is not None:
         return proof
@@ -107,7 +109,7 @@ def _first_proof(run: Run, target: int) -> Proof | None:
         proof = _compare_at_marker(run, target)
         if proof is not None:
             return proof
-        again()  # renews the lock and waits a moment; `MARKS_MAX` ends the loop, not the time
+        renew_lock_and_pause()  # `MARKS_MAX` ends the loop, not the time
     return None
 
 
@@ -187,7 +189,9 @@ def _furthest_voter(observed: Observation, target: int) -> int:
 
 
 def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, DigestReply]:
-    """Return the digest of each node at a position of `mark_for_digests`. The nodes compute in parallel.
+    """Return the digest of each node at the log entry `index`. The nodes compute in parallel.
+
+    On etcd, `index` is None, and the client finds a common revision.
 
     Raises:
         CtlError: A node has no digest at that entry, or does not return the digest in time.
@@ -240,4 +244,5 @@ def _will_not_reach(observed: Observation, node: int, index: int) -> bool:
     status = observed.status(node)
     if status is None or index_of(status.applied) >= index:
         return False
-    return status.is_damaged or not observed.has_caught_up(node, math.inf)
+    follows_leader = observed.has_caught_up(node, lag_max=math.inf)
+    return status.is_damaged or not follows_leader

@@ -118,7 +118,7 @@ def leader_of(observed: Observation) -> NodeStatus:
     return observed.leader
 
 
-def same_members(observed: Observation) -> Expect:
+def expect_same_members(observed: Observation) -> Expect:
     """Return the condition of a change of members: leader, term and members are as in this poll.
 
     Raises:

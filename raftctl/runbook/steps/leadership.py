@@ -18,7 +18,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow, Role
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run, Step
-from raftctl.runbook.steps.goal import is_settled, leader_of, reach, retry_on_leader_change, same_members
+from raftctl.runbook.steps.goal import expect_same_members, is_settled, leader_of, reach, retry_on_leader_change
 
 ARM_TTL_S: Final = 600.0
 """The lifetime of the permission to rejoin, so that the permission expires if raftctl is killed."""
@@ -76,7 +76,8 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
     def another_leads(observed: Observation) -> bool:
         return observed.leader is not None and observed.leader.node_id != target
 
-    failed_transfer = {"transfer_timed_out", "election_lost"}  # one slow disk sync of the successor is enough
+    # These errors are retried, because one slow disk sync of the successor can cause them.
+    failed_transfer = {"transfer_timed_out", "election_lost"}
     observed = reach(run, another_leads, transfer, f"node {target} is still the leader", passing=failed_transfer)
     successor = leader_of(observed)
     if not has_requested_transfer:
@@ -97,6 +98,7 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
     again = run.poll(timeout_s, every_s=_POLL_EVERY_S)
     status = run.client.status(node)
     accepted = index_of(status.last_log)
+    # The log shrinks if the new leader overwrites entries.
     while (applied := index_of(status.applied)) < min(accepted, index_of(status.last_log)):
         if not again():
             raise CtlError("not_observed", f"node {node} has applied only {applied} of {accepted} entries")
@@ -108,7 +110,7 @@ def add_learner(run: Run, node: int, address: Address) -> None:
 
     def add(observed: Observation) -> None:
         if observed.role(node) == Role.NONE:
-            run.session.engine.add_learner(node, address, expect=same_members(observed), wait_s=0.0)
+            run.session.engine.add_learner(node, address, expect=expect_same_members(observed), wait_s=0.0)
 
     def is_member(observed: Observation) -> bool:
         return is_settled(observed) and observed.role(node) != Role.NONE
@@ -137,15 +139,15 @@ def barrier_without(run: Run, observed: Observation, leader: NodeStatus, target:
     return barrier
 
 
-def grant_revert(run: Run, leader: NodeStatus, target: int) -> None:
+def grant_permission_through(run: Run, leader: NodeStatus, target: int) -> None:
     """Make this leader, in this term, grant the target the permission to rejoin with less data."""
     expect = Expect(term=leader.term, leader=leader.node_id)
     run.session.engine.allow_next_revert(target, allow=True, ttl_s=ARM_TTL_S, expect=expect)
 
 
-def allow_revert(run: Run, target: int) -> None:
+def grant_permission(run: Run, target: int) -> None:
     """Grant that permission through the present leader."""
-    retry_on_leader_change(run, lambda: grant_revert(run, leader_without(run.client.observe(), target), target))
+    retry_on_leader_change(run, lambda: grant_permission_through(run, leader_without(run.client.observe(), target), target))
 
 
 def clean_up(target: int) -> Step:

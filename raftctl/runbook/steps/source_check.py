@@ -168,7 +168,8 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
     status = observed.status(target)
     has_new_incarnation = status is not None and observed.is_new_incarnation(status)
     keeps_members = target in voters and not has_new_incarnation
-    if keeps_members and leader.purged is not None:
+    will_send_snapshot = leader.purged is not None  # otherwise the target can catch up from the log
+    if keeps_members and will_send_snapshot:
         sides[leader.node_id] = "source"
     if target in intact and len(intact) - 1 >= majority(len(voters)):
         sides[target] = "target"
@@ -176,17 +177,22 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
 
 
 def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
-    """Return digests at a new entry. The nodes compute at once, and no node is awaited once a majority agrees.
+    """Return digests at a new entry.
 
     `mark_for_digests` appends that entry. etcd has no such entries, so there a single call must ask all nodes, and
     an error of any node fails the call. The target is then left out, so that it cannot block its own repair.
     """
-    if (index := run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)) is None:
+    index = run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)
+    if index is None:  # etcd
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
-    digests: dict[int, DigestReply] = {}
-    needed = majority(len(observed.membership.voters))
     target_last = sorted(witnesses, key=lambda node: node == target)  # a majority may agree without it
-    for node in (source, *target_last):
+    return _digests_until_majority(run, index, source, target_last, needed=majority(len(observed.membership.voters)))
+
+
+def _digests_until_majority(run: Run, index: int, source: int, witnesses: list[int], needed: int) -> dict[int, DigestReply]:
+    """Fetch the digests at an entry, the leader's first, until `needed` of them equal it. The nodes compute in parallel."""
+    digests: dict[int, DigestReply] = {}
+    for node in (source, *witnesses):
         try:
             digests |= digests_at(run, [node], index)
         except CtlError as error:

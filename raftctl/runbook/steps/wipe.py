@@ -1,4 +1,4 @@
-"""Wipes a node, and rolls a wipe back, safely even after a crash or a lost reply.
+"""Wipes a node, and undoes a wipe, safely even after a crash or a lost reply.
 
 The problem: a wipe is the one step that destroys data, and raftctl often cannot know whether the wipe
 happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0 without
@@ -41,7 +41,7 @@ import msgspec
 
 from raftctl.cluster.models import EngineRun, LogId, NodeStatus, Retired, RetiredList
 from raftctl.errors import CtlError
-from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_up
+from raftctl.runbook.drivers.interface import Driver, WipeOrder, status_if_answering
 from raftctl.runbook.framework import Run, point_of_no_return
 from raftctl.runbook.state import State
 from raftctl.runbook.steps.catch_up import CatchUp
@@ -69,11 +69,11 @@ class WipeState(RebuildState, kw_only=True):
         engine_run: The run of the engine that was stopped before the barrier.
         retired_before: The retired data that the node had before; None if that is not known.
         wipe_order: The order, once it may have been sent.
-        retired_to: Where the old data is; empty if that is not known.
+        retired_to: Where the old data is, as the driver or the node has reported it; empty if that is not known.
         ran_wiped: Whether the node may have run since the order.
         wipe_seen: Whether the running node has shown that it was wiped.
         restore_asked: The retired data that an undo has asked to restore.
-        recovered: Why the node has gone too far for an undo, once that was seen.
+        recovered: Why it is too late for an undo, once that was seen. `forbid_undo` sets it.
     """
 
     engine_run: EngineRun | None = msgspec.field(default=None, name="life")
@@ -85,6 +85,10 @@ class WipeState(RebuildState, kw_only=True):
     restore_asked: str | None = None
     recovered: str | None = None
 
+    def forbid_undo(self, reason: str) -> None:
+        """Record that the wipe can no longer be undone. `why_undo_is_impossible` then returns `reason`."""
+        self.recovered = reason
+
 
 def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Callable[[], WipeOrder]) -> str:
     """Send the wipe order. If there is no valid order, `prepare` stops the node and creates the order."""
@@ -93,33 +97,53 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
             run.note(f"node {target} was wiped, and has been started since")
             return _summary(state)
         run.note(f"node {target} was started before it could be wiped")
-        state.wipe_order = None
-    is_first_attempt = state.wipe_order is None
+        state.wipe_order = None  # the order has expired, because it named an earlier run of the engine
+
     if state.wipe_order is None:
-        state.wipe_order = prepare()
-    order = state.wipe_order
-    run.save()  # before the order is sent, so that a resumed run knows that the node may be wiped
-    try:
-        state.retired_to = driver.wipe(order)
-    except CtlError as error:
-        if is_first_attempt and _is_refusal(error, driver):  # after an earlier attempt, the node may be wiped anyway
-            state.wipe_order = None
-            run.save()
-            raise
-        if error.code == "lock_lost":
-            raise
-        was_wiped_anyway = _has_run_since(run, target, order) and look_for_wipe(run, state, target)
-        if not was_wiped_anyway:
-            raise
-    if not driver.names_retired:
+        _send_new_order(run, state, target, driver, prepare())
+    else:
+        _repeat_order(run, state, target, driver, state.wipe_order)
+    if not driver.reports_retired_path:
         # A person has wiped and started the node. The call records where the old data is.
         look_for_wipe(run, state, target)
     return _summary(state)
 
 
+def _send_new_order(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder) -> None:
+    """Send an order for the first time. A refusal proves that the node is not wiped, so the order is then dropped."""
+    state.wipe_order = order
+    run.save()  # before the order is sent, so that a resumed run knows that the node may be wiped
+    try:
+        state.retired_to = driver.wipe(order)
+    except CtlError as error:
+        if _is_refusal(error, driver):
+            state.wipe_order = None
+            run.save()
+            raise
+        if not _was_wiped_despite(error, run, state, target, order):
+            raise
+
+
+def _repeat_order(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder) -> None:
+    """Send an order again. The order is kept even after a refusal, because an earlier attempt may have wiped the node."""
+    run.save()
+    try:
+        state.retired_to = driver.wipe(order)
+    except CtlError as error:
+        if not _was_wiped_despite(error, run, state, target, order):
+            raise
+
+
+def _was_wiped_despite(error: CtlError, run: Run, state: WipeState, target: int, order: WipeOrder) -> bool:
+    """Return whether the node has been started since a failed order, and shows that it was wiped."""
+    if error.code == "lock_lost":
+        return False  # the run must end, whatever has become of the node
+    return _has_run_since(run, target, order) and look_for_wipe(run, state, target)
+
+
 def _is_refusal(error: CtlError, driver: Driver) -> bool:
     """Return whether an error proves that this attempt wiped nothing. A person or a failed command may have wiped."""
-    return driver.names_retired and not error.outcome_unknown and error.code != "command_failed"
+    return driver.reports_retired_path and not error.outcome_unknown and error.code != "command_failed"
 
 
 def _forget_wipe(state: WipeState) -> None:
@@ -135,7 +159,7 @@ def _summary(state: WipeState) -> str:
 
 def _has_run_since(run: Run, target: int, order: WipeOrder) -> bool:
     """Return whether the engine is known to have been started since the order: it runs, or has run and stopped."""
-    status = status_if_up(run.client, target)
+    status = status_if_answering(run.client, target)
     if status is None:
         return False
     if not status.stopped:
@@ -167,19 +191,27 @@ def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
     if state.wipe_order is None:
         return False
     status, listing = retry_on_leader_change(run, lambda: _status_and_retired(run, target))
-    name = PurePosixPath(state.retired_to).name
-    is_named_by_driver = _RETIRED.fullmatch(name) is not None
     if listing is None:  # without a list, the driver's word must do
-        return is_named_by_driver or recovers(status, state.wipe_order)
+        return _has_retired_name(state) or recovers(status, state.wipe_order)
 
-    new_names = [one.name for one in retired_since(state, listing)]
-    if is_named_by_driver:
-        matching = [one for one in new_names if one == name]
-    else:
-        matching = new_names
-        if matching:
-            state.retired_to = matching[-1]
+    matching = _retired_by_order(state, listing)
+    if matching and not _has_retired_name(state):
+        state.retired_to = matching[-1]
     return bool(matching) or recovers(status, state.wipe_order)
+
+
+def _has_retired_name(state: WipeState) -> bool:
+    """Return whether `state.retired_to` ends in the name of retired data. It may also be empty, or any text of a driver."""
+    return _RETIRED.fullmatch(PurePosixPath(state.retired_to).name) is not None
+
+
+def _retired_by_order(state: WipeState, listing: RetiredList) -> list[str]:
+    """Return the names of the new retired data. If `state.retired_to` has such a name already, only that one counts."""
+    new_names = [one.name for one in retired_since(state, listing)]
+    if not _has_retired_name(state):
+        return new_names
+    recorded_name = PurePosixPath(state.retired_to).name
+    return [name for name in new_names if name == recorded_name]
 
 
 def _status_and_retired(run: Run, target: int) -> tuple[NodeStatus, RetiredList | None]:
@@ -193,7 +225,7 @@ def _status_and_retired(run: Run, target: int) -> tuple[NodeStatus, RetiredList 
     raise listing
 
 
-def check_seen(run: Run, state: WipeState, target: int) -> None:
+def check_wipe_after_start(run: Run, state: WipeState, target: int) -> None:
     """Check the wipe after the node has been started, and remember that the node has shown it.
 
     Raises:
@@ -207,15 +239,15 @@ def check_seen(run: Run, state: WipeState, target: int) -> None:
         raise CtlError("not_observed", f"node {target} runs, but shows no sign of a wipe", hint=hint)
 
 
-def check_wiped(run: Run, state: WipeState, target: int) -> None:
-    """Check the wipe while the engine is still stopped. Once the engine has run, `check_seen` does that.
+def check_wipe_while_stopped(run: Run, state: WipeState, target: int) -> None:
+    """Check the wipe while the engine is still stopped. Once the engine has run, `check_wipe_after_start` does that.
 
     Raises:
         CtlError: `not_observed` if the node's engine is stopped and the node is not recovering, so it was not
             wiped. No error is raised for a node that does not answer.
     """
     order = state.wipe_order
-    status = status_if_up(run.client, target)
+    status = status_if_answering(run.client, target)
     if status is None or order is None or _has_run_since(run, target, order):
         return
     if not recovers(status, order):
@@ -224,7 +256,7 @@ def check_wiped(run: Run, state: WipeState, target: int) -> None:
 
 
 def recovers(status: NodeStatus, order: WipeOrder) -> bool:
-    """Return whether the node is recovering up to the barrier of this order, which proves that it was wiped."""
+    """Return whether the node is still recovering up to the barrier of this order, which proves that it was wiped."""
     return status.recovering is not None and status.recovering.until == order.recover_until
 
 
@@ -246,7 +278,7 @@ def discard_retired(run: Run, target: int) -> None:
 # -- undo ------------------------------------------------------------------------------------------
 
 
-def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
+def why_undo_is_impossible(run: Run, state: WipeState, target: int) -> str | None:
     """Return why the wipe can no longer be undone, None if no reason is known.
 
     A reason is saved in the state, because the node may go down and then cannot show the reason again.
@@ -254,16 +286,18 @@ def why_not_taken_back(run: Run, state: WipeState, target: int) -> str | None:
     order = state.wipe_order
     if order is None or state.restore_asked:
         return None  # nothing was wiped, or the undo was already requested: the node decides
-    status = status_if_up(run.client, target)
-    if state.recovered or status is None or not _has_run_since(run, target, order):
-        return state.recovered  # a reason is saved already, or the node cannot show a new one
+    status = status_if_answering(run.client, target)
+    if state.recovered:
+        return state.recovered
+    if status is None or not _has_run_since(run, target, order):
+        return None  # only a node that has run since the order can show new data
 
     if not look_for_wipe(run, state, target):
         _forget_wipe(state)
-    elif status.recovering is None:
-        state.recovered = f"node {target} has already received new data (beyond {order.recover_until})"
+    elif status.recovering is None:  # a wiped node recovers until its log holds the barrier
+        state.forbid_undo(f"node {target} has already received new data (beyond {order.recover_until})")
     elif _log_position(status.last_log) > _log_position(order.recover_until):
-        state.recovered = f"node {target} has already acknowledged new data (beyond {order.recover_until})"
+        state.forbid_undo(f"node {target} has already acknowledged new data (beyond {order.recover_until})")
     run.save()
     return state.recovered
 
@@ -293,7 +327,7 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
     """
     order = state.wipe_order
     assert order is not None
-    status = status_if_up(run.client, target)
+    status = status_if_answering(run.client, target)
     if _may_repeat_order(state, order, status, driver, may_wipe=may_wipe):
         # If the node were started, it might catch up too far for an undo. So repeat the order, whose reply names the
         # old data.
@@ -304,7 +338,10 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, ma
                 raise
             run.note(error.message)
     if not state.retired_to:
-        was_wiped = _ask_node_for_retired(run, state, target, driver, is_down=status is None)
+        if status is None:
+            was_wiped = _start_node_and_ask(run, state, target, driver)
+        else:
+            was_wiped = _ask_node(run, state, target)
         if not was_wiped:
             return False
     run.save()
@@ -315,7 +352,7 @@ def _may_repeat_order(
     state: WipeState, order: WipeOrder, status: NodeStatus | None, driver: Driver, *, may_wipe: bool
 ) -> bool:
     """Return whether an undo may send the order again to learn where the old data is."""
-    if not driver.names_retired or state.ran_wiped:
+    if not driver.reports_retired_path or state.ran_wiped:
         return False
     if status is None:
         # The node may not be wiped yet. The repeated order would then wipe it, which must be allowed and reversible.
@@ -323,39 +360,42 @@ def _may_repeat_order(
     return recovers(status, order)
 
 
-def _ask_node_for_retired(run: Run, state: WipeState, target: int, driver: Driver, *, is_down: bool) -> bool:
-    """Return whether the node itself shows the wipe, and record where its old data is.
-
-    Only a running node can answer. So a node that is down is started, and is stopped again if its data can be
-    restored.
-
-    Raises:
-        CtlError: `point_of_no_return` if the node was wiped and the place of the old data is unknown.
-    """
-    if is_down:
-        start_for_undo(run, target, driver.start)
+def _ask_node(run: Run, state: WipeState, target: int) -> bool:
+    """Return whether a node that answers shows the wipe, and record where its old data is."""
     if not look_for_wipe(run, state, target):
         return False
-    if is_down:  # the node was started above
-        state.ran_wiped = True
-    if not state.retired_to:
-        raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
-    if is_down and driver.undoes_wipes:
+    _require_place_of_old_data(state, target)
+    return True
+
+
+def _start_node_and_ask(run: Run, state: WipeState, target: int, driver: Driver) -> bool:
+    """Like `_ask_node`, for a node that is down. A wiped node is stopped again if its data can be restored."""
+    start_for_undo(run, target, driver.start)
+    if not look_for_wipe(run, state, target):
+        return False
+    state.ran_wiped = True
+    _require_place_of_old_data(state, target)
+    if driver.undoes_wipes:
         run.save()
         driver.stop()
     return True
 
 
+def _require_place_of_old_data(state: WipeState, target: int) -> None:
+    if not state.retired_to:
+        raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
+
+
 def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
     """Start the node, and return whether its engine runs. With damaged data, only its process may start."""
-    if (status := status_if_up(run.client, target)) is not None and status.cannot_start:
+    if (status := status_if_answering(run.client, target)) is not None and status.cannot_start:
         return False  # a person has started it already
     try:
         start()
     except CtlError as error:
         if error.code == "lock_lost":
             raise
-        status = status_if_up(run.client, target)
+        status = status_if_answering(run.client, target)
         if status is None or not status.cannot_start:
             raise
         return False

@@ -81,7 +81,7 @@ class Parameter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     default: str | None = None
 
 
-class StepEntry(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fields=True, kw_only=True):
+class FileStep(msgspec.Struct, frozen=True, rename="kebab", forbid_unknown_fields=True, kw_only=True):
     """One `[[steps]]` table. `ACTIONS` lists the keys of each action."""
 
     do: str
@@ -109,7 +109,7 @@ class RunbookFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     name: str
     about: str = ""
     parameters: dict[str, Parameter] = {}
-    steps: Annotated[list[StepEntry], Meta(min_length=1)]
+    steps: Annotated[list[FileStep], Meta(min_length=1)]
 
 
 def _invalid(where: str, problem: str, hint: Hint = "") -> CtlError:
@@ -139,25 +139,26 @@ def digest_of(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def parse(text: str, where: str) -> RunbookFile:
+def parse(text: str, file_name: str) -> RunbookFile:
     """Return the runbook in `text`.
 
     Raises:
-        CtlError: `config` if the runbook is invalid. The message names `where`, the step and its line.
+        CtlError: `config` if the runbook is invalid. The message names the file, the step and its line.
     """
-    document = _coerced(parse_toml(text, where))
+    document = _coerced(parse_toml(text, file_name))
     try:
         file = msgspec.convert(document, RunbookFile)
     except msgspec.ValidationError as error:
         message = str(error)
-        raise _invalid(where + _line_of(text, message), _in_file_terms(message), _hint(message)) from error
+        raise _invalid(file_name + _line_of(text, message), _in_file_terms(message), _hint(message)) from error
     if _NAME.fullmatch(file.name) is None:
-        raise _invalid(where, f"name = {file.name!r} is not valid", "use letters, digits, - and _, and begin with a letter")
+        hint = "use letters, digits, - and _, and begin with a letter"
+        raise _invalid(file_name, f"name = {file.name!r} is not valid", hint)
     for name in file.parameters:
         if _NAME.fullmatch(name) is None or name in BUILT_IN:
-            raise _invalid(where, f"parameters.{name} is not a valid parameter name")
+            raise _invalid(file_name, f"parameters.{name} is not a valid parameter name")
     for number, step in enumerate(file.steps, start=1):
-        _check_step(step, {*file.parameters, *BUILT_IN}, partial(place_of, text, where, number))
+        _check_step(step, {*file.parameters, *BUILT_IN}, partial(place_of, text, file_name, number))
     return file
 
 
@@ -193,19 +194,23 @@ def _header_line(headers: Sequence[int], number: int) -> int:
     return headers[min(number, len(headers)) - 1]
 
 
-def place_of(text: str, where: str, number: int, key: str = "") -> str:
-    """Return the position of a step, or of one of the step's keys, such as `night.toml, line 9: step 2`.
-    Steps count from 1.
-    """
+def _lines_of_step(text: str, number: int) -> list[tuple[int, str]]:
+    """Return the lines of a step with their numbers, from its header up to the next one."""
     headers = _header_lines(text)
     first_line = _header_line(headers, number)
     has_next_step = number < len(headers)
     last_line = _header_line(headers, number + 1) - 1 if has_next_step else None
-    lines_of_step = text.split("\n")[first_line - 1 : last_line]
-    for line_number, line in enumerate(lines_of_step, start=first_line):
+    return list(enumerate(text.split("\n")[first_line - 1 : last_line], start=first_line))
+
+
+def place_of(text: str, file_name: str, number: int, key: str = "") -> str:
+    """Return the position of a step, or of one of the step's keys, such as `night.toml, line 9: step 2`.
+    Steps count from 1.
+    """
+    for line_number, line in _lines_of_step(text, number):
         if key and _sets_key(line, key):
-            return f"{where}, line {line_number}: step {number}"
-    return f"{where}, line {first_line}: step {number}"
+            return f"{file_name}, line {line_number}: step {number}"
+    return f"{file_name}, line {_header_line(_header_lines(text), number)}: step {number}"
 
 
 def _sets_key(line: str, key: str) -> bool:
@@ -258,18 +263,19 @@ def _hint(message: str) -> str:
 
 
 def _step_keys() -> set[str]:
-    return {field.encode_name for field in msgspec.structs.fields(StepEntry)}
+    return {field.encode_name for field in msgspec.structs.fields(FileStep)}
 
 
-def _check_step(step: StepEntry, names: set[str], place: Callable[[str], str]) -> None:
+def _check_step(step: FileStep, names: set[str], place: Callable[[str], str]) -> None:
     """Check one step.
 
     Args:
         names: The placeholders of the runbook. Only a step with `nodes` may use `node`.
         place: Returns the position of a key of this step, for messages. For "", it returns that of the step.
     """
-    # An unknown action is reported at the key `do`, and missing or surplus keys at the step's header.
-    _check_keys(step, place("" if step.do in ACTIONS else "do"))
+    if step.do not in ACTIONS:
+        raise _invalid(place("do"), f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
+    _check_keys(step, place(""))
     _check_until(step, place("until"))
     if step.time_limit is not None:
         parse_duration(step.time_limit, f"{place('time-limit')}: time-limit", code="config")
@@ -277,7 +283,7 @@ def _check_step(step: StepEntry, names: set[str], place: Callable[[str], str]) -
     for key in ("nodes", "upto", "run", "undo", "say", "driver"):
         _check_template(getattr(step, key), placeholders, f"{place(key)}: {key}", is_command=key in {"run", "undo"})
     if step.upto is not None and "{" not in str(step.upto):  # without a placeholder, the value is already known
-        entry_of(step, {}, place("upto"))  # raises if it is not valid
+        upto_index(step, {}, place("upto"))  # raises if it is not valid
     for item in step.node_items:
         if isinstance(item, str) and item not in GROUPS and _is_plain_word(item):
             hint = f"valid values: {', '.join(GROUPS)}, or a list of ids or addresses"
@@ -289,9 +295,7 @@ def _is_plain_word(text: str) -> bool:
     return not text.isdecimal() and not any(mark in text for mark in "{.:")
 
 
-def _check_keys(step: StepEntry, where: str) -> None:
-    if step.do not in ACTIONS:
-        raise _invalid(where, f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
+def _check_keys(step: FileStep, where: str) -> None:
     required, optional = ACTIONS[step.do]
     accepted = required | optional | {"time-limit"}
     keys_of_actions = _step_keys() - {"do", "name"}  # every step may have these two
@@ -305,7 +309,7 @@ def _check_keys(step: StepEntry, where: str) -> None:
         raise _invalid(where, f"{step.do} does not accept {', '.join(surplus)}", f"it accepts: {allowed}")
 
 
-def _check_until(step: StepEntry, where: str) -> None:
+def _check_until(step: FileStep, where: str) -> None:
     if step.until is not None and step.until not in UNTIL:
         raise _invalid(where, f"until = {step.until!r} is not valid", f"valid values: {', '.join(UNTIL)}")
     if step.do == "wait" and step.until in {"up", "down"}:
@@ -322,15 +326,15 @@ def _check_template(value: Any, names: set[str], where: str, *, is_command: bool
             split_template(text, names, "parameter", where, is_command=is_command)
 
 
-def warnings_of(file: RunbookFile, text: str, where: str) -> Iterator[str]:
+def warnings_of(file: RunbookFile, text: str, file_name: str) -> Iterator[str]:
     """Yield a warning for each command that may expect a shell."""
     for number, step in enumerate(file.steps, 1):
         for key in ("run", "undo"):
-            place = f"{place_of(text, where, number, key)}: {key}"
+            place = f"{place_of(text, file_name, number, key)}: {key}"
             yield from doubts_about(getattr(step, key) or "", {*file.parameters, *BUILT_IN}, place)
 
 
-def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, str]:
+def values_of(file: RunbookFile, given: Sequence[str], file_name: str) -> dict[str, str]:
     """Return every parameter's value.
 
     Raises:
@@ -341,17 +345,17 @@ def values_of(file: RunbookFile, given: Sequence[str], where: str) -> dict[str, 
         name, equals, value = text.partition("=")
         if not equals or name not in values:
             known = ", ".join(values) or "none"
-            raise usage(f"--set {text}: {where} has no such parameter", f"write NAME=VALUE; the parameters are: {known}")
+            raise usage(f"--set {text}: {file_name} has no such parameter", f"write NAME=VALUE; the parameters are: {known}")
         values[name] = value
     missing = [name for name, value in values.items() if value is None]
     if missing:
         abouts = "; ".join(f"{name}: {file.parameters[name].about or 'no description'}" for name in missing)
-        raise usage(f"{where} needs --set {missing[0]}=…", abouts)
+        raise usage(f"{file_name} needs --set {missing[0]}=…", abouts)
     return {name: value for name, value in values.items() if value is not None}
 
 
-def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
-    """Return the log entry that `upto` names.
+def upto_index(step: FileStep, values: Mapping[str, object], where: str) -> int:
+    """Return the index of the log entry that `upto` names.
 
     Raises:
         CtlError: `config` if `upto` is not the index of a log entry.
@@ -363,7 +367,7 @@ def entry_of(step: StepEntry, values: Mapping[str, object], where: str) -> int:
     return int(text)
 
 
-def nodes_of(step: StepEntry, values: Mapping[str, object], observed: Observation, where: str) -> list[int]:
+def nodes_of(step: FileStep, values: Mapping[str, object], observed: Observation, where: str) -> list[int]:
     """Return the nodes of a step, the leader last.
 
     Raises:

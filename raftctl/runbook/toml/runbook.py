@@ -3,7 +3,8 @@
 The nodes of each step are fixed when the plan is made. The journal contains the file, so a run can
 be resumed on any machine, even if the file has changed.
 
-In the code, an *entry* is a step as the file has it. It becomes one `Step` of the run for each of its nodes.
+A `FileStep` is a step as the file has it. It becomes one `Step` of the run for each of its nodes. If it names no
+nodes, it becomes a single `Step`, whose node is `NO_NODE`.
 Source: docs/runbooks.md.
 """
 
@@ -38,7 +39,7 @@ from raftctl.runbook.shell_values import check_harmless, fill_parameters
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
-from raftctl.runbook.toml.format import RunbookFile, StepEntry, digest_of, entry_of, nodes_of, parse, place_of
+from raftctl.runbook.toml.format import FileStep, RunbookFile, digest_of, nodes_of, parse, place_of, upto_index
 from raftctl.session import Session
 from raftctl.text import counted, human_seconds, node_list
 
@@ -87,14 +88,14 @@ class FileRunbook(Runbook):
         self.params: FileParams = params
         self._file: RunbookFile = parse(params.text, params.where)
         self.command = Command("runbook run", params.where, set=[Placeholder(f"{name}=VALUE") for name in params.values])
-        self.role = "admin" if any(self._needs_admin(entry) for entry in self._file.steps) else "operate"
+        self.role = "admin" if any(self._needs_admin(file_step) for file_step in self._file.steps) else "operate"
 
-    def _needs_admin(self, entry: StepEntry) -> bool:
-        """Return whether an entry needs the role `admin`. A restart does so only if it may use the driver `http`."""
-        if entry.do != "restart":
-            return entry.do in {"purge-log", "drain", "undrain"}
-        if entry.driver:
-            return entry.driver.format_map(self._values(cluster="")) == "http"
+    def _needs_admin(self, file_step: FileStep) -> bool:
+        """Return whether a step needs the role `admin`. A restart does so only if it may use the driver `http`."""
+        if file_step.do != "restart":
+            return file_step.do in {"purge-log", "drain", "undrain"}
+        if file_step.driver:
+            return file_step.driver.format_map(self._values_for_plan(cluster="")) == "http"
         return "http" in self.params.drivers.values()
 
     @property
@@ -102,28 +103,31 @@ class FileRunbook(Runbook):
         return f"runbook {self._file.name}"
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
-        """Return the rule `all-healthy` if only the node of the last started step is away."""
+        """Return the rules that the interrupted run may itself have broken.
+
+        The run may have stopped the node of its last step. That explains `all-healthy` if all other nodes are healthy.
+        """
         if not progress.begun:
             return ()
-        node = progress.begun[-1].rpartition("-")[2]  # the name of a step ends with its node, if it has one
-        if not node.isdecimal():
+        node = _node_in_step_name(progress.begun[-1])
+        if node is None:
             return ()
-        problems_of_others = not_healthy(observed, but=int(node))
+        problems_of_others = not_healthy(observed, but=node)
         return () if problems_of_others else {"all-healthy"}
 
     # -- the plan ----------------------------------------------------------------------------------
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        values = self._values(observed.cluster)
-        nodes_of_entries = [
-            nodes_of(entry, values, observed, self._place_of(number))
-            for number, entry in enumerate(self._file.steps, start=1)
+        values = self._values_for_plan(observed.cluster)
+        nodes_of_steps = [
+            nodes_of(file_step, values, observed, self._where_in_file(number))
+            for number, file_step in enumerate(self._file.steps, start=1)
         ]
-        entries = list(zip(self._file.steps, nodes_of_entries, strict=True))
+        steps_with_nodes = list(zip(self._file.steps, nodes_of_steps, strict=True))
         restarted = []
-        for number, (entry, nodes) in enumerate(entries, start=1):
-            self._check_entry(session, observed, entry, nodes, number)
-            if entry.do == "restart":
+        for number, (file_step, nodes) in enumerate(steps_with_nodes, start=1):
+            self._check_file_step(session, observed, file_step, nodes, number)
+            if file_step.do == "restart":
                 restarted += nodes
         return Plan(
             what=f"run {self._file.name} on cluster {observed.cluster}",
@@ -133,152 +137,166 @@ class FileRunbook(Runbook):
                 all_healthy(observed, overridable=True),
                 no_lock(observed, NO_NODE, lock_holder),
             ],
-            steps=[_sentence(entry, nodes, values) for entry, nodes in entries],
+            steps=[_sentence(file_step, nodes, values) for file_step, nodes in steps_with_nodes],
             notes=ended_drains(observed, restarted),
-            tier=Tier.MILD if all(entry.do in _MILD for entry in self._file.steps) else Tier.MODERATE,
+            tier=Tier.MILD if all(file_step.do in _MILD for file_step in self._file.steps) else Tier.MODERATE,
             state=FileState(
                 cluster=observed.cluster,
                 file={"name": self._file.name, "path": self.params.where, "sha256": digest_of(self.params.text)},
-                nodes=nodes_of_entries,
+                nodes=nodes_of_steps,
                 drained=observed.drained,
                 stops_writes=len(observed.membership.voters) < 3,
             ),
         )
 
-    def _place_of(self, number: int, key: str = "") -> str:
+    def _where_in_file(self, number: int, key: str = "") -> str:
         return place_of(self.params.text, self.params.where, number, key)
 
-    def _check_entry(
-        self, session: Session, observed: Observation, entry: StepEntry, nodes: Sequence[int], number: int
+    def _check_file_step(
+        self, session: Session, observed: Observation, file_step: FileStep, nodes: Sequence[int], number: int
     ) -> None:
-        """Check an entry with the actual values, so that it does not fail after earlier steps have changed nodes.
+        """Check a step with the actual values, so that it does not fail after earlier steps have changed nodes.
 
         Raises:
-            CtlError: `config` if the entry is invalid. The message names the file and the line.
+            CtlError: `config` if the step is invalid. The message names the file and the line.
         """
-        values = {**self._values(observed.cluster), "node": nodes[0] if nodes else ""}
-        if entry.upto is not None:
-            entry_of(entry, values, self._place_of(number, "upto"))  # raises if `upto` is not a log index
-        for key, template in (("run", entry.run), ("undo", entry.undo)):
+        values = self._values_for_node(observed.cluster, nodes[0] if nodes else NO_NODE)
+        if file_step.upto is not None:
+            upto_index(file_step, values, self._where_in_file(number, "upto"))  # raises if `upto` is not a log index
+        for key, template in (("run", file_step.run), ("undo", file_step.undo)):
             if template:
-                _check_command(template, values, observed.cluster, f"{self._place_of(number, key)}: {key}")
+                _check_command(template, values, observed.cluster, f"{self._where_in_file(number, key)}: {key}")
         learners = sorted({*nodes} & {*observed.membership.learners})
-        if learners and entry.do in {"elect", "transfer-leader"}:
-            raise CtlError("config", f"{self._place_of(number, 'nodes')}: node {learners[0]} is a learner, and cannot lead")
-        if entry.do == "restart":
-            self._check_drivers(session, observed.cluster, entry, nodes, number)
+        if learners and file_step.do in {"elect", "transfer-leader"}:
+            where = self._where_in_file(number, "nodes")
+            raise CtlError("config", f"{where}: node {learners[0]} is a learner, and cannot lead")
+        if file_step.do == "restart":
+            self._check_drivers(session, observed.cluster, file_step, nodes, number)
 
-    def _check_drivers(self, session: Session, cluster: str, entry: StepEntry, nodes: Sequence[int], number: int) -> None:
+    def _check_drivers(self, session: Session, cluster: str, file_step: FileStep, nodes: Sequence[int], number: int) -> None:
         for node in nodes:
             try:
-                check_driver(session, node, self._driver(entry, node, cluster))
+                check_driver(session, node, self._driver(file_step, node, cluster))
             except CtlError as error:
-                raise CtlError("config", f"{self._place_of(number, 'driver')}: {error.message}", hint=error.hint) from error
+                where = self._where_in_file(number, "driver")
+                raise CtlError("config", f"{where}: {error.message}", hint=error.hint) from error
 
-    def _driver(self, entry: StepEntry, node: int, cluster: str) -> str:
-        if entry.driver:
-            return entry.driver.format_map({**self._values(cluster), "node": node})
+    def _driver(self, file_step: FileStep, node: int, cluster: str) -> str:
+        if file_step.driver:
+            return file_step.driver.format_map({**self._values_for_plan(cluster), "node": node})
         return self.params.drivers.get(node, "http")
 
-    def _values(self, cluster: str) -> dict[str, object]:
+    def _values_for_plan(self, cluster: str) -> dict[str, object]:
         """Return the values of the placeholders. `{node}` is kept as it is, because it differs for each node of a step."""
         return {"cluster": cluster, "node": "{node}", **self.params.values}
 
+    def _values_for_node(self, cluster: str, node: int) -> dict[str, object]:
+        """Return the values of the placeholders on one node. `{node}` is empty in a step without a node."""
+        return {**self._values_for_plan(cluster), "node": "" if node == NO_NODE else node}
+
     def steps(self) -> Sequence[Step]:
-        """Return one step for each node of each entry in the file, or one step for an entry without nodes."""
+        """Return a `Step` for each node of each `FileStep`, or a single one for a `FileStep` that names no nodes."""
         steps: list[Step] = []
-        for number, (entry, planned_nodes) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
-            nodes = [NO_NODE] if entry.nodes is None else planned_nodes
-            steps += [self._step(number, entry, node) for node in nodes]
+        for number, (file_step, planned_nodes) in enumerate(zip(self._file.steps, self.state.nodes, strict=True), start=1):
+            nodes = [NO_NODE] if file_step.nodes is None else planned_nodes
+            steps += [self._step(number, file_step, node) for node in nodes]
         return steps or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
-    def _step(self, number: int, entry: StepEntry, node: int) -> Step:
-        name = f"{number}-{entry.do}"
-        title = entry.name or entry.do
-        if node:
+    def _step(self, number: int, file_step: FileStep, node: int) -> Step:
+        name = f"{number}-{file_step.do}"
+        title = file_step.name or file_step.do
+        has_node = node != NO_NODE
+        if has_node:
             name += f"-{node}"
             title += f" (node {node})"
-        restarts = entry.do == "restart"
+        restarts = file_step.do == "restart"
 
         def try_tools(run: Run) -> None:
             if restarts:
-                self._restart_step(entry, node).try_tools(run)
+                self._restart_step(file_step, node).try_tools(run)
 
         return Step(
             name=name,
             title=title,
-            do=partial(self._do, entry=entry, node=node, number=number),
-            rules=self._rules_of(entry, node),
+            do=partial(self._do, file_step=file_step, node=node, number=number),
+            rules=self._rules_of(file_step, node),
             try_tools=try_tools,
-            undo=self._undo_of(entry, node),
-            nodes=[node] if node else [],
-            why_gone=partial(why_gone, node) if entry.do in {"drain", "restart"} else None,
-            driver=self._driver(entry, node, self.state.cluster) if restarts else "",
+            undo=self._undo_of(file_step, node),
+            nodes=[node] if has_node else [],
+            why_gone=partial(why_gone, node) if file_step.do in {"drain", "restart"} else None,
+            driver=self._driver(file_step, node, self.state.cluster) if restarts else "",
             stops=restarts,
         )
 
-    def _rules_of(self, entry: StepEntry, node: int) -> Rules | None:
+    def _rules_of(self, file_step: FileStep, node: int) -> Rules | None:
         """Return the rules of a step that may stop its node.
 
-        A restart is always refused if it would cost the quorum. But raftctl does not know what a command
-        does, and a file may stop the cluster on purpose. So a command or a manual step only gets a warning,
-        unless it is the first step of a resumed run. The cluster may then differ from what the author of the
-        file had in mind, so the step is refused, which `--override` can change.
+        If the step would cost the quorum:
+
+        - A restart is refused.
+        - A command or a manual step only gets a warning. raftctl does not know what it does, and a file may stop
+          the cluster on purpose.
+        - As the first step after a resume, a command or a manual step is refused unless overridden. The cluster may
+          no longer be what the author of the file had in mind.
         """
-        may_stop = entry.do in {"restart", "command"} or (entry.do == "manual" and entry.until == "down")
+        may_stop = file_step.do in {"restart", "command"} or (file_step.do == "manual" and file_step.until == "down")
         if node == NO_NODE or not may_stop:
             return None
 
         def rules(run: Run, observed: Observation) -> list[Finding]:
             stays = self.state.quorum_stays(observed, node)
-            if entry.do == "restart" or not stays.verdict.refuses:
+            if file_step.do == "restart" or not stays.verdict.refuses:
                 return [stays]
-            verdict = Verdict.FAIL if run.is_resumed else Verdict.WARN
+            is_first_step_after_resume = run.is_resumed
+            verdict = Verdict.FAIL if is_first_step_after_resume else Verdict.WARN
             return [msgspec.structs.replace(stays, verdict=verdict, overridable=True, hint="")]
 
         return rules
 
     def commands(self, cluster: str) -> list[str]:
-        values = self._values(cluster)
+        values = self._values_for_plan(cluster)
         return [
-            template.format_map(values) for entry in self._file.steps for template in (entry.run, entry.undo) if template
+            template.format_map(values)
+            for file_step in self._file.steps
+            for template in (file_step.run, file_step.undo)
+            if template
         ]
 
     # -- doing -------------------------------------------------------------------------------------
 
-    def _do(self, run: Run, *, entry: StepEntry, node: int, number: int) -> str:
-        match entry.do:
+    def _do(self, run: Run, *, file_step: FileStep, node: int, number: int) -> str:
+        match file_step.do:
             case "wait":
-                return self._wait(run, entry)
+                return self._wait(run, file_step)
             case "command":
-                return self._command(run, entry.run or "", entry, node)
+                return self._command(run, file_step.run or "", file_step, node)
             case "manual":
-                return self._manual(run, entry, node)
+                return self._manual(run, file_step, node)
             case "restart":
-                return self._restart(run, entry, node)
+                return self._restart(run, file_step, node)
             case "drain":
                 return drain(run, node).summary
             case "undrain":
                 return undrain(run, node)
             case _:
-                return self._trigger(run, entry, node, number)
+                return self._trigger(run, file_step, node, number)
 
-    def _trigger(self, run: Run, entry: StepEntry, node: int, number: int) -> str:
+    def _trigger(self, run: Run, file_step: FileStep, node: int, number: int) -> str:
         """Run a trigger with its rules, and wait for its effect."""
 
         def send() -> Action:
-            action = self._action(run, entry, node, number)
+            action = self._action(run, file_step, node, number)
             enforce(action.findings, action.what)
             action.send()
             return action
 
         action = retry_on_leader_change(run, send)
         otherwise = f"the request to {action.what} was accepted, but its effect was not seen"
-        return run.wait(lambda: action.seen(run.client.observe()), self._limit_s(entry), otherwise)
+        return run.wait(lambda: action.seen(run.client.observe()), self._limit_s(file_step), otherwise)
 
-    def _action(self, run: Run, entry: StepEntry, node: int, number: int) -> Action:
+    def _action(self, run: Run, file_step: FileStep, node: int, number: int) -> Action:
         observed = run.session.observe()
-        match entry.do:
+        match file_step.do:
             case "heartbeat":
                 return triggers.heartbeat(run.session, observed)
             case "snapshot":
@@ -288,57 +306,57 @@ class FileRunbook(Runbook):
             case "transfer-leader":
                 return triggers.transfer_leader(run.session, observed, node)
             case _:
-                upto = entry_of(entry, self._values(observed.cluster), f"step {number}")
+                upto = upto_index(file_step, self._values_for_plan(observed.cluster), f"step {number}")
                 return purge.purge_log(run.session, observed, node, upto, strict=False)
 
-    def _wait(self, run: Run, entry: StepEntry) -> str:
-        limit_s = self._limit_s(entry)
-        if entry.until == "healthy":
+    def _wait(self, run: Run, file_step: FileStep) -> str:
+        limit_s = self._limit_s(file_step)
+        if file_step.until == "healthy":
             wait_until_healthy(run, limit_s)
             return "every member is up and has caught up"
         leader = run.wait(lambda: run.client.observe().leader, limit_s, f"there is no leader after {human_seconds(limit_s)}")
         return f"node {leader.node_id} leads term {leader.term}"
 
-    def _command(self, run: Run, template: str, entry: StepEntry, node: int) -> str:
-        values = {**self._values(self.state.cluster), "node": node or ""}
-        where = f"step {entry.name or entry.do}"
-        run_words(_words(template, values, where), where, self._limit_s(entry), run.poll, run.quote)
+    def _command(self, run: Run, template: str, file_step: FileStep, node: int) -> str:
+        values = self._values_for_node(self.state.cluster, node)
+        where = f"step {file_step.name or file_step.do}"
+        run_words(_words(template, values, where), where, self._limit_s(file_step), run.poll, run.quote)
         return "exit status 0"
 
-    def _manual(self, run: Run, entry: StepEntry, node: int) -> str:
-        values = {**self._values(self.state.cluster), "node": node or ""}
-        instruction = (entry.say or "").format_map(values)
-        limit_s = self._limit_s(entry)
-        goal = _goal(entry)
+    def _manual(self, run: Run, file_step: FileStep, node: int) -> str:
+        values = self._values_for_node(self.state.cluster, node)
+        instruction = (file_step.say or "").format_map(values)
+        limit_s = self._limit_s(file_step)
+        goal = _goal(file_step)
         limit = human_seconds(limit_s)
         run.output.say(f"please {instruction}; waiting up to {limit} until {goal}")
-        is_seen = partial(_is_goal_seen, run, entry, node)
-        run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=entry.until == "down")
+        is_seen = partial(_is_goal_seen, run, file_step, node)
+        run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=file_step.until == "down")
         return goal
 
-    def _restart(self, run: Run, entry: StepEntry, node: int) -> str:
-        step = self._restart_step(entry, node)
+    def _restart(self, run: Run, file_step: FileStep, node: int) -> str:
+        step = self._restart_step(file_step, node)
         step.precheck(run)
         return str(step.do(run))
 
-    def _restart_step(self, entry: StepEntry, node: int) -> Step:
-        driver = self._driver(entry, node, self.state.cluster)
-        params = RestartParams(only=[node], drivers={node: driver}, timeout_s=self._limit_s(entry))
+    def _restart_step(self, file_step: FileStep, node: int) -> Step:
+        driver = self._driver(file_step, node, self.state.cluster)
+        params = RestartParams(only=[node], drivers={node: driver}, timeout_s=self._limit_s(file_step))
         restart = RollingRestart(params)
         restart.state = self.state
         return restart.step_of(node)
 
-    def _undo_of(self, entry: StepEntry, node: int) -> Callable[[Run], object] | None:
-        if entry.do == "command" and entry.undo:
-            return partial(self._command, template=entry.undo, entry=entry, node=node)
-        if entry.do == "drain":
+    def _undo_of(self, file_step: FileStep, node: int) -> Callable[[Run], object] | None:
+        if file_step.do == "command" and file_step.undo:
+            return partial(self._command, template=file_step.undo, file_step=file_step, node=node)
+        if file_step.do == "drain":
             return partial(set_campaigns, node=node, campaigns=node not in self.state.drained)
-        if entry.do == "restart":
-            return self._restart_step(entry, node).undo
+        if file_step.do == "restart":
+            return self._restart_step(file_step, node).undo
         return None
 
-    def _limit_s(self, entry: StepEntry) -> float:
-        return self.params.timeout_s if entry.time_limit is None else parse_duration(entry.time_limit, "time-limit")
+    def _limit_s(self, file_step: FileStep) -> float:
+        return self.params.timeout_s if file_step.time_limit is None else parse_duration(file_step.time_limit, "time-limit")
 
     # -- the receipt -------------------------------------------------------------------------------
 
@@ -353,6 +371,12 @@ class FileRunbook(Runbook):
         ]
 
 
+def _node_in_step_name(name: str) -> int | None:
+    """Return the node of a step such as `2-restart-3`, or None for a step such as `1-wait`."""
+    last_word = name.rpartition("-")[2]
+    return int(last_word) if last_word.isdecimal() else None
+
+
 def _check_command(template: str, values: Mapping[str, object], cluster: str, where: str) -> None:
     """Check that a command can be filled in safely, and that its program exists."""
     if "{cluster}" in template:
@@ -361,36 +385,36 @@ def _check_command(template: str, values: Mapping[str, object], cluster: str, wh
     check_program(program, where)
 
 
-def _sentence(entry: StepEntry, nodes: Sequence[int], values: Mapping[str, object]) -> str:
-    """Return the line of the plan that describes an entry."""
-    label = f"{entry.name}: " if entry.name else ""
-    on_nodes = _on_nodes(entry, nodes)
-    match entry.do:
+def _sentence(file_step: FileStep, nodes: Sequence[int], values: Mapping[str, object]) -> str:
+    """Return the line of the plan that describes a step of the file."""
+    label = f"{file_step.name}: " if file_step.name else ""
+    on_nodes = _on_nodes(file_step, nodes)
+    match file_step.do:
         case "command":
-            command = (entry.run or "").format_map(values)
-            caveat = "" if entry.undo else " (cannot be rolled back)"
+            command = (file_step.run or "").format_map(values)
+            caveat = "" if file_step.undo else " (cannot be rolled back)"
             return f"{label}run {command}{on_nodes}{caveat}"
         case "manual":
-            instruction = (entry.say or "").format_map(values)
-            return f"{label}ask a person: {instruction}{on_nodes}, and wait until {_goal(entry)}"
+            instruction = (file_step.say or "").format_map(values)
+            return f"{label}ask a person: {instruction}{on_nodes}, and wait until {_goal(file_step)}"
         case "wait":
-            return f"{label}wait until {_goal(entry)}"
+            return f"{label}wait until {_goal(file_step)}"
         case _:
-            upto = f" up to {str(entry.upto).format_map(values)}" if entry.upto is not None else ""
-            return f"{label}{entry.do}{upto}{on_nodes}"
+            upto = f" up to {str(file_step.upto).format_map(values)}" if file_step.upto is not None else ""
+            return f"{label}{file_step.do}{upto}{on_nodes}"
 
 
-def _on_nodes(entry: StepEntry, nodes: Sequence[int]) -> str:
+def _on_nodes(file_step: FileStep, nodes: Sequence[int]) -> str:
     if nodes:
         return f" on {node_list(nodes)}"
-    if entry.nodes is not None:  # such as `learners` in a cluster without any
+    if file_step.nodes is not None:  # such as `learners` in a cluster without any
         return " on no node"
     return ""
 
 
-def _is_goal_seen(run: Run, entry: StepEntry, node: int) -> bool:
+def _is_goal_seen(run: Run, file_step: FileStep, node: int) -> bool:
     """Return whether the `until` of a manual step holds."""
-    match entry.until:
+    match file_step.until:
         case "up":
             return is_up(run.client, node)
         case "down":
@@ -406,7 +430,7 @@ def _words(template: str, values: Mapping[str, object], where: str) -> list[str]
     return fill_parameters(shlex.split(template), values, where)
 
 
-def _goal(entry: StepEntry) -> str:
+def _goal(file_step: FileStep) -> str:
     """Return the `until` of a step as a clause."""
     of_cluster = {"leader": "there is a leader", "healthy": "the cluster is healthy"}
-    return of_cluster.get(entry.until or "", f"the node is {entry.until}")
+    return of_cluster.get(file_step.until or "", f"the node is {file_step.until}")
