@@ -53,10 +53,14 @@ def add(
     def plan_addition(node: int) -> Action:
         return membership.add(session, observe(), node, members[node])
 
+    def plan_promotion() -> Action:
+        # A node that has just installed a snapshot still lacks the entries that were written meanwhile.
+        return settled_plan(session, observe, functools.partial(membership.promote, session, nodes=list(members)))
+
     # Each step is planned only when its turn comes, from a new poll.
     steps: list[Callable[[], Action]] = [functools.partial(plan_addition, node) for node in members]
     if voter:
-        steps.append(lambda: membership.promote(session, observe(), list(members)))
+        steps.append(plan_promotion)
     perform_in_turn(session, membership.add_all(session, at_plan, members, as_voters=voter), steps)
 
 

@@ -163,6 +163,21 @@ def test_a_change_waits_until_a_slow_voter_knows_the_one_before(cluster, raftctl
     assert cluster.voters == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.slow
+def test_the_promotion_waits_for_the_entries_that_were_written_during_a_snapshot(cluster, raftctl, clock):
+    def stalled_status(_request):
+        stall = {"waiting_ms": {"5": 4900}, "stalled_members": [5]}
+        return httpx.Response(200, json=cluster.nodes[1] | stall)
+
+    def stall_after_last_addition(request):
+        if request.url.path.endswith("/learners") and 4 in cluster.learners:
+            cluster.answers("/v1/status", *[stalled_status] * 3, method="GET", node=1)
+
+    cluster.hooks.append(stall_after_last_addition)
+    raftctl(f"member add {with_new_nodes(cluster)} --voter --yes")
+    assert cluster.voters == [1, 2, 3, 4, 5]
+
+
 @pytest.mark.parametrize("form", ["member add {} --voter --dry-run", "explain member add {} --voter"])
 def test_the_plan_shows_the_voters_afterwards(cluster, raftctl, form):
     assert "5 voters (3 needed), tolerates 2 failures" in raftctl(form.format(with_new_nodes(cluster))).out
