@@ -61,6 +61,7 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
         out.respond_reads(event.tickets, damaged)
         return
     leader = state.leader
+    # After this node has handed its leadership over, the reads wait for the next leader.
     has_leader_to_ask = state.known_leader is not None or state.handed_over is not None
     if leader is None and (event.lease or not has_leader_to_ask):
         out.respond_reads(event.tickets, state.refuse_not_leader())
@@ -154,7 +155,7 @@ def _not_leader(state: RaftState, leader: NodeId) -> Refusal:
     """Return the refusal of a read after the node that was asked, `state.known_leader`, has named `leader`
     as the leader in its place.
     """
-    if leader == state.me.node_id:
+    if leader == state.me.node_id:  # the refusal must not send the caller back to this node
         return state.refuse_not_leader()
     detail = f"node {state.me.node_id} is not the leader: node {leader} has taken over from node {state.known_leader}"
     return Refusal(RefusalCode.NOT_LEADER, detail, leader)

@@ -21,7 +21,12 @@ A snapshot or a digest reads a *view*, which is the state at one entry. Taking a
 current layer. Right after the thread has committed that layer, it *pins* the view: it begins a read
 transaction for it, and then continues. A *point* (a snapshot without data) makes the thread sync the
 database at that moment instead. A *mark* is an entry at which every node computes a digest (`digests.py`).
-`state_files.py` describes the directory.
+
+For a transfer, the database file is *held*: it is checkpointed, and a view keeps it unchanged while it is
+verified, hashed and sent. A *reserved* file is held ahead of time, at a mark, so that a later transfer finds
+it verified already (`reserved_file.py`).
+
+`_gate` is the store's lock, which the writing thread shares. `state_files.py` describes the directory.
 """
 
 from __future__ import annotations
@@ -85,6 +90,8 @@ reading a key takes a hundredth of this time.
 """
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
+_QUERIED_CONDITIONS_MIN: Final = MANY_OPERATIONS // 2
+"""From this number of conditions on, one query checks them together."""
 
 
 def blocks_read() -> int:
@@ -102,6 +109,18 @@ class _CheckedFile(NamedTuple):
 class _Counts(NamedTuple):
     key_count: int
     data_bytes: int
+
+
+class _Conditions(NamedTuple):
+    """The conditions of a command, by whether one query of the database can check them.
+
+    Attributes:
+        for_query: The conditions that the query can check, in a flat list: key, revision, key, revision, …
+        others: The operations with any other condition.
+    """
+
+    for_query: list[Field]
+    others: list[WireOperation]
 
 
 class DiskStore(KeyValueStore, SendsFile):
@@ -145,7 +164,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._quick_reads = 0
         """The number of reads from the database since one of them last had to wait for the disk."""
         self._per_thread = threading.local()
-        self._delay_s = 0.0
+        self._previous_batch_write_s = 0.0
         """How long the writing thread will need for the last applied batch."""
         self.changes_max = changes_that_fit(self._state_files.free_bytes())
         database = self._state_files.open_newest()
@@ -177,6 +196,7 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- StateMachine -----------------------------------------------------------------------------
 
     def applied(self) -> LogId:
+        """Return the last entry that is durable. `last_applied` may be ahead of it."""
         return self._writer.durable
 
     def may_take_long(self) -> bool:
@@ -185,20 +205,25 @@ class DiskStore(KeyValueStore, SendsFile):
         return writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES) or self.is_slow
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
+        """Apply the entries to the newest layer.
+
+        The engine calls this method on the event loop, or in a thread if `may_take_long` is true. The two
+        conditions of that method are tested again here, one by one and without the cost of a further call.
+        """
         writer = self._writer
-        # These are the conditions of `may_take_long`, under which the engine makes this call in a thread.
         is_disk_slow = self.is_slow
         must_wait_for_writer = writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES)
+        runs_in_thread = is_disk_slow or must_wait_for_writer
         if must_wait_for_writer:
-            writer.wait_for_room(self._delay_s)
+            writer.wait_for_room(self._previous_batch_write_s)
         layer = writer.now.layers[0]
         bytes_before = layer.size_bytes
-        if is_disk_slow or must_wait_for_writer:
+        if runs_in_thread:
             with DiskCall(self._directory):  # a read that hangs in a thread would otherwise go unnoticed
                 results = KeyValueStore.apply(self, entries)
         else:
             results = KeyValueStore.apply(self, entries)
-        self._delay_s = (layer.size_bytes - bytes_before) * writer.write_s_per_byte
+        self._previous_batch_write_s = (layer.size_bytes - bytes_before) * writer.write_s_per_byte
         if writer.is_idle or writer.is_full(layer):
             with self._gate:
                 writer.wake()
@@ -210,7 +235,7 @@ class DiskStore(KeyValueStore, SendsFile):
         A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
         if self._reserved_file.is_wanted and _is_mark(entry):
-            # At a mark, the base class only starts a digest. The reserved file starts that digest instead.
+            # `keep` starts this mark's digest, which is all that the base class would do here.
             self._reserved_file.keep(self._hold_file_at(entry.log_id))
             return None
         result = super()._apply_other(entry, decoded)
@@ -322,7 +347,7 @@ class DiskStore(KeyValueStore, SendsFile):
         return held
 
     def reserve_file_at_next_mark(self) -> None:
-        """Keep the state at the next mark for `take_reserved_file`."""
+        """Keep the state at the next mark for `take_reserved_file`. This is for the source of a rebuild."""
         self._reserved_file.is_wanted = True
 
     def take_reserved_file(self, at_least: LogId) -> HeldDatabase | None:
@@ -330,7 +355,7 @@ class DiskStore(KeyValueStore, SendsFile):
         return None if self.damage else self._reserved_file.take(self._writer.now.database, at_least)
 
     def postpone_next_digest(self) -> None:
-        """Wait for a request before the data is read at the next mark."""
+        """Put off the digest of the next mark, in case nobody asks for it. This is for the target of a rebuild."""
         self._digests.postpone_next()
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
@@ -568,30 +593,20 @@ class DiskStore(KeyValueStore, SendsFile):
     def _unconfirmed_operations(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
         """Return the operations whose conditions still have to be checked one by one.
 
-        A condition that names a revision can be checked in the database if its key has no waiting change.
-        If there are many such conditions, one query checks them together. It reads no values, so it relies
-        on page checksums. If it confirms all of them, only the other conditional operations are returned.
-        Otherwise all operations are returned, and `get` finds the condition that fails, or the damage.
+        If many conditions name a revision, one query checks them together. If it confirms all of them, only
+        the other conditional operations are returned. Otherwise all operations are returned, and `get` finds
+        the condition that fails, or the damage.
         """
         contents = self._writer.now
-        keys = {operation.key for operation in operations}
-        keys_in_layers = {key for layer in contents.layers for key in layer.items.keys() & keys}
-        keys_and_revisions: list[Field] = []  # flat: key, revision, key, revision, …
-        not_in_query = []
-        for operation in operations:
-            if operation.condition is None:
-                continue
-            names_revision = operation.condition > 0  # `ABSENT` is negative
-            if names_revision and operation.key not in keys_in_layers:
-                keys_and_revisions += (operation.key, operation.condition)
-            else:
-                not_in_query.append(operation)
-        if not self.verifies_absence or len(keys_and_revisions) < MANY_OPERATIONS:
+        conditions = _split_conditions(operations, contents)
+        queried_count = len(conditions.for_query) // 2
+        has_page_checksums = self.verifies_absence  # the query reads no values, so it relies on these checksums
+        if not has_page_checksums or queried_count < _QUERIED_CONDITIONS_MIN:
             return operations
         blocks_before = blocks_read()
-        is_confirmed = contents.database.confirms_revisions(keys_and_revisions)
-        self._note_reads(len(keys_and_revisions) // 2, has_waited=blocks_read() > blocks_before)
-        return not_in_query if is_confirmed else operations
+        is_confirmed = contents.database.confirms_revisions(conditions.for_query)
+        self._note_reads(queried_count, has_waited=blocks_read() > blocks_before)
+        return conditions.others if is_confirmed else operations
 
     def _change(self, changes: dict[bytes, Item | None]) -> None:
         layer = self._writer.now.layers[0]
@@ -661,6 +676,23 @@ class DiskStore(KeyValueStore, SendsFile):
 
 def _is_mark(entry: Entry) -> bool:
     return entry.kind == EntryKind.BLANK and entry.data == MARK_DATA
+
+
+def _split_conditions(operations: Sequence[WireOperation], contents: Contents) -> _Conditions:
+    """Sort the conditions. A query can check one that names a revision, if its key has no waiting change."""
+    keys = {operation.key for operation in operations}
+    keys_in_layers = {key for layer in contents.layers for key in layer.items.keys() & keys}
+    for_query: list[Field] = []
+    others: list[WireOperation] = []
+    for operation in operations:
+        if operation.condition is None:
+            continue
+        names_revision = operation.condition > 0  # `ABSENT` is negative
+        if names_revision and operation.key not in keys_in_layers:
+            for_query += (operation.key, operation.condition)
+        else:
+            others.append(operation)
+    return _Conditions(for_query, others)
 
 
 def _stored_counts(database: Database) -> _Counts:

@@ -24,6 +24,9 @@ from raft_engine.recipes.state import TRACKED
 SKEW_MS_MAX: Final = 1000
 """How far the time of a forwarded call may be ahead of the leader's clock."""
 RESET: Final[Command[..., None]] = Command(lambda _machine: None, recipes_since=TRACKED)
+"""The call that `reset_time` sends. Its function is a placeholder: `admission.py` turns the call into a `TimeReset`
+entry, which `Replicated._raft_note` applies.
+"""
 RESET.name = "-reset_time"
 
 
@@ -36,15 +39,20 @@ class TimeReset(msgspec.Struct, frozen=True):
 def not_ahead(data: bytes) -> bytes:
     """Return the data of a forwarded write, with this node's time if the call's time is far ahead.
 
-    A plain call keeps its time, which the caller of `Replicated.encode` may have chosen.
+    A call in the older, plain encoding (codec.py) keeps its time, which the caller of `Replicated.encode` may
+    have chosen. Data that cannot be decoded is returned unchanged too, because it is validated elsewhere.
     """
     numbered = split_data(data)
     now_ms = time.time_ns() // 1_000_000
-    encoded = data if numbered is None else numbered[3]  # the call, without the header of its session
-    with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):  # `check` judges other data
+    if numbered is None:
+        encoded = data
+    else:
+        _session, _serial, _floor, encoded = numbered
+    with contextlib.suppress(msgspec.MsgspecError, RecursionError, UnicodeError):
         call = decode_any_call(encoded)
         if isinstance(call, ExactCall) and call.now_ms > now_ms + SKEW_MS_MAX:
-            return data.removesuffix(encoded) + msgspec.structs.replace(call, now_ms=now_ms).encoded()
+            session_header = data.removesuffix(encoded)
+            return session_header + msgspec.structs.replace(call, now_ms=now_ms).encoded()
     return data
 
 

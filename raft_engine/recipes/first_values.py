@@ -10,7 +10,7 @@ announcement that names an attribute. The attribute is then *settled*.
 from __future__ import annotations
 
 import logging
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -26,14 +26,25 @@ FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024
 logger = logging.getLogger("raft_engine.recipes")
 
 
+class _FirstValues(NamedTuple):
+    """The attributes that an announcement settles, unless an earlier one has.
+
+    Attributes:
+        names: The attributes that were unsettled on the announcing node.
+        values: The values of those that had not changed yet, encoded as in a snapshot. Empty if they are too large.
+    """
+
+    names: list[str]
+    values: bytes
+
+
 class Announcement(msgspec.Struct, frozen=True):
     """The arguments of the entry with which a member announces its program.
 
     Attributes:
         members: The members that the announcing node knows. The programs of other nodes are
             dropped.
-        first_values: The first values that the cluster has not settled yet, encoded as in a
-            snapshot.
+        first_values: The two fields of `_FirstValues`, as a msgpack array.
     """
 
     node: int
@@ -53,30 +64,37 @@ class Deployment(Announcement, frozen=True):
 
 
 def unsettled_values(state: State) -> bytes:
-    """Return `Announcement.first_values`: the names of the unsettled attributes, and their encoded values.
-
-    For an attribute that has already changed, only the name is included.
-    """
-    unsettled = _unsettled_attributes(state)
-    data = _encoded_first_values(state, unsettled)
-    if len(data) > FIRST_VALUES_BYTES_MAX:
+    """Return the content of `Announcement.first_values` for this node."""
+    names = _unsettled_attributes(state)
+    values = _unchanged_values(state, names)
+    if len(values) > FIRST_VALUES_BYTES_MAX:
         logger.warning(
             "the initial attribute values of %s are too large to be recorded, so no later version may change them",
             state.owner,
         )
-        data = b""
-    return msgspec.msgpack.encode((unsettled, data))
+        values = b""
+    return msgspec.msgpack.encode(_FirstValues(names, values))
+
+
+def _first_values_in(announcement: Announcement) -> _FirstValues:
+    names, values = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
+    return _FirstValues(names, values)
 
 
 def _unsettled_attributes(state: State) -> list[str]:
+    """Return the replicated attributes whose first values are not settled yet.
+
+    An attribute is replicated if it is annotated, or if a command assigns it and a new object has it.
+    """
     assigned_by_commands = used_by_commands(state.machine.__class__).assigned
     in_new_object = state.tracker.first.keys()
     annotated = set(state.types)
+    replicated = annotated | (assigned_by_commands & in_new_object)
     settled = set(state.programs.attributes)
-    return sorted((annotated | (assigned_by_commands & in_new_object)) - settled)
+    return sorted(replicated - settled)
 
 
-def _encoded_first_values(state: State, names: list[str]) -> bytes:
+def _unchanged_values(state: State, names: list[str]) -> bytes:
     """Return the values of those of the named attributes that have not changed yet, encoded as in a snapshot."""
     writer = Writer(state.names, Purpose.SNAPSHOT)
     untouched = [*filter(state.tracker.is_untouched, names)]
@@ -92,19 +110,20 @@ def record(state: State, announcement: Announcement) -> None:
     """
     moves_from_version_4_to_5 = state.version == RECORDED and isinstance(announcement, Deployment)
     if moves_from_version_4_to_5:
-        _forget_choice_of_plain_calls(state)
-    unsettled, data = msgspec.msgpack.decode(announcement.first_values, type=tuple[list[str], bytes])
+        _keep_exact_calls(state)
+    first_values = _first_values_in(announcement)
     settled_before = {*state.programs.attributes}
-    _record_program(state, announcement, unsettled)
-    _adopt_first_values(state, data, settled_before)
+    _record_program(state, announcement, first_values.names)
+    _adopt_first_values(state, first_values.values, settled_before)
     state.after_command()
 
 
-def _forget_choice_of_plain_calls(state: State) -> None:
-    """Drop an upgraded member's request that the cluster keep the plain encoding of calls from before 0.4.0.
+def _keep_exact_calls(state: State) -> None:
+    """Keep the encoding of calls unchanged when the state moves from version 4 to version 5.
 
-    That request takes effect at version 5. But a cluster at version 4 already uses the exact encoding, and going
-    back would change results. See "Plain calls" in state.py.
+    Calls have two encodings, the older *plain* one and the *exact* one ("Plain calls" in state.py). The entry
+    `versions[CALLS]` can ask for plain calls. A state of version 4 ignores that entry and always uses exact calls,
+    but a state of version 5 obeys it. If the entry stayed, calls would become plain again, and results would change.
     """
     state.versions.pop(CALLS, None)
 

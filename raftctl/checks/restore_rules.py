@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 from raftctl.advice import REPORT, Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, finding
@@ -24,24 +25,27 @@ def member_rules(
 ) -> list[Finding]:
     """Return the rules about the named nodes.
 
+    A restore may be repeated, so some nodes may already belong to the new cluster. Their data is no obstacle.
+
     Args:
+        members: The nodes of the new cluster.
         statuses: The status at the address of each member.
-        cluster_id: The id of the cluster that starts from the backup. Nodes of that cluster may have data.
+        cluster_id: The id of the new cluster, which starts from the backup.
         file: The backup.
     """
     cluster_names = sorted({printable(status.cluster) for status in statuses.values()})
     with_other_data = sorted(node for node, status in statuses.items() if status.cluster_id not in {"", cluster_id})
-    emptying = _to_join_new_cluster(with_other_data, statuses, cluster_id)
-    if emptying is None:
+    has_begun = any(status.cluster_id == cluster_id for status in statuses.values())
+    if has_begun:
+        way_out = _to_join_new_cluster(with_other_data, statuses, cluster_id)
+    else:
         first_member = next(iter(members), None)
-        emptying = _to_restore_over_data(site_among([*statuses.values()], first_member), cluster_names, file)
-    return [_right_nodes(members, statuses), _all_empty(with_other_data, emptying), _same_cluster(cluster_names)]
+        way_out = _to_restore_over_data(site_among([*statuses.values()], first_member), cluster_names, file)
+    return [_right_nodes(members, statuses), _all_empty(with_other_data, way_out), _same_cluster(cluster_names)]
 
 
-def _to_join_new_cluster(nodes: Sequence[int], statuses: Mapping[int, NodeStatus], cluster_id: str) -> Advice | None:
-    """Return how nodes with other data join the new cluster, or None if no node has begun that cluster."""
-    if not any(status.cluster_id == cluster_id for status in statuses.values()):
-        return None
+def _to_join_new_cluster(nodes: Sequence[int], statuses: Mapping[int, NodeStatus], cluster_id: str) -> Advice:
+    """Return how nodes with other data join the new cluster, which another node has begun."""
     join = EngineCommand("new-cluster", config="node.toml", join=cluster_id)
     return Advice(*(site_of(statuses[node]).while_stopped(f"node {node}", join) for node in nodes))
 
@@ -57,9 +61,9 @@ def _right_nodes(members: Mapping[int, Address], statuses: Mapping[int, NodeStat
     return finding("right-nodes", not mismatches, measured, required, hint="correct --member")
 
 
-def _all_empty(with_other_data: Sequence[int], emptying: Advice) -> Finding:
+def _all_empty(with_other_data: Sequence[int], way_out: Advice) -> Finding:
     measured = node_list(with_other_data, "has data", "have data") if with_other_data else "no node has other data"
-    hint = Advice(emptying, "new-cluster keeps a copy of the old data")
+    hint = Advice(way_out, "new-cluster keeps a copy of the old data")
     return finding("all-empty", not with_other_data, measured, "every node is empty", hint=hint)
 
 
@@ -95,38 +99,73 @@ def room_for_backup(statuses: Mapping[int, NodeStatus], first: int, size_bytes: 
     return finding("space", not shortages, measured, required, hint=hint, overridable=True)
 
 
-def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:
-    """Return the rule that no running cluster has a member at these addresses.
+class _Claim(NamedTuple):
+    """A running cluster's claim to an empty node: the cluster has a member at that node's address.
 
-    An empty node could otherwise be a member that has merely lost its disk.
+    Attributes:
+        reporter: The status of the running node that lists the member.
+        reporter_url: Where that node answered.
+        node: The member's id in the running cluster.
+        address: The member's address in the running cluster.
+    """
+
+    reporter: NodeStatus
+    reporter_url: str
+    node: int
+    address: Address
+
+
+def no_living_cluster(members: Mapping[int, Address], signs: SignsOfLife, cluster_id: str, context: str | None) -> Finding:
+    """Return the rule that no running cluster has a member at the address of one of the empty nodes.
+
+    A node may be empty merely because it has lost its disk. It then still belongs to an old cluster.
 
     Args:
-        signs: What runs at the other addresses of the clusters that the members may belong to.
+        members: The empty nodes that are to form the new cluster.
+        signs: What answered at the addresses of the old clusters' other nodes.
         cluster_id: The id of the new cluster; empty if there is no id yet.
         context: The context whose credentials reached the nodes in `signs`.
     """
     rule = "no-living-cluster"
     required = "no running cluster has a member at these addresses"
-    living = {url: one for url, one in signs.statuses.items() if one.cluster_id != cluster_id and not one.is_superseded}
-    leaders_first = sorted(living.items(), key=lambda item: not item[1].leads)
-    for url, status in leaders_first:
-        for node, address in sorted(status.membership.nodes.items()):
-            if not any(shares_address(address, member) for member in members.values()):
-                continue
-            hint = _to_keep_living_cluster(status, url, node, context)
-            measured = f"cluster {status.cluster_id[:8]} still runs on node {status.node_id}, and has member {node} at {address.raft}"
-            return finding(rule, False, printable(measured), required, hint=hint)
+    claim = _first_claim(members, _running_in_old_clusters(signs, cluster_id))
+    if claim is not None:
+        hint = _to_keep_living_cluster(claim, context)
+        return finding(rule, False, _described(claim), required, hint=hint)
     if signs.unidentified:
         return not_identified(rule, required, signs)
     return finding(rule, True, "no running cluster was found", required, overridable=True)
 
 
-def _to_keep_living_cluster(status: NodeStatus, url: str, empty_node: int, context: str | None) -> Advice:
-    """Return what to do instead of a restore, if the node at `url` reports a cluster that has `empty_node` as a member."""
-    if status.leader is None:
+def _running_in_old_clusters(signs: SignsOfLife, new_cluster_id: str) -> dict[str, NodeStatus]:
+    """Return the status of each node that runs another cluster and is not superseded, by URL. Leaders come first."""
+    running = {url: one for url, one in signs.statuses.items() if one.cluster_id != new_cluster_id and not one.is_superseded}
+    leaders = {url: one for url, one in running.items() if one.leads}
+    others = {url: one for url, one in running.items() if not one.leads}
+    return leaders | others
+
+
+def _first_claim(members: Mapping[int, Address], running: Mapping[str, NodeStatus]) -> _Claim | None:
+    """Return the first claim that a `running` node makes to one of the new cluster's `members`, or None."""
+    for url, status in running.items():
+        for node, address in sorted(status.membership.nodes.items()):
+            if not any(shares_address(address, member) for member in members.values()):
+                continue
+            return _Claim(status, url, node, address)
+    return None
+
+
+def _described(claim: _Claim) -> str:
+    still_runs = f"cluster {claim.reporter.cluster_id[:8]} still runs on node {claim.reporter.node_id}"
+    return printable(f"{still_runs}, and has member {claim.node} at {claim.address.raft}")
+
+
+def _to_keep_living_cluster(claim: _Claim, context: str | None) -> Advice:
+    """Return what to do instead of a restore."""
+    if claim.reporter.leader is None:
         start = "that cluster has the newest data, so start its other nodes"
         return Advice(start, "if they are destroyed", Command("recover plan", REPORT))
-    readmit = to_readmit(status.membership, empty_node).with_options(c=context, e=url)
+    readmit = to_readmit(claim.reporter.membership, claim.node).with_options(c=context, e=claim.reporter_url)
     return Advice("the running cluster has the newest data", "to let the empty node rejoin that cluster", readmit)
 
 

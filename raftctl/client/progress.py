@@ -36,8 +36,8 @@ def await_last_entry(observed: Observation, observe: Callable[[], Observation], 
             awaited = awaited_by_term.setdefault(leader.term, index_of(leader.last_log))
             behind = [node for node, index in leader.positions.items() if index < awaited]
             lacking = [node for node in behind if observed.is_up(node)]  # a stalled member does not count as up
-        may_progress = leader is not None or observed.quorum.reached
-        keeps_waiting = lacking and may_progress and limit.again(_POLL_EVERY_S)
+        has_or_can_elect_leader = leader is not None or observed.quorum.reached
+        keeps_waiting = lacking and has_or_can_elect_leader and limit.again(_POLL_EVERY_S)
         if not keeps_waiting:
             return _with_stalled(observed, lacking)
         observed = observe()
@@ -64,10 +64,10 @@ class ProgressSampler:
 
         A single poll cannot show progress. So the first call goes on polling while a member lacks the last entry.
         """
-        had_samples = bool(self._waits)
+        if self._waits:  # there are earlier samples to compare with
+            return self._sample(poll)
         observed = self._sample(poll)
-        is_first_sample = not had_samples and bool(self._waits)
-        if not is_first_sample:
+        if not self._waits:  # no sample was taken: there is no leader, or it reports the fields itself
             return observed
         limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
         if limit_s < _LEAST_WAIT_S:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 from raft_engine.common.installer.clients import ID
 from raftctl.advice import HOST, NAME, Advice, Command
@@ -22,6 +22,9 @@ from raftctl.runbook.apply.runbook import Apply
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
 from raftctl.session import Session
+
+if TYPE_CHECKING:
+    from raftctl.credentials.certificate_folder import CertificateFolder
 
 _RETURN_TIMEOUT_S: Final = 120.0
 
@@ -51,10 +54,8 @@ def apply(
             hint = Advice("pass the cluster's directory with --dir", "for a new cluster", Command("cluster new", NAME, HOST))
             raise CtlError("config", f"{folder.path} has no certificates of nodes", hint=hint)
         use_context_of(session, folder)
-        if folder.machines and not _context_has_name(session, folder.domain):
-            # If no node reports the cluster's name, the directory's name for it is used instead of the context's.
-            session.described_cluster = folder.domain
-        nodes_by_host = {one.place[0]: one.node_id for one in machines_in_use(folder)}
+        _prefer_name_in_directory(session, folder)
+        nodes_by_host = _nodes_by_host(folder)
         params = ApplyParams(
             directory=str(folder.path.absolute()),
             package=str(path_of(str(package), "--package", code="usage").absolute()) if package else "",
@@ -78,8 +79,26 @@ def _refuse_etcd(session: Session) -> None:
         raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))
 
 
-def _context_has_name(session: Session, domain: str) -> bool:
-    return (session.settings.context_name or "").lower() == domain
+def _prefer_name_in_directory(session: Session, folder: CertificateFolder) -> None:
+    """Choose what the cluster is called while no node reports its name.
+
+    A directory that describes machines names the cluster by the domain of its CA. That name replaces the
+    context's, unless the two differ only in case.
+    """
+    if not folder.machines:
+        return
+    cluster_name = folder.domain
+    context_name = session.settings.context_name or ""
+    if context_name.lower() != cluster_name:
+        session.described_cluster = cluster_name
+
+
+def _nodes_by_host(folder: CertificateFolder) -> dict[str, int]:
+    nodes = {}
+    for machine in machines_in_use(folder):
+        host, _port = machine.place
+        nodes[host] = machine.node_id
+    return nodes
 
 
 def _timers(session: Session, typed: Mapping[str, str | None], nodes_by_host: Mapping[str, int]) -> dict[str, int]:

@@ -79,6 +79,9 @@ class Healing(NamedTuple):
 def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """Fix problems until no problem with an automatic fix is left. A dry run only lists the fixes.
 
+    A fix or a restart can cause problems that pass. While such problems remain, the diagnosis is repeated for
+    a grace period. A successful fix begins that period anew, and a failed fix ends it.
+
     Args:
         gather: Examines the cluster. The argument says whether to poll twice. Only rules without an automatic
             fix need two polls.
@@ -100,12 +103,21 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
             fix = latest.due[0]
             fixes.append(fix)
             _carry_out(session, fix)
-            grace.begin_after(fix)
+            if fix.exit_code == ExitCode.DONE:
+                grace.begin_anew()
+            else:
+                grace.end()
+        elif _may_be_due_to_restart(latest):
+            grace.begin_unless_begun()  # the restart may be somebody else's, so that no fix has begun the period
+            if not grace.pause():
+                break
+        elif _may_be_after_effect(latest.report, first.report, fixes):
+            if not grace.pause():
+                break
         else:
-            has_waited = _wait_if_transient(latest, first, fixes, grace)
-            if not has_waited:
-                return _healing(latest, fixes)
+            break  # nothing is left that a fix or a wait would change
         latest = _diagnose(session, gather, fixes, polls_twice=True)
+    return _healing(latest, fixes)
 
 
 class _GracePeriod:
@@ -114,13 +126,17 @@ class _GracePeriod:
     def __init__(self) -> None:
         self._deadline: Deadline | None = None
 
-    def begin_after(self, fix: Fix) -> None:
-        """Begin the period anew. After a fix that has failed, the period is over at once."""
-        self._deadline = Deadline(_SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0)
+    def begin_anew(self) -> None:
+        self._deadline = Deadline(_SETTLE_S)
 
     def begin_unless_begun(self) -> None:
+        """Begin the period, unless it is running or has ended."""
         if self._deadline is None:
-            self._deadline = Deadline(_SETTLE_S)
+            self.begin_anew()
+
+    def end(self) -> None:
+        """End the period at once. Only `begin_anew` can begin another."""
+        self._deadline = Deadline(0.0)
 
     def pause(self) -> bool:
         """Wait a moment if there is time left, and return whether there was."""
@@ -145,14 +161,9 @@ def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: lis
     return _Round(facts, report, due, why_not_fixed)
 
 
-def _wait_if_transient(latest: _Round, first: _Round, fixes: list[Fix], grace: _GracePeriod) -> bool:
-    """Wait a moment if a restart or a fix may have caused the latest problems, and return whether the call has waited."""
-    if _is_changing(latest.facts) and exit_code(latest.facts, latest.report) is not ExitCode.DONE:
-        grace.begin_unless_begun()
-        return grace.pause()
-    if _may_be_after_effect(latest.report, first.report, fixes):
-        return grace.pause()
-    return False
+def _may_be_due_to_restart(latest: _Round) -> bool:
+    """Return whether a diagnosis has found problems while a node may have been restarting."""
+    return _is_changing(latest.facts) and exit_code(latest.facts, latest.report) is not ExitCode.DONE
 
 
 def _healing(last_round: _Round, fixes: list[Fix]) -> Healing:
@@ -172,7 +183,10 @@ def _problems(report: Report) -> set[tuple[str, int | None]]:
 
 
 def _is_changing(facts: DoctorInput) -> bool:
-    """Return whether a diagnosis may have caught a planned restart between two of its requests."""
+    """Return whether the cluster may have changed during a diagnosis.
+
+    The signs are a running runbook, two polls that differ in who answered or who leads, and a broken link.
+    """
     if facts.run is not None and facts.run.running:
         return True
     leaders_before = {(one.node_id, one.leader) for one in facts.before.statuses}
@@ -220,14 +234,14 @@ def _untried_commands(report: Report, done: list[Fix]) -> tuple[dict[Command, Di
     return candidates, reasons_to_stop
 
 
-def _why_given_up(finding: Diagnosis, automatic: list[Command], done: list[Fix]) -> str:
+def _why_given_up(diagnosis: Diagnosis, automatic: list[Command], done: list[Fix]) -> str:
     """Return why no more of a finding's `automatic` commands are tried, or "" if they may be."""
     tried = [fix for fix in done if fix.command in automatic]
     for fix in tried:
         if fix.error is not None:
-            return f"the fix for {_named(finding)} failed: {fix.error}"
+            return f"the fix for {_named(diagnosis)} failed: {fix.error}"
     if automatic and len(tried) == len(automatic):
-        return f"the fix for {_named(finding)} ran, but the problem is still there"
+        return f"the fix for {_named(diagnosis)} ran, but the problem is still there"
     return ""
 
 
@@ -251,8 +265,18 @@ def _why_no_rebuild(session: Session, observed: Observation, command: Command) -
 
 
 def _why_damage_is_doubtful(session: Session, observed: Observation, node: int) -> str:
-    """Return why a node's damage alarm may be false, or "" if there is no reason to doubt it."""
-    if not _may_be_false_damage(observed, node):
+    """Return why a node's damage alarm may be false, or "" if there is no reason to doubt it.
+
+    Version 0.4.0 raises a damage alarm when digests differ. But if a digest covers bytes that an application
+    encodes, equal states can have different digests. To learn what the node's digests cover, one is requested.
+    """
+    status = observed.status(node)
+    if status is None:
+        return ""
+    if status.kv and status.kv.file_bytes:
+        return ""  # the bundled store on disk hashes no application's bytes, and its digest may take minutes
+    alarm_rests_on_digests = any(blames_difference(alarm.detail) for alarm in status.alarms)
+    if not alarm_rests_on_digests:
         return ""
     wait_s = session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True)
     reply = session.client.digests([node], None, wait_s=wait_s)[node]
@@ -261,19 +285,6 @@ def _why_damage_is_doubtful(session: Session, observed: Observation, node: int) 
     if hashes_own_snapshot(reply.program):
         return f"node {node} is not rebuilt: {ENCODING_CAUSE}; upgrade raft_engine on it, and it serves again"
     return ""
-
-
-def _may_be_false_damage(observed: Observation, node: int) -> bool:
-    """Return whether a node has a damage alarm that may rest only on the bytes of an application's snapshots.
-
-    Version 0.4.0 reports different bytes as damage, although equal states can have different bytes.
-    """
-    status = observed.status(node)
-    if status is None:
-        return False
-    if status.kv and status.kv.file_bytes:  # the store on disk is no application, and its digest may take minutes
-        return False
-    return any(blames_difference(alarm.detail) for alarm in status.alarms)
 
 
 def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
@@ -292,10 +303,10 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
 
 def _carry_out(session: Session, fix: Fix) -> None:
     """Run the command of a fix, and record the outcome. The audit logs get the finding as the reason for the command."""
-    finding = f"{_named(fix)}: {fix.evidence}"
-    session.output.note(session.output.tone(printable(f"Fixing {finding}"), Tone.STRONG))
+    problem = f"{_named(fix)}: {fix.evidence}"
+    session.output.note(session.output.tone(printable(f"Fixing {problem}"), Tone.STRONG))
     session.output.note(Labelled("  with: ", fix.command))
-    reason = _audit_reason(session.flags.reason, finding)
+    reason = _audit_reason(session.flags.reason, problem)
     nested, error = session.run_nested(fix.command, session.flags.but(reason=reason, is_fix=True))
     session.output.acted |= nested.output.acted
     fix.exit_code = int(nested.exit_code if error is None else error.exit_code)
@@ -310,9 +321,9 @@ def _carry_out(session: Session, fix: Fix) -> None:
     session.output.note("")
 
 
-def _audit_reason(typed_reason: str | None, finding: str) -> str:
+def _audit_reason(typed_reason: str | None, problem: str) -> str:
     """Return the reason for a fix in the audit logs: the text of `--reason`, if there is one, and the finding."""
-    reason = f"doctor --fix: {finding}"
+    reason = f"doctor --fix: {problem}"
     if typed_reason:
         reason = f"{typed_reason}; {reason}"
     return printable(reason[:_REASON_MAX])

@@ -36,6 +36,7 @@ _TLS_FILES: Final = ("cacert", "cert", "key")
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout for a status poll of several nodes: several round trips to another continent."""
 _DEFAULT_OF_ETCDCTL: Final = "etcdctl's default"
+_VARIABLE_OF_ETCDCTL: Final = "ETCDCTL_ENDPOINTS"
 
 
 class OutputFormat(enum.StrEnum):
@@ -102,18 +103,23 @@ class Flags(NamedTuple):
 
 
 class Written(NamedTuple):
-    """A setting as it was written, and the option, variable or key where it stands.
+    """A setting as it was written.
 
-    Messages quote `where`. The code also tells the sources apart by it.
+    Attributes:
+        where: The option, variable or key that holds the setting, as messages quote it.
     """
 
     text: str
     where: str
 
     @property
+    def is_option(self) -> bool:
+        return self.where.startswith("--")
+
+    @property
     def code(self) -> str:
         """The error code for an invalid value."""
-        return "usage" if self.where.startswith("--") else "config"
+        return "usage" if self.is_option else "config"
 
 
 class _WrittenEndpoints(NamedTuple):
@@ -232,15 +238,11 @@ class Settings:
         return tuple(urls)
 
     @property
-    def _defaults_to_tls(self) -> bool:
-        """Whether an endpoint without a scheme is asked over TLS."""
-        if self.always_tls or any(self._written(name) for name in _TLS_FILES):
-            return True
-        return self.follows_etcdctl and etcdctl.asks_for_tls()
-
-    @property
     def follows_etcdctl(self) -> bool:
-        """Whether etcdctl's variables apply. They do only for etcd without a context."""
+        """Whether etcdctl's variables apply. They do only for etcd without a context.
+
+        The password is an exception, because it may also serve the user of a context (`password_of_etcdctl`).
+        """
         return self.context is None and self.engine is Engine.ETCD
 
     @property
@@ -270,37 +272,6 @@ class Settings:
         """The endpoints, or an empty tuple if none is chosen, for a command that also works without endpoints."""
         return self.endpoints if self._chosen_endpoints().texts else ()
 
-    @functools.cached_property
-    def always_tls(self) -> bool:
-        """Whether every node is asked over TLS: an endpoint is https, or an option or the context names certificates.
-
-        Certificates in an environment variable do not count, because they may be intended for other clusters.
-        They turn TLS on only for endpoints that are written without a scheme.
-        """
-        if any(url.lower().startswith("https:") for url in self._chosen_endpoints().texts):
-            return True
-        sources = [source for source in (self.flags, self.context) if source is not None]
-        return any(getattr(source, name) is not None for source in sources for name in _TLS_FILES)
-
-    @property
-    def may_mean_plaintext(self) -> bool:
-        """Whether plaintext may be meant: certificates are configured, but every endpoint is written with `http://`."""
-        if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
-            return False  # options that add certificates to a context's endpoints ask for TLS
-        if not all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts):
-            return False
-        has_certificates = self.always_tls  # no endpoint is https, so only certificates can have turned TLS on
-        return has_certificates and len(self.endpoints_or_none) > 0
-
-    def use_plaintext(self) -> None:
-        """Use the endpoints without TLS, as they are written.
-
-        The token is dropped: if certificates are configured, the token is never sent without TLS.
-        """
-        self.endpoints = tuple(_with_scheme(url, "http") for url in self.endpoints)
-        self.always_tls = False
-        self.token = None
-
     @property
     def endpoints_are_of_context(self) -> bool:
         """Whether the endpoints come from the context, and not from an option or a variable."""
@@ -321,6 +292,57 @@ class Settings:
         if self.follows_etcdctl:
             return _endpoints_of_etcdctl()
         return _WrittenEndpoints()
+
+    # TLS of the endpoints. The first row that applies decides.
+    #
+    #   an https endpoint, or certificates in an option or the context   TLS for all endpoints, even http:// ones
+    #   certificates in a variable, or etcdctl's request for TLS         TLS for endpoints without a scheme
+    #   otherwise                                                        no TLS
+    #
+    # Certificates in a variable count for less, because they may be intended for other clusters.
+
+    @functools.cached_property
+    def always_tls(self) -> bool:
+        """Whether every node is asked over TLS, however its URL is written."""
+        has_https_endpoint = any(url.lower().startswith("https:") for url in self._chosen_endpoints().texts)
+        return has_https_endpoint or self._has_certificates_in_option_or_context
+
+    @property
+    def _defaults_to_tls(self) -> bool:
+        """Whether an endpoint without a scheme is asked over TLS."""
+        if self.always_tls or self._has_certificates_in_any_source:
+            return True
+        return self.follows_etcdctl and etcdctl.asks_for_tls()
+
+    @property
+    def _has_certificates_in_option_or_context(self) -> bool:
+        sources = [source for source in (self.flags, self.context) if source is not None]
+        return any(getattr(source, name) is not None for source in sources for name in _TLS_FILES)
+
+    @property
+    def _has_certificates_in_any_source(self) -> bool:
+        return any(self._written(name) is not None for name in _TLS_FILES)
+
+    @property
+    def may_mean_plaintext(self) -> bool:
+        """Whether plaintext may be meant: certificates force TLS, but every endpoint is written with `http://`.
+
+        Options that add certificates to the endpoints of a context leave no such doubt: they ask for TLS.
+        """
+        if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
+            return False
+        are_all_http = all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts)
+        return are_all_http and self.always_tls and len(self.endpoints_or_none) > 0
+
+    def use_plaintext(self) -> None:
+        """Replace the cached settings, so that the endpoints are used without TLS, as they are written.
+
+        The session calls this if `may_mean_plaintext` holds and it finds that the nodes do not use TLS.
+        The token is dropped: if certificates are configured, the token is never sent without TLS.
+        """
+        self.endpoints = tuple(_with_scheme(url, "http") for url in self.endpoints)
+        self.always_tls = False
+        self.token = None
 
     def where(self, name: str) -> str | None:
         """Return the option, variable or key that holds a setting, or None if the setting is not set."""
@@ -441,6 +463,8 @@ class Settings:
     #   `password`:  1. the text after the colon in NAME:PASSWORD (`_own_login`)
     #                2. RAFTCTL_PASSWORD or a password file (`_separate_password`)
     #                3. etcdctl's variables (`password_of_etcdctl`)
+    #
+    # The user is settled first, because etcdctl's password is not sent for a user other than etcdctl's.
 
     @property
     def user(self) -> str | None:
@@ -452,72 +476,6 @@ class Settings:
             return None
         has_password = etcdctl.login().password is not None or self._separate_password is not None
         return name if has_password else None
-
-    @property
-    def user_of_etcdctl(self) -> str | None:
-        """The name in ETCDCTL_USER, if that variable applies to the endpoints."""
-        return etcdctl.login().user if self.follows_etcdctl and self.may_use_login_of_etcdctl else None
-
-    @property
-    def may_use_login_of_etcdctl(self) -> bool:
-        """Whether etcdctl's user and password may be sent to the chosen endpoints.
-
-        They are meant for the endpoints that etcdctl connects to.
-        """
-        if self.endpoints_are_of_context:
-            # All endpoints of a context belong to one cluster, so one match is enough.
-            return any(map(etcdctl.connects_to, self.endpoints))
-        if self.follows_etcdctl and _etcdctl_names_no_cluster():
-            return True  # as in etcdctl, the login is then meant for the endpoints on the command line
-        are_endpoints_from_etcdctl = self._chosen_endpoints().where == "ETCDCTL_ENDPOINTS"
-        if are_endpoints_from_etcdctl:
-            # etcdctl prefers the endpoints in DNS to that variable, and they may belong to another cluster.
-            return not etcdctl.uses_discovery()
-        return all(map(etcdctl.connects_to, self.endpoints))
-
-    @property
-    def password_of_etcdctl(self) -> str | None:
-        """etcdctl's password, if it is meant for this user and these endpoints. The user may be that of a context."""
-        login = etcdctl.login()
-        is_for_user = login.user is None or login.user == self.user
-        return login.password if is_for_user and self.may_use_login_of_etcdctl else None
-
-    @property
-    def _own_login(self) -> _Login | None:
-        """The user from raftctl's own option, variable or context, or None.
-
-        `a:b` is the user `a` with the password `b`. But as in etcdctl, it is the user `a:b` if a password other
-        than `b` is given separately.
-        """
-        written = self._written("user")
-        if written is None:
-            return None
-        name, colon, after_colon = written.text.partition(":")
-        if not colon:
-            return _Login(name, None)
-        separate = self._separate_password if self._may_password_belong_to(written.text) else None
-        if separate is not None and separate != after_colon:
-            return _Login(written.text, None)
-        return _Login(name, after_colon)
-
-    def _may_password_belong_to(self, written_user: str) -> bool:
-        """Return whether `_separate_password` counts when deciding what the colon in this user means.
-
-        A password from an option or a variable counts for any user. The context's password file counts only for
-        the context's user.
-        """
-        if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
-            return True
-        return self.context is not None and self.context.user == written_user
-
-    @functools.cached_property
-    def _separate_password(self) -> str | None:
-        """The password in RAFTCTL_PASSWORD or in a password file, as opposed to one inside the user's name."""
-        from_env = variable("PASSWORD")
-        if from_env is not None and self.flags.password_file is None:
-            return from_env
-        path = self.path("password_file")
-        return None if path is None else _secret_in(path, "password").rstrip("\r\n")
 
     @property
     def password(self) -> str:
@@ -537,6 +495,77 @@ class Settings:
         if etcdctl.login().password is not None:
             hint = Advice(hint, "etcdctl's password is sent only for ETCDCTL_USER, and only to ETCDCTL_ENDPOINTS")
         raise CtlError("config", f"the user {self.user} needs a password", hint=hint)
+
+    @property
+    def _own_login(self) -> _Login | None:
+        """The user from raftctl's own option, variable or context, or None.
+
+        A colon may begin a password, or be part of the name:
+
+            a:b, no separate password    user a, password b
+            a:b, separate password b     user a, password b
+            a:b, separate password c     user a:b, password c (as in etcdctl)
+        """
+        written = self._written("user")
+        if written is None:
+            return None
+        name, colon, after_colon = written.text.partition(":")
+        if not colon:
+            return _Login(name, None)
+        separate = self._separate_password_for(written.text)
+        is_colon_part_of_name = separate is not None and separate != after_colon
+        if is_colon_part_of_name:
+            return _Login(written.text, None)
+        return _Login(name, after_colon)
+
+    def _separate_password_for(self, written_user: str) -> str | None:
+        """Return the separate password, or None if there is none or it is meant for another user.
+
+        A password from an option or a variable is meant for any user, but the context's password file only for the
+        context's user. So `--user a:b` is the user `a`, even if the context has the password of somebody else.
+        """
+        if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
+            return self._separate_password
+        is_user_of_context = self.context is not None and self.context.user == written_user
+        return self._separate_password if is_user_of_context else None
+
+    @functools.cached_property
+    def _separate_password(self) -> str | None:
+        """The password in RAFTCTL_PASSWORD or in a password file, as opposed to one inside the user's name."""
+        from_env = variable("PASSWORD")
+        if from_env is not None and self.flags.password_file is None:
+            return from_env
+        path = self.path("password_file")
+        return None if path is None else _secret_in(path, "password").rstrip("\r\n")
+
+    @property
+    def user_of_etcdctl(self) -> str | None:
+        """The name in ETCDCTL_USER, if that variable applies to the endpoints."""
+        return etcdctl.login().user if self.follows_etcdctl and self.may_use_login_of_etcdctl else None
+
+    @property
+    def may_use_login_of_etcdctl(self) -> bool:
+        """Whether etcdctl's user and password may be sent to the chosen endpoints.
+
+        They are meant for the endpoints that etcdctl connects to.
+        """
+        if self.endpoints_are_of_context:
+            # All endpoints of a context belong to one cluster, so one match is enough.
+            return any(map(etcdctl.connects_to, self.endpoints))
+        if self.follows_etcdctl and _etcdctl_names_no_cluster():
+            return True  # as in etcdctl, the login is then meant for the endpoints on the command line
+        are_endpoints_from_etcdctl = self._chosen_endpoints().where == _VARIABLE_OF_ETCDCTL
+        if are_endpoints_from_etcdctl:
+            # etcdctl prefers the endpoints in DNS to that variable, and they may belong to another cluster.
+            return not etcdctl.uses_discovery()
+        return all(map(etcdctl.connects_to, self.endpoints))
+
+    @property
+    def password_of_etcdctl(self) -> str | None:
+        """etcdctl's password, if it is meant for this user and these endpoints. The user may be that of a context."""
+        login = etcdctl.login()
+        is_for_user = login.user is None or login.user == self.user
+        return login.password if is_for_user and self.may_use_login_of_etcdctl else None
 
     @property
     def secret_files(self) -> list[Path]:
@@ -609,7 +638,7 @@ def _etcdctl_names_no_cluster() -> bool:
 def _endpoints_of_etcdctl() -> _WrittenEndpoints:
     """Return the endpoints that etcdctl would use. There are none if it would look them up in DNS."""
     if named := etcdctl.endpoints():
-        return _WrittenEndpoints(named, "ETCDCTL_ENDPOINTS")
+        return _WrittenEndpoints(named, _VARIABLE_OF_ETCDCTL)
     if etcdctl.uses_discovery():
         return _WrittenEndpoints()
     return _WrittenEndpoints([etcdctl.DEFAULT_ENDPOINT], _DEFAULT_OF_ETCDCTL)

@@ -33,7 +33,7 @@ def recovery_view(choice: Choice, written: str | None, *, is_refused: bool) -> l
     lines += _kept(choice)
     if choice.chosen.leaves_keys_out:
         lines.append(f"Left out  the keys that are damaged on node {choice.chosen.node_id}; new-cluster lists them")
-    lines += [*_missing(choice), ""]
+    lines += [*_losses(choice), ""]
     if written is None:
         return [*lines, "Nothing was written. Add --to plan.json to write the plan."]
     return [*lines, *_next_steps(choice, written)]
@@ -81,9 +81,15 @@ def _new_cluster_advice(choice: Choice, report: Report, command: Command, plan_f
         )
     if not site.deployment.is_service:  # the command reads the file itself
         return Advice(f"on the machine of {node}", site.fit(command))
-    if report.deployment is not None:  # the user of a service cannot read the operator's files either
-        return Advice(node, site.fit(_with_plan_on_stdin(command, plan_file)))
-    # The report names no deployment, so the service is older than 0.5.0. It gets a copy that belongs to its user.
+    # The user of a service cannot read the operator's files either.
+    is_before_0_5 = report.deployment is None
+    if is_before_0_5:
+        return _with_copy_of_plan(node, site, command, plan_file)
+    return Advice(node, site.fit(_with_plan_on_stdin(command, plan_file)))
+
+
+def _with_copy_of_plan(node: str, site: Site, command: Command, plan_file: str) -> Advice:
+    """Return how a service runs `command` with a copy of the plan that belongs to the service's user."""
     copy = site.typed(["sudo", "install", "-o", SERVICE_USER, "/dev/stdin", "/run/raft-plan.json"]).reading(plan_file)
     return Advice(node, copy, "then", site.fit(command.with_options(plan="/run/raft-plan.json")))
 
@@ -138,7 +144,8 @@ def _kept(choice: Choice) -> list[Part]:
     ]
 
 
-def _missing(choice: Choice) -> list[str]:
+def _losses(choice: Choice) -> list[str]:
+    """Return the lines about the writes that are lost, or that may be."""
     if choice.loses_nothing:
         nothing = "nothing else" if choice.chosen.leaves_keys_out else "nothing"
         return [f"Lost      {nothing} that was acknowledged, because every quorum included one of these nodes"]
@@ -147,10 +154,11 @@ def _missing(choice: Choice) -> list[str]:
             f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
         ]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
-    if choice.level_until is None:
+    last_up_to_date_at = choice.level_until
+    if last_up_to_date_at is None:
         since = "at any time (this node has no record of contact with its leader)"
     else:
-        since = f"after {choice.level_until}"
+        since = f"after {last_up_to_date_at}"
     return [
         f"At risk   writes that only {node_list(gone)} stored {since}",
         f"          any write with a revision above {choice.chosen.last.index} is lost",

@@ -8,7 +8,17 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from raft_engine.common.installer.differences import supports_repair_timer
-from raft_engine.common.installer.machine import ETC, UNITS, Changes, InstallError, Request, property_of, run, text_of
+from raft_engine.common.installer.machine import (
+    ETC,
+    UNITS,
+    Changes,
+    InstallError,
+    Report,
+    Request,
+    property_of,
+    run,
+    text_of,
+)
 from raft_engine.common.installer.settings import Settings
 
 _HEADER: Final = "# The installation rewrites this file. To keep your own edits, delete this line.\n"
@@ -61,11 +71,7 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     context_text = text_of(context_file)
     is_on = token_file.exists() and property_of(unit, "UnitFileState") == "enabled"
     is_wanted = request.timers.get(name, is_on)
-    # The report lists the timers that are enabled after this call, and a dry run changes nothing. The digest is
-    # that of the token which the machine has before the changes.
-    is_on_afterwards = is_on if request.dry_run else is_wanted
-    if is_on_afterwards:
-        report.timers[name] = digest_of_token(timer)
+    _report_timer(report, name, timer, is_on_afterwards=is_on if request.dry_run else is_wanted)
 
     if timer.token in request.files:
         changes.put(token_file, request.files[timer.token])
@@ -74,6 +80,16 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     if is_wanted != is_on:
         verb = "enable" if is_wanted else "disable"
         changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))
+
+
+def _report_timer(report: Report, name: str, timer: Timer, *, is_on_afterwards: bool) -> None:
+    """List a timer in the report, with the digest of its token, if the timer is enabled when the request has ended.
+
+    The changes are carried out later, so this is the token that the machine had before the request. If the
+    machine had none, the digest is that of an empty text.
+    """
+    if is_on_afterwards:
+        report.timers[name] = digest_of_token(timer)
 
 
 def _should_write_context(present_text: str, endpoints: list[str]) -> bool:

@@ -1,7 +1,10 @@
 """Reads any range of a log while its writer continues.
 
+The writer appends to the *active* segment. Every other segment is *full*, and has an index file. So
+`segment.index` is None only for the active segment. It is not a position in the log, unlike `last_index`.
+
 The log need not be in memory. A segment's *table* says where each of its records begins. The tables of
-full segments are read from their indexes on demand, and the last few are kept. Every record is verified
+full segments are read from their index files on demand, and the last few are kept. Every record is verified
 when it is read.
 
 Rules:
@@ -95,14 +98,14 @@ class SegmentReader:
                 for segment in self._segments
                 if segment.index is not None and not segment.is_verified
             ]
-        for segment, index in unverified:
+        for segment, segment_index in unverified:
             if not go_on():
                 return
             try:
-                verify_segment(self._files, segment.path, index)
+                verify_segment(self._files, segment.path, segment_index)
                 segment.is_verified = True
             except (Damaged, OSError) as error:
-                if not self._is_still_full(segment, index):
+                if not self._is_still_full(segment, segment_index):
                     continue
                 if isinstance(error, OSError):
                     raise storage_failed(error, "verifying the log", self._directory) from error
@@ -154,12 +157,12 @@ class SegmentReader:
         """
         table = self._load_table(segment)
         with self.lock:
-            index = segment.index
-            assert index is not None, "a sealed segment has an index"
+            segment_index = segment.index
+            assert segment_index is not None, "a sealed segment has an index"
             segment.index = None
             segment.offsets = table
             self._tables.pop(segment, None)
-            return index
+            return segment_index
 
     def forget(self, segment: Segment) -> None:
         with self.lock:
@@ -167,10 +170,10 @@ class SegmentReader:
 
     # --- helpers ----------------------------------------------------------------------------------
 
-    def _is_still_full(self, segment: Segment, index: SegmentIndex) -> bool:
+    def _is_still_full(self, segment: Segment, segment_index: SegmentIndex) -> bool:
         """Return whether the writer has neither reactivated nor removed the segment since it had this index."""
         with self.lock:
-            return segment.index is index and segment in self._segments
+            return segment.index is segment_index and segment in self._segments
 
     def _has_removed_entries_since(self, removals_before: int) -> bool:
         """Return whether the writer has removed entries since `_removals` had this value. If so, an
@@ -239,11 +242,11 @@ class SegmentReader:
             return _decode(data, offsets, first, segment.path)
         except Damaged:
             with self.lock:
-                index = segment.index
-            if index is not None:
+                segment_index = segment.index
+            if segment_index is not None:
                 # A wrong index makes sound records look damaged. In that case `check_index` raises its
                 # own error, which says that a restart repairs the index.
-                check_index(self._files, segment.path, index)
+                check_index(self._files, segment.path, segment_index)
             raise
 
     def _find(self, first: LogIndex, upto: LogIndex, bytes_max: int) -> _RecordRange | None:
@@ -271,16 +274,16 @@ class SegmentReader:
         """
         with self.lock:
             table = segment.offsets
-            index = segment.index
+            segment_index = segment.index
         if table is not None:
             return table
-        assert index is not None, "the active segment's table is always in memory"
-        table = read_table(self._files, segment.path, index)
+        assert segment_index is not None, "the active segment's table is always in memory"
+        table = read_table(self._files, segment.path, segment_index)
         if table is None:
             data = self._files.read_whole(segment.path)
-            _, scan = load_segment(data, segment.path, index.header.previous, Marks(), is_newest=False)
+            _, scan = load_segment(data, segment.path, segment_index.header.previous, Marks(), is_newest=False)
             table = scan.offsets
-            write_index(self._files, segment.path, index, table)
+            write_index(self._files, segment.path, segment_index, table)
         with self.lock:
             if segment.offsets is None:
                 segment.offsets = table
@@ -291,7 +294,8 @@ class SegmentReader:
         """Record that a segment's table was used, and drop the least recently used table. The table
         of the active segment is never dropped. Call this method with the lock held.
         """
-        if segment.index is None:
+        is_active = segment.index is None
+        if is_active:
             return
         self._tables[segment] = None
         self._tables.move_to_end(segment)

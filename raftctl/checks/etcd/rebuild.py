@@ -27,11 +27,10 @@ Digests = Mapping[int, DigestReply | CtlError]
 def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_holder: LockHolder | None) -> list[Finding]:
     """Return the rules for rebuilding the member `target`. `digests` are the hashes of the other members.
 
-    None of these rules fails because of an alarm. Whether the other members are corrupt is decided by their hashes.
-    A full database must not prevent the rebuild either, as it cannot be compacted until the corruption is repaired.
+    The alarms CORRUPT and NOSPACE do not prevent a rebuild. The hashes decide whether the other members are corrupt,
+    and a full database cannot be compacted until the corruption is repaired.
     """
-    others = [status for status in observed.of_members if status.node_id != target]
-    behind = [status.node_id for status in others if observed.leader and observed.why_behind(status.node_id, LAG_MAX)]
+    behind = _lagging_members(observed, target)
     wanted = f"the other members are at most {LAG_MAX} entries behind"
     return [
         has_leader(observed),
@@ -41,6 +40,14 @@ def rebuild_rules(observed: Observation, target: int, digests: Digests, lock_hol
         data_agrees(digests, "the other members have the same data"),
         no_lock(observed, target, lock_holder),
     ]
+
+
+def _lagging_members(observed: Observation, target: int) -> list[int]:
+    """Return the members other than `target` that are stalled or behind the leader."""
+    others = [status.node_id for status in observed.of_members if status.node_id != target]
+    if not observed.leader:
+        return []  # the rule `has_leader` reports this
+    return [node for node in others if observed.why_behind(node, LAG_MAX)]
 
 
 def removal_rules(observed: Observation, target: int) -> list[Finding]:

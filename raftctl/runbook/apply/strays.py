@@ -53,7 +53,7 @@ def decide(
     Args:
         keep: The ids of `--keep`.
         revoke: The ids of `--revoke`.
-        timers: The timers that the command line moves, installs or removes.
+        timers: The names of the timers that the command line moves, installs or removes.
 
     Raises:
         CtlError: An id of `--keep` or `--revoke` is unknown, or the opposite has been decided for it.
@@ -67,9 +67,8 @@ def decide(
             strays.revoked.append(one)
         elif one.id in keep or _is_kept_for_timer(folder, one, reports):
             strays.kept.append(one)
-        elif any(one.name == TIMERS[name].owner for name in timers):
-            # The command line moves, installs or removes this timer, and no timer needs this earlier token kept.
-            strays.revoked.append(one)
+        elif _belongs_to_changed_timer(one, changed_timers=timers):
+            strays.revoked.append(one)  # the timer's earlier token, which nothing above has kept
         else:
             strays.undecided.append(one)
     return strays
@@ -80,6 +79,11 @@ def _is_kept_for_timer(folder: CertificateFolder, client: TokenLine, reports: Co
     return _serves_timer(client, reports) and not _was_deleted(folder, client)
 
 
+def _belongs_to_changed_timer(client: TokenLine, changed_timers: Collection[str]) -> bool:
+    """Return whether a stray's owner is a timer that the command line moves, installs or removes."""
+    return any(client.name == TIMERS[name].owner for name in changed_timers)
+
+
 def _serves_timer(client: TokenLine, reports: Collection[Report]) -> bool:
     """Return whether `cluster apply` has created this token for a timer that still uses it."""
     names = [name for name, timer in TIMERS.items() if (client.name, client.role) == (timer.owner, timer.role)]
@@ -87,10 +91,10 @@ def _serves_timer(client: TokenLine, reports: Collection[Report]) -> bool:
 
 
 def _was_deleted(folder: CertificateFolder, client: TokenLine) -> bool:
-    """Return whether the line may have been deleted by hand from the directory's tokens file.
+    """Return whether a stray's line counts as deleted by hand from the directory's tokens file.
 
     The directory keeps a copy of the tokens file for each machine, which such an edit does not reach. A stray
-    that is in a copy was once in the main file, so somebody has deleted it there.
+    that is in a copy was once in the main file, so it counts as deleted there.
     """
     copies = [directory / TOKENS_FILE for directory in folder.machines.values()]
     return any(client in clients_in(text_of(copy)) for copy in copies)

@@ -49,7 +49,9 @@ class HandOver(NamedTuple):
 
 
 def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandOver:
-    """Return when a node other than the target leads. A drained voter gets leadership only if no other voter can.
+    """Move leadership away from `target`, and wait until another node leads.
+
+    A drained voter gets leadership only if no other voter can.
 
     If this call requests a transfer, it also waits until the target has answered all writes that it accepted.
     If another node leads without that request, the target is not asked anything, because it may be down. A caller
@@ -77,8 +79,8 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
         return observed.leader is not None and observed.leader.node_id != target
 
     # These errors are retried, because one slow disk sync of the successor can cause them.
-    failed_transfer = {"transfer_timed_out", "election_lost"}
-    observed = reach(run, another_leads, transfer, f"node {target} is still the leader", passing=failed_transfer)
+    retried_codes = {"transfer_timed_out", "election_lost"}
+    observed = reach(run, another_leads, transfer, f"node {target} is still the leader", passing=retried_codes)
     successor = leader_of(observed)
     if not has_requested_transfer:
         return HandOver(None, f"node {target} is not the leader")
@@ -87,8 +89,7 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
 
 
 def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
-    """Return when the node has applied its log, and so answered all writes that it accepted as
-    leader.
+    """Wait until the node has applied its log, and so answered all writes that it accepted as leader.
 
     Entries that the new leader overwrites do not count.
 
@@ -106,7 +107,7 @@ def wait_for_writes(run: Run, node: int, timeout_s: float) -> None:
 
 
 def add_learner(run: Run, node: int, address: Address) -> None:
-    """Return when the node is a member."""
+    """Add the node as a learner unless it is a member, and wait until it is one."""
 
     def add(observed: Observation) -> None:
         if observed.role(node) == Role.NONE:
