@@ -120,7 +120,7 @@ class Session:
     def _fall_back_to_directory(self) -> None:
         """Use the cluster of ./certs if nothing else names a cluster."""
         settings = self.settings
-        if settings.endpoints_or_none or settings.context or settings.engine is Engine.ETCD:
+        if settings.endpoints_if_any or settings.context or settings.engine is Engine.ETCD:
             return
         from raftctl.credentials.certificate_folder import CertificateFolder  # noqa: PLC0415 (loads tomlkit)
         from raftctl.credentials.folder_context import derived_context  # noqa: PLC0415
@@ -260,7 +260,7 @@ class Session:
 
     def is_deployed_by_apply(self, observed: Observation) -> bool:
         """Return whether the nodes are the systemd services that `cluster apply` manages."""
-        context = self.settings.context_or_none
+        context = self.settings.context_if_readable
         is_shipped = any(status.deployment == SHIPPED for status in observed.statuses)
         uses_ssh_driver = context is not None and context.driver == "ssh"
         return not observed.is_etcd and (is_shipped or uses_ssh_driver)
@@ -488,7 +488,7 @@ class Session:
 
     def _node_in_context(self, member: str) -> int | None:
         """Return the number that the context gives to the etcd member of this name, or None if it gives none."""
-        context = self.settings.context_or_none
+        context = self.settings.context_if_readable
         if context is None:
             return None
         return next((node for node, entry in context.nodes.items() if entry.member == member), None)

@@ -416,7 +416,7 @@ def _become_leader(state: RaftState, candidate: CandidateState, now: Millis, out
         waiting_reads=[(number, None) for number, read in state.read_waiters.items() if not read.index],
     )
     state.leader = leader
-    state.read_question = 0  # none: an answer of the previous leader is ignored
+    state.pending_read_request = 0  # none: an answer of the previous leader is ignored
     _report_victory(state, candidate, out)
     sync_targets(state, leader)
     start_round(state, leader, now, out)

@@ -45,7 +45,7 @@ CLOCK_DRIFT = 0.1
 """The assumed maximum difference in clock speed. It is far above that of any oscillator, and is the
 allowance that etcd recommends for virtual machines."""
 _NO_REQUEST: Final = 0
-"""The value of `state.read_question` while no request to a leader is unanswered."""
+"""The value of `state.pending_read_request` while no request to a leader is unanswered."""
 _NO_INDEX_YET: Final = 0
 """The index of reads that still wait for their read index."""
 _REFUSED: Final = 0
@@ -70,7 +70,7 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
     number = state.last_read_id
     state.read_waiters[number] = ReadWaiter(event.tickets, _NO_INDEX_YET, now + event.wait_ms)
     if leader is None:
-        leader_owes_answer = state.read_question != _NO_REQUEST and state.read_asked_of == state.known_leader
+        leader_owes_answer = state.pending_read_request != _NO_REQUEST and state.read_asked_of == state.known_leader
         if not leader_owes_answer:  # otherwise these reads share the next request (rule 4)
             _ask_leader(state, number, now, out)
     elif event.lease and _lease_read_allowed(state, leader, now):
@@ -95,7 +95,7 @@ def _ask_leader(state: RaftState, request_id: int, now: Millis, out: Outbox) -> 
     """Request the read index for the reads with numbers up to `request_id`, if the leader is a known member."""
     for peer in state.membership.members():
         if peer.node_id == state.known_leader:
-            state.read_question = request_id
+            state.pending_read_request = request_id
             state.read_asked_of = peer.node_id
             state.read_asked_at = now
             out.push(SendMessage(peer, ReadIndexRequest(request_id)))
@@ -106,8 +106,8 @@ def _ask_leader_again(state: RaftState, now: Millis, out: Outbox) -> None:
 
     A repeated request keeps its id, so that a slow answer to the first one still counts.
     """
-    leader_owes_answer = state.read_question != _NO_REQUEST and state.read_asked_of == state.known_leader
-    request_id = state.read_question if leader_owes_answer else state.last_read_id
+    leader_owes_answer = state.pending_read_request != _NO_REQUEST and state.read_asked_of == state.known_leader
+    request_id = state.pending_read_request if leader_owes_answer else state.last_read_id
     _ask_leader(state, request_id, now, out)
 
 
@@ -127,9 +127,9 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
     Only the answer to the current request counts. An answer to an earlier request, or to a request
     from before a restart, may be out of date.
     """
-    if state.read_question == _NO_REQUEST or response.request_id != state.read_question:
+    if state.pending_read_request == _NO_REQUEST or response.request_id != state.pending_read_request:
         return
-    state.read_question = _NO_REQUEST
+    state.pending_read_request = _NO_REQUEST
     is_refused = response.index == _REFUSED
     if is_refused and response.leader == NOBODY:
         # The leader has just lost or transferred leadership. The next leader answers these reads,

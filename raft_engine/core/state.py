@@ -298,7 +298,7 @@ class RaftState:
     """The id of the latest read. The ids start at a random number, so that no answer to a request
     from before a restart matches a current request.
     """
-    read_question: int = 0
+    pending_read_request: int = 0
     """The id of the unanswered `ReadIndexRequest`, or 0 if there is none. It is the id of the newest
     read that the request is for.
     """

@@ -173,7 +173,7 @@ def forward_held_writes(state: RaftState, out: Outbox) -> None:
 
 def fail_reads(state: RaftState, out: Outbox) -> None:
     """Refuse the reads that the former leader was to confirm. A read that already has its read index stays."""
-    state.read_question = 0  # no `ReadIndexRequest` awaits an answer
+    state.pending_read_request = 0  # no `ReadIndexRequest` awaits an answer
     unconfirmed = [number for number, read in state.read_waiters.items() if not read.index]
     for number in unconfirmed:
         out.respond_reads(state.read_waiters.pop(number).tickets, state.refuse_not_leader())

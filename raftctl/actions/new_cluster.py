@@ -160,9 +160,9 @@ def choose_context(session: Session, urls: Sequence[str]) -> None:
     settings = session.settings
     if session.flags.context is not None:
         return
-    if settings.context_or_none is not None:
+    if settings.context_if_readable is not None:
         given = {host_and_port(endpoint_url(url)) for url in urls}
-        if any(host_and_port(endpoint) in given for endpoint in settings.endpoints_or_none):
+        if any(host_and_port(endpoint) in given for endpoint in settings.endpoints_if_any):
             return
         name = for_shell(settings.context_name or "")
         session.output.note(
@@ -230,7 +230,7 @@ def _survivors_for_restore(session: Session, summary: Summary, members: Mapping[
     rehearsal.
     """
     of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
-    of_context = [Address(management=url) for url in session.settings.endpoints_or_none]
+    of_context = [Address(management=url) for url in session.settings.endpoints_if_any]
     return _poll_earlier_clusters(session, members, known_clusters=[of_backup, of_context])
 
 

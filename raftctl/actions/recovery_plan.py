@@ -42,7 +42,7 @@ def plan_recovery(
     reports = [_read(name).skipping_damaged(skips=skip_damaged) for name in names]
     choice = choose(reports, lost)
     session.check_name(choice.cluster)
-    signs_of_life = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_or_none)
+    signs_of_life = survey(session, choice.configuration.nodes.values(), session.settings.endpoints_if_any)
     findings = with_overrides(rules(choice, signs_of_life), session.flags.override)
     plan = make_plan(choice, time.time())
     error = refusal(findings, f"recover cluster {choice.cluster}")

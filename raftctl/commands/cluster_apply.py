@@ -73,7 +73,7 @@ def _refuse_etcd(session: Session) -> None:
 
     A context that does not exist yet passes, because `use_context_of` may still derive it from the directory.
     """
-    if session.settings.context_name and session.settings.context_or_none is None:
+    if session.settings.context_name and session.settings.context_if_readable is None:
         return
     if session.settings.engine is Engine.ETCD:
         raise CtlError("not_supported", "cluster apply does not work on etcd", hint=instead_on_etcd(session.command))

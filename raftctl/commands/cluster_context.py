@@ -105,9 +105,9 @@ def _free_context_name(folder: CertificateFolder) -> str | None:
 def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
     """Return whether there is a context, and one of its endpoints is a machine of the directory."""
     places = {one.place for one in machines_of(folder).values()}
-    if settings.context_or_none is None:
+    if settings.context_if_readable is None:
         return False
-    return any(host_and_port(url) in places for url in settings.endpoints_or_none)
+    return any(host_and_port(url) in places for url in settings.endpoints_if_any)
 
 
 def _derive(session: Session, folder: CertificateFolder, name: str | None) -> None:

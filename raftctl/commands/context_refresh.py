@@ -61,7 +61,7 @@ def _context_to_refresh(session: Session) -> tuple[str, ContextEntry]:
         CtlError: No context is in use, or `--endpoint` takes its place.
     """
     name = session.settings.context_name
-    entry = session.settings.context_or_none
+    entry = session.settings.context_if_readable
     if session.flags.endpoint:
         remove = Command("context remove", NAME)
         add = Command("context add", NAME, endpoint=URL)

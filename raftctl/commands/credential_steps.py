@@ -64,7 +64,7 @@ def _has_context_of(settings: Settings, cluster: str) -> bool:
 
     A context that has not reached any cluster is judged by its own name.
     """
-    if settings.context_or_none is None:
+    if settings.context_if_readable is None:
         return False
     return is_name_of(reported_name(settings) or settings.context_name or "", cluster)
 

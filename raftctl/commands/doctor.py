@@ -150,7 +150,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
     has_two_polls = second_poll is not None
     now = before if second_poll is None else second_poll
     node_settings = _node_settings(session, now)
-    entry = session.settings.context_or_none
+    entry = session.settings.context_if_readable
     known_cluster, lost_cluster = _remembered_ids(session)
     folder = _own_folder(session)
     tokens = None if folder is None else _tokens_in(folder)

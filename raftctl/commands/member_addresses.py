@@ -119,7 +119,7 @@ def _check_distinct(nodes: list[int]) -> None:
 
 def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     """Return the id and the addresses of a node: the typed ones if they are complete, else those that it advertises."""
-    endpoints = session.settings.endpoints_or_none
+    endpoints = session.settings.endpoints_if_any
     scheme = endpoints[0].partition(":")[0] if endpoints else "http"
     typed_url = endpoint_url(named.url, scheme=scheme)
     asked_url = with_https(typed_url) if session.settings.always_tls else typed_url
@@ -178,7 +178,7 @@ def _requires_tls(session: Session, answer: NodeStatus | CtlError) -> bool:
 
 
 def _members_of_context(session: Session) -> list[NodeStatus]:
-    endpoints = session.settings.endpoints_or_none
+    endpoints = session.settings.endpoints_if_any
     answers = session.engine_at(endpoints).statuses_at(endpoints)
     return [status for status in answers.values() if isinstance(status, NodeStatus)]
 

@@ -265,10 +265,10 @@ class Settings:
         if self.engine is Engine.ETCD:
             return {}
         written = self._chosen_endpoints().texts
-        return {url: text for text, url in zip(written, self.endpoints_or_none, strict=False) if is_bare_host(text)}
+        return {url: text for text, url in zip(written, self.endpoints_if_any, strict=False) if is_bare_host(text)}
 
     @property
-    def endpoints_or_none(self) -> tuple[str, ...]:
+    def endpoints_if_any(self) -> tuple[str, ...]:
         """The endpoints, or an empty tuple if none is chosen, for a command that also works without endpoints."""
         return self.endpoints if self._chosen_endpoints().texts else ()
 
@@ -332,7 +332,7 @@ class Settings:
         if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
             return False
         are_all_http = all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts)
-        return are_all_http and self.always_tls and len(self.endpoints_or_none) > 0
+        return are_all_http and self.always_tls and len(self.endpoints_if_any) > 0
 
     def use_plaintext(self) -> None:
         """Replace the cached settings, so that the endpoints are used without TLS, as they are written.
@@ -380,7 +380,7 @@ class Settings:
         from_env = variable("OUTPUT")
         if from_env is not None:
             return _one_of(OutputFormat, Written(from_env, "RAFTCTL_OUTPUT"))
-        of_context = self.context_or_none.output if self.context_or_none else None
+        of_context = self.context_if_readable.output if self.context_if_readable else None
         return OutputFormat((of_context or OutputFormat.TABLE).strip().lower())
 
     @property
@@ -392,7 +392,7 @@ class Settings:
             return OutputFormat.TABLE
 
     @functools.cached_property
-    def context_or_none(self) -> ContextEntry | None:
+    def context_if_readable(self) -> ContextEntry | None:
         """The context, or None if the context cannot be read. Errors about the configuration must be printable too."""
         try:
             return self.context

@@ -145,7 +145,7 @@ def cluster_of(folder: CertificateFolder, settings: Settings) -> str:
 
 def reported_name(settings: Settings) -> str:
     """Return the name of the cluster that the context has reached, or "" if it has reached none."""
-    if not settings.context_or_none:
+    if not settings.context_if_readable:
         return ""
     cluster = last_reached(settings.context_name or "")
     return cluster.name if cluster else ""

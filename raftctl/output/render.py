@@ -236,7 +236,7 @@ class Output:
         return self._with_shipped_paths(command) if has_placeholder else self._with_cluster_options(command)
 
     def _with_shipped_paths(self, command: Command) -> Command:
-        context = self._settings.context_or_none
+        context = self._settings.context_if_readable
         return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
 
     def _with_cluster_options(self, command: Command) -> Command:
@@ -412,7 +412,7 @@ class Output:
     def _error_as_document(self, error: CtlError, summary: str, hint: Advice) -> None:
         settings = self._settings
         context = settings.flags.context or None
-        if context is None and settings.context_or_none is not None:
+        if context is None and settings.context_if_readable is not None:
             context = settings.context_name
         whole = document.error_document(error, with_reasons(summary, error.reasons), hint, context)
         whole |= document.with_advice(error.fields, self.aim)

@@ -37,7 +37,7 @@ def colleague(raftctl, tmp_path, monkeypatch):
             patch.setenv("RAFTCTL_CONFIG", str(tmp_path / "bob/config.toml"))
             result, settings = raftctl(line, code=code), Settings(Flags())
             result.files = [path and path.read_bytes() for path in (settings.cacert, settings.cert, settings.key)]
-            result.token, result.endpoints = settings.token, settings.endpoints_or_none
+            result.token, result.endpoints = settings.token, settings.endpoints_if_any
         return result
 
     return run

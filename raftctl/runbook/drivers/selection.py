@@ -76,7 +76,7 @@ def driver_name(session: Session, node: int, asked: str | None) -> str:
 def process_driver(session: Session, node: int) -> str:
     """Return the driver that starts a node's process, or `http` if there is none. A local cluster always has one."""
     name = session.settings.node(node).driver
-    sandbox = sandbox_of(session.settings.context_or_none)
+    sandbox = sandbox_of(session.settings.context_if_readable)
     return "local" if name == "http" and sandbox is not None else name
 
 
@@ -137,6 +137,6 @@ def driver_of(run: Run, node: int, name: str, limit_s: float, *, wipes: bool = F
 
 def _sandbox_with(session: Session, node: int) -> Sandbox:
     """Return the local cluster, which must have the node."""
-    sandbox = Sandbox.load(sandbox_of(session.settings.context_or_none) or sandbox_path(None))
+    sandbox = Sandbox.load(sandbox_of(session.settings.context_if_readable) or sandbox_path(None))
     sandbox.check_has(node)
     return sandbox
