@@ -82,7 +82,7 @@ MayStand(i) == \E k \in Configs(log[i]) :
                  /\ i \in VotersOf(log[i][k].c)
 
 ----------------------------------------------------------------------------
-(* Storage.  RaftState.when_flushed, Engine._do *)
+(* Storage.  RaftState.when_flushed, Engine._run_flush_action *)
 
 Op(v, l, upto) == [v |-> v, l |-> l, upto |-> upto, say |-> {}]
 \* The disk after n of the writes that wait.
@@ -181,7 +181,7 @@ Grant(j, m) ==
 Granted(i) == {m.from : m \in {n \in said : /\ n.k = "grant" /\ n.t = vote[i].t /\ n.to = i
                                             /\ Is("grant fits") /\ Is("log compared") => AtLeast(LastId(log[i]), n.last)}}
 
-\* core/election.py: _establish.  Its term begins with an empty entry.
+\* core/election.py: _become_leader.  Its term begins with an empty entry.
 Win(i) ==
   /\ role[i] = "candidate"
   /\ i \in Granted(i) /\ Agreed(Granted(i), ConfigOf(log[i]))

@@ -87,7 +87,7 @@ class Readiness:
         def done(outcome: Outcome) -> None:
             settle(read, isinstance(outcome, ReadOutcome))
 
-        self._ticket = raft.submit_read(lease=False, wait_ms=_CATCH_UP_MS, done=done)
+        self._ticket = raft.submit_read(False, _CATCH_UP_MS, done)
         return read
 
     def _forget(self) -> None:

@@ -329,7 +329,7 @@ async def test_writes_side_by_side_are_each_done_once_and_answered_results_are_f
     await asyncio.gather(*(session.write(b"%d" % number) for number in range(20)))
     await session.write(b"end")
     assert sorted([*map(str, range(20)), "end"]) == sorted(line.machine.inner.words)
-    assert 1 == len(line.machine.table._clients[session.id].results)
+    assert 1 == len(line.machine.table._sessions[session.id].results)
 
 
 # -- in a cluster ----------------------------------------------------------------------------------
