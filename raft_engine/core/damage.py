@@ -14,11 +14,11 @@ Source: etcd's alarm `CORRUPT`; TigerBeetle, "protocol-aware recovery".
 
 from __future__ import annotations
 
-from raft_engine.core.committing import answer_truncated_writes
 from raft_engine.core.leadership_transfer import begin_transfer
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import RaftState
 from raft_engine.core.succession import best_successor, is_ready
+from raft_engine.core.unknown_outcomes import answer_writes_after
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.ids import Millis
 
@@ -36,7 +36,7 @@ def on_damage_changed(state: RaftState, damage: Damage | None, now: Millis, out:
     hand_over_if_damaged(state, now, out)
     refusal = state.why_out_of_service()
     if refusal is not None:
-        answer_truncated_writes(state, 0, f"{refusal.detail}; the write may still take effect", out)
+        answer_writes_after(state, 0, f"{refusal.detail}; the write may still take effect", out)
         for read in state.read_waiters.values():
             out.respond_reads(read.tickets, refusal)
         state.read_waiters.clear()

@@ -42,6 +42,7 @@ from raft_engine.core import (
     snapshotting,
     stalling,
     ticking,
+    unknown_outcomes,
 )
 from raft_engine.core.commands import Command, InstallSnapshot, SendMessage
 from raft_engine.core.events import (
@@ -394,6 +395,6 @@ class Engine:
 
     def _shut_down(self, reason: str) -> None:
         replication.refuse_held_writes(self.state, reason, self._out)
-        committing.answer_unfinished(self.state, reason, self._out)
+        unknown_outcomes.answer_unfinished(self.state, reason, self._out)
         self.state.shut_down = True
         self._out.report("shut_down", reason, self.state.me.node_id)

@@ -23,7 +23,7 @@ from raft_engine.core.commands import (
     StoreSnapshotChunk,
     TruncateLog,
 )
-from raft_engine.core.committing import answer_covered_writes, answer_truncated_writes, apply_ready, commit_upto
+from raft_engine.core.committing import apply_ready, commit_upto
 from raft_engine.core.configuring import adopt, set_peers, take_back
 from raft_engine.core.election_backoff import lengthen_rounds
 from raft_engine.core.events import SnapshotChunkStored, SnapshotInstalled
@@ -31,6 +31,7 @@ from raft_engine.core.outbox import Outbox
 from raft_engine.core.participation import end_recovery, recover_upto
 from raft_engine.core.restored_memory import check_own_entries
 from raft_engine.core.state import EntriesFlushed, InstallWhenFlushed, PurgeFlushed, RaftState, SendWhenFlushed
+from raft_engine.core.unknown_outcomes import answer_covered_writes, answer_writes_after
 from raft_engine.core.voting import adopt_leader
 from raft_engine.types.entry import Entry
 from raft_engine.types.ids import LogIndex, Millis, PeerId
@@ -169,7 +170,7 @@ def _truncate(state: RaftState, after: int, out: Outbox) -> None:
     _forget_flushes(state, after)
     out.push(TruncateLog(state.next_io(), LogIndex(after)))
     take_back(state, after, out)  # the configurations among the dropped entries lose their effect
-    answer_truncated_writes(state, after, f"entries after {after} were replaced by a new leader's", out)
+    answer_writes_after(state, after, f"entries after {after} were replaced by a new leader's", out)
 
 
 def _forget_flushes(state: RaftState, after: int) -> None:
@@ -236,7 +237,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         state.flushed = upto.index
         _forget_flushes(state, upto.index)
         out.push(ResetLog(state.next_io(), upto))
-        answer_truncated_writes(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
+        answer_writes_after(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
     answer_covered_writes(state, upto, out)
     _advance_to_snapshot(state, meta)
     state.when_flushed(PurgeFlushed(upto))

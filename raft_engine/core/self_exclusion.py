@@ -12,12 +12,12 @@ from __future__ import annotations
 
 from collections import deque
 
-from raft_engine.core.committing import answer_unfinished
 from raft_engine.core.events import CopyConfirmed, Excluded
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.participation import end_recovery
 from raft_engine.core.replication import refuse_held_writes
 from raft_engine.core.state import OwnVoteFlushed, RaftState, RespondWhenFlushed, SendWhenFlushed
+from raft_engine.core.unknown_outcomes import answer_unfinished
 from raft_engine.core.voting import save, step_down
 from raft_engine.types.ids import Millis
 from raft_engine.types.outcomes import TriggerOutcome

@@ -43,7 +43,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.core.committing import answer_truncated_writes
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.leadership_transfer import begin_transfer
 from raft_engine.core.outbox import Outbox
@@ -52,6 +51,7 @@ from raft_engine.core.quorum import has_quorum
 from raft_engine.core.replication import append_as_leader
 from raft_engine.core.state import RaftState
 from raft_engine.core.succession import best_successor, is_ready
+from raft_engine.core.unknown_outcomes import answer_writes_after
 from raft_engine.types.damage import Fitness
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import Millis
@@ -147,7 +147,7 @@ def _hangs_suddenly(state: RaftState, now: Millis) -> bool:
 
 def _release_writers(state: RaftState, why: str, out: Outbox) -> None:
     """Tell the writers that still wait for the disk of this former leader that their outcome is unknown."""
-    answer_truncated_writes(state, 0, f"{why}; the write may still take effect", out)
+    answer_writes_after(state, 0, f"{why}; the write may still take effect", out)
 
 
 def _ready_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progress | None:

@@ -26,6 +26,7 @@ from raft_engine.core.commands import SaveHardState, SendMessage
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import HandedOver, RaftState, VoteFlushed
+from raft_engine.core.unknown_outcomes import answer_writes_after
 from raft_engine.types.ids import NOBODY, LogIndex, Millis, NodeId, PeerId, Term
 from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import ReadIndexResponse, VoteRequest
@@ -107,7 +108,8 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
     """Stop leading or campaigning. A deposed leader waits for an election timeout before it
     campaigns.
 
-    Writes in the log stay pending: a later leader may commit them.
+    Writes in the log stay pending: a later leader may commit them. But no leader sends anything to a node that
+    is not a member, so such a node tells the callers of its uncommitted writes at once that the outcome is unknown.
     """
     drop_candidacy(state, RefusalCode.ELECTION_LOST, why, out)
     leader = state.leader
@@ -119,6 +121,8 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
     if state.known_leader == state.me.node_id:
         state.known_leader = None
     _fail_requests_to_leader(state, leader, why, out)
+    if not state.membership.is_member(state.me):
+        answer_writes_after(state, state.committed, f"{why}; the write may still take effect", out)
     _keep_held_writes(state, leader, out)
     if state.handed_over is None:
         fail_reads(state, out)  # after a handover, the reads wait for the new leader, as the held writes do

@@ -296,6 +296,20 @@ def test_a_removed_leader_holds_writes_while_the_best_voter_catches_up_then_hand
     assert (RefusalCode.NOT_LEADER, 2) == (refusal.code, refusal.leader)
 
 
+@pytest.mark.parametrize(("retain", "codes"), [(False, [RefusalCode.OUTCOME_UNKNOWN]), (True, [])])
+def test_a_removed_leader_gives_up_an_uncommitted_write_unless_it_stays_as_a_learner(retain, codes):
+    node = leader()
+    change(node, 2, 3, retain=retain)
+    agree(node, 2, 3)
+    node.write(b"stored only by the successor")
+    node.accept(2, node.state.log.last.index - 1)
+    node.accept(3, node.state.log.last.index - 1)
+    node.flush()
+    commands = node.accept(2, node.state.log.last.index)
+    assert not node.engine.is_leader
+    assert codes == [refusal.code for refusal in outcomes(commands)]
+
+
 def _asks_to_take_over(command) -> bool:
     return isinstance(command, SendMessage) and isinstance(command.message, TransferRequest)
 

@@ -782,7 +782,7 @@ ANSWERS = (
     bug(
         "write_is_stranded_by_a_snapshot",
         "test tests/core/test_committing.py::test_a_deposed_leaders_write_is_answered_when_a_snapshot_covers_it_in_a_log_that_holds_it",
-        "core.committing",
+        "core.unknown_outcomes",
         "        while waiting and waiting[0][0] <= upto.index:\n",
         "        while False:\n",
         "the caller of a deposed leader's write waits for ever (openraft issue 1761)",
