@@ -28,6 +28,8 @@ class Layout:
     def install(self, host: Host, options: Options) -> None:
         """Restart the member of a host with this layout, and wait until it serves."""
         host.run("systemctl", "stop", "etcd")
+        # Each restore and rebuild keeps a copy of the old data, and those of all layouts would fill the volume.
+        host.run("sh", "-c", 'rm -rf "$0"/retired-* "$1".retired-*', DATA_DIR, OWN_LOG)
         log = OWN_LOG if host.path(OWN_LOG).exists() else LOG_IN_DATA
         if log != self.log:
             host.run("mv", log, self.log)
