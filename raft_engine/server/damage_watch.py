@@ -94,8 +94,9 @@ class DamageWatch:
         """The note as it is on the disk. It lags behind `note` until `store` has run."""
         self.note = msgspec.structs.replace(self._stored, is_copy=is_copy or self._stored.is_copy)
         self._start_watching()
-        # `is_copy` comes from the directory's identity file, which drops that mark in `DataDir.confirm_copy`.
-        # The state may still be unverified then, so store the note at once, from which a restart learns of the copy.
+        # The identity file stops saying that the directory is a copy once the cluster has confirmed it
+        # (`DataDir.confirm_copy`), even if the state is not compared yet. After that, a restart can learn of the
+        # copy only from the note, so the note must be on the disk first.
         self.store()
 
     def _start_watching(self) -> None:
@@ -103,12 +104,12 @@ class DamageWatch:
         if self.note.reason:
             self._known.record(self.note.reason)
         self._known.watch(self._update_soon)
-        self._engine.apply_worker.damage_listener = self
+        self._engine.apply_worker.damage_listener = self  # for `halt_unless_only_voter` and `state_replaced`
         self._update(differs=self.note.differs if self.may_blame else "")
 
     @property
     def damage(self) -> Damage | None:
-        """The worst finding, or None if the state machine is intact."""
+        """The worst finding, or None if the state machine is intact. `UNTRUSTED` is the worst, and `DAMAGED` the mildest."""
         note = self.note
         known = self._known
         if note.differs:
@@ -177,6 +178,7 @@ class DamageWatch:
 
         Args:
             damage_count_at_start: How often the store had recorded damage when that read began.
+                If it has recorded more since, the read may have missed that damage, and the record stays.
             equals_majority: Whether a majority of the voters has the same state.
         """
         if not self.is_halted:
@@ -214,8 +216,9 @@ class DamageWatch:
         self.note = msgspec.structs.replace(self.note, reason=proven_reason, **changes)
         self._update_doubt()
         self._engine.set_damage(self.damage)
-        # A thread that holds the lock may be writing an older note, so `_stored` cannot be trusted meanwhile.
-        if self._storing.locked() or self.note != self._stored:
+        # A note that equals `_stored` must still be stored if a thread is just replacing the file with another note.
+        is_being_replaced = self._storing.locked()
+        if is_being_replaced or self.note != self._stored:
             self._engine._threads.run(self.store, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
 
     def _update_doubt(self) -> None:

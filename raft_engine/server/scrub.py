@@ -24,7 +24,7 @@ A *copy* is a node whose data directory was copied from a running node. It serve
 round has verified its state.
 
 A node leaves service only if its digest proves damage. The bytes of an application's own snapshot
-may differ for equal states, so there a difference only raises an alarm.
+may differ for equal states, so there a difference only raises an alarm. `damage.may_blame` is false in that case.
 
 Each round also checks that no log segment was removed or cut short.
 
@@ -119,6 +119,17 @@ class Scrub:
     """The scrub rounds of one running engine. The scrub runs on the engine's event loop, and ends
     with the engine.
 
+    The rounds are a chain of tasks, of which only `_round` is current. Each step ends by starting the next:
+
+        step                   what it does                             next step
+        `_begin_after`         pauses, then begins to read the state    `_finish_or_repeat`
+        `_finish_or_repeat`    compares the digests                     `_begin_after`, or `_repeat_with_mark`
+        `_repeat_with_mark`    tries again for a voter that was late    `_finish`
+        `_finish`              compares the digests                     `_begin_after`
+
+    A mark or another node's question may begin a read at any time. `_begin_comparing` then cancels the
+    current step, and continues with `_finish`. That also holds for a mark that this node has asked for.
+
     Args:
         interval_s: The longest time between two rounds. With 0, the node is not compared with other
             nodes, and reads its state only to clear an alarm.
@@ -154,7 +165,9 @@ class Scrub:
         """The difference that the last round found, unless it took this node out of service."""
         self._failed_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
-        age_s, self._read_s = _read_stamp(self._stamp)
+        age_s, read_s = _read_stamp(self._stamp)
+        self._read_s = read_s
+        """How long the last clean read took, or 0 if that is not known."""
         due_in_s = self._first_pause_s(age_s)
         if self.damage.damage:
             due_in_s = 0
@@ -258,7 +271,7 @@ class Scrub:
         The pause that began before the restart continues. Even an overdue round waits a little after the start.
         """
         rest_of_pause_s = self._pause_s() - age_s
-        earliest_s = min(PAUSE_MIN_S, self._pause_s()) * SHARE_OF_PAUSE[0]
+        earliest_s = min(PAUSE_MIN_S, self._pause_s()) * min(SHARE_OF_PAUSE)
         return max(rest_of_pause_s, earliest_s)
 
     def _pause_s(self) -> float:
@@ -294,15 +307,15 @@ class Scrub:
         await asyncio.sleep(delay_s)
         is_log_growing = await self._observe_log()
         if is_log_growing:
-            await self._hand_over_to_mark()
-        await self._read_without_mark(then=self._finish_or_repeat)
+            await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
+        await self._read_without_mark(may_repeat=True)
 
     async def _repeat_with_mark(self) -> None:
         """Repeat a round whose entry a voter has missed, with a mark even if the log is idle. This happens only once."""
         await asyncio.sleep(0)
-        await self._observe_log()
-        await self._hand_over_to_mark()
-        await self._read_without_mark(then=self._finish)
+        await self._observe_log()  # only to wait until a round may begin
+        await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
+        await self._read_without_mark(may_repeat=False)
 
     async def _hand_over_to_mark(self) -> None:
         """Ask for a mark, and wait to be cancelled by `_on_mark`, which continues the round in a new task.
@@ -310,14 +323,16 @@ class Scrub:
         This returns only if no mark comes: comparisons are off, the leader appends none, or the mark is lost.
         """
         if self._compares_with_voters and await self._request_mark():
-            await asyncio.sleep(max(self._pause_s(), ASK_AGAIN_S[1]))
+            _first_wait_s, longest_wait_s = ASK_AGAIN_S
+            mark_is_lost_after_s = max(self._pause_s(), longest_wait_s)
+            await asyncio.sleep(mark_is_lost_after_s)
 
-    async def _read_without_mark(self, then: Callable[[Digest], Coroutine[Any, Any, None]]) -> None:
-        """Begin to read the present state, and continue the round with `then`. After an error, plan another round."""
+    async def _read_without_mark(self, *, may_repeat: bool) -> None:
+        """Begin to read the present state, and go on to finish the round. After an error, plan another round."""
         try:
             digest = await self._present_digest()
             self._keep(digest)
-            self._continue_with(then(digest))
+            self._continue_with(self._finish_or_repeat(digest) if may_repeat else self._finish(digest))
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
             self._report(error)
             self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
@@ -362,6 +377,7 @@ class Scrub:
         return await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
 
     def _on_mark(self, digest: Digest) -> None:
+        """Take the digest of a mark that the store has applied. The store calls this in any thread."""
         if self._compares_with_voters or self.damage.damage is not None:
             with suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(self._begin_comparing, digest)
