@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 from raft_engine.common.file_stamp import Stamp, stamp_of
 from raft_engine.common.threads import Workers, in_daemon_thread
@@ -35,6 +35,7 @@ class FileWatch:
         """The latest call in a thread. It stays unfinished while the file system stalls."""
         self._one_at_a_time = asyncio.Lock()
         self._worker: Workers | None = None
+        """The thread of `keep_checking`. Without it, each call gets a new thread."""
 
     async def keep_checking(self, check: Callable[[], Awaitable[None]]) -> None:
         """Call `check` every `CHECK_INTERVAL_S`, until cancelled.
@@ -78,14 +79,19 @@ class FileWatch:
     async def _run(self, paths: Sequence[Path], function: Callable[[], T]) -> T:
         """Call `function` in a thread. Raise `ConfigError` if this call stalls, or an earlier one still does."""
         async with self._one_at_a_time:
-            if self._call is None or self._call.done():
-                self._call = call = self._worker.call(function) if self._worker else in_daemon_thread(function, "raft-files")
-                done, _ = await asyncio.wait([call], timeout=STALLED_AFTER_S)
-                if done:
-                    return call.result()
-            self.forget()
-            names = ", ".join(map(str, paths))
-            raise ConfigError(f"{names} cannot be read: the file system has not responded for {STALLED_AFTER_S:g} s")
+            if self._call is not None and not self._call.done():
+                self._fail_as_stalled(paths)
+            call = self._worker.call(function) if self._worker else in_daemon_thread(function, "raft-files")
+            self._call = call
+            done, _ = await asyncio.wait([call], timeout=STALLED_AFTER_S)
+            if not done:
+                self._fail_as_stalled(paths)
+            return call.result()
+
+    def _fail_as_stalled(self, paths: Sequence[Path]) -> NoReturn:
+        self.forget()  # so that the next check reads the files
+        names = ", ".join(map(str, paths))
+        raise ConfigError(f"{names} cannot be read: the file system has not responded for {STALLED_AFTER_S:g} s")
 
 
 def _stamps_of(paths: Sequence[Path]) -> dict[Path, Stamp]:

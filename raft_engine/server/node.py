@@ -274,7 +274,7 @@ class Node:
                 node.node_id,
             )
         elif config.bootstrap is not None:
-            node.member.first.begin(config.bootstrap)
+            node.member.first.begin(config.bootstrap)  # form the cluster with its first members
         return node
 
     async def run(self, on_end: Callable[[], None] = lambda: None) -> None:
@@ -395,6 +395,7 @@ class Node:
 
     def _engine_failed(self) -> None:
         """End the node if it was opened with `ends_on_failure`, unless it waits for its disk to recover."""
+        # A failure is not final if its cause may pass.
         waits_for_disk = self._stays_on_full_disk and self.member.final_failure() is None
         if self._ends_on_failure and not waits_for_disk:
             logger.error("the engine failed, so the process exits (--exit-on-failure)")
@@ -545,7 +546,7 @@ class Node:
         if self._file is not None and self.member.raft is None:
             settings_for_restart = await self._file.take_up(self.config)
             await self._use_security(settings_for_restart)
-            config = self.config
+            config = self.config  # those settings, but with the earlier [tls] if the new certificates cannot be used
             self.data_dir.snapshots_to_keep = config.snapshots_to_keep
             self.forwards_writes = config.forward_writes
             self.member.use(config.raft, config.listen_raft, config.advertise)
