@@ -17,6 +17,7 @@ class Turns:
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
         self._size = 0
+        """The total size of the steps that this round has admitted."""
         self._lock = asyncio.Lock()
 
     async def take(self, size: int) -> None:
@@ -24,6 +25,7 @@ class Turns:
         async with self._lock:
             if self._size >= self._size_max:
                 await asyncio.sleep(0)  # one round, in which sockets are read and timers run
+            # The first step of a round schedules the reset of `_size`, which runs before a sleep above ends.
             if not self._size:
                 asyncio.get_running_loop().call_soon(self._begin_round)
             self._size += size

@@ -21,6 +21,10 @@ LOOK_S = 1.0
 class EnginesWatch:
     """A `Watch`. Between two engines it shows a follower without a leader, so that waiting callers
     continue to wait.
+
+    `version` counts the changes of the metrics, and a caller waits until it differs from the one that it has
+    seen. Each engine counts anew, so their counts are added up. A switch to another engine counts as one
+    more change, and so does `close`.
     """
 
     def __init__(self, failure: Callable[[], str | None]) -> None:

@@ -34,6 +34,13 @@ class Forwarder(WriteForwarder):
         no_leader: Callable[[str], RaftError],
         is_being_admitted: Callable[[], Awaitable[bool]],
     ) -> None:
+        """Create the forwarder. `WriteForwarder` describes the other arguments.
+
+        Args:
+            results: Keeps this node's results until the leader has said which entry is the forwarded write.
+            is_closed: Returns whether no other engine will start on this node.
+            is_being_admitted: Returns whether this empty node will be admitted without an operator.
+        """
         super().__init__(raft, cluster, tls, no_leader)
         self.results = results
         self.is_closed = is_closed

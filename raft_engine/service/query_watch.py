@@ -73,28 +73,43 @@ class _Result(NamedTuple):
 
 
 class _Throttle:
-    """The pause that the watch owes for its work. Idle time pays in advance, up to `CREDIT_S`."""
+    """The pause that the watch owes for its work. Idle time pays in advance, up to `CREDIT_S`.
+
+    For example, after a quiet time a pause counts as begun 20 ms ago. A charge of 15 ms has then already
+    ended, and a second one of 15 ms ends in 10 ms.
+    """
 
     def __init__(self) -> None:
-        self.paid_at = 0.0
-        """The moment at which the pause ends. The time since that moment is the credit."""
+        self.pause_ends_at = 0.0
+        """On the monotonic clock. If this moment is in the past, the time since then is the credit."""
 
     def charge(self, pause_s: float) -> None:
-        begins_at = max(self.paid_at, time.monotonic() - CREDIT_S)
-        self.paid_at = begins_at + min(pause_s, PAUSE_MAX_S)
+        begins_at = max(self.pause_ends_at, time.monotonic() - CREDIT_S)
+        self.pause_ends_at = begins_at + min(pause_s, PAUSE_MAX_S)
 
     def give_full_credit(self) -> None:
-        self.paid_at = 0.0
+        self.pause_ends_at = 0.0
 
 
 class QueryWatch:
-    """Runs waiting queries in one task, each once for all its callers. Used on the engine's event loop."""
+    """Runs waiting queries in one task, each once for all its callers. Used on the engine's event loop.
+
+    Each caller of `changed` waits for a future, which the task settles. The first caller starts the task, and
+    the last one to leave cancels it. `is_timed` makes these differences:
+
+                                 timed                      not timed
+        a query runs             in every pass              unless all its callers have the latest result
+        without new entries      passes go on               a new leader, or a caller without that result, begins a pass
+        the task pauses          after the whole pass       after each query
+        at a caller's timeout    the caller leaves          the caller first waits for a run in progress
+    """
 
     def __init__(self, raft: Raft, machine: Callable[[], ServiceMachine], results: LocalResults, *, is_timed: bool) -> None:
         """Create the watch.
 
         Args:
             machine: Returns the state machine of the current engine.
+            results: Gives the event that wakes the task when entries are applied.
             is_timed: Whether results also change with the time, and not only with entries.
         """
         self._raft = raft
@@ -129,7 +144,7 @@ class QueryWatch:
         callers[future] = caller
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._pass_forever(), name="raft-queries")
-        elif not self._is_timed and not self._is_current(query, caller):
+        elif not self._is_timed and not self._has_latest_result(query, caller):
             self._results.wake()  # begin a pass without waiting for an entry; timed queries run regularly anyway
         try:
             await asyncio.wait([future], timeout=wait_s)
@@ -161,7 +176,7 @@ class QueryWatch:
             return None
         return outline.leader
 
-    def _is_current(self, query: bytes, caller: _Waiting) -> bool:
+    def _has_latest_result(self, query: bytes, caller: _Waiting) -> bool:
         """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
         if self._is_timed:  # the result may have changed without an entry
             return False
@@ -169,16 +184,18 @@ class QueryWatch:
 
     def _stalest_first(self) -> list[bytes]:
         """Return the waiting queries: first those without a known run, then the others by the applied index of their run."""
+        # A `_LatestRun` is a tuple that begins with the applied index, and the empty tuple sorts before all of them.
         return sorted(self._waiting, key=lambda query: self._latest_runs.get(hash(query), ()))
 
     async def _pass_forever(self) -> None:
         """Pass over the waiting queries whenever their results may have changed, until the task is cancelled."""
         while True:
-            await asyncio.sleep(self._throttle.paid_at - time.monotonic())
+            await asyncio.sleep(self._throttle.pause_ends_at - time.monotonic())
             woken = self._results.watch()
             leader = self._leader()
             spent_s = await self._pass_over_queries()
-            # Wait for an entry. Without one, pass again only for timed queries, or after a change of the leader.
+            # Wait for an entry (`wait_set` is false after a timeout). Without one, pass again only for timed
+            # queries, or after a change of the leader.
             check_every_s = min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)
             while not await wait_set(woken, check_every_s):
                 if self._is_timed or self._leader() != leader:
@@ -192,7 +209,7 @@ class QueryWatch:
         for query in self._stalest_first():
             spent_s += await self._answer(query)
             if not self._is_timed:  # timed queries are short, so they pause only after the whole pass
-                await asyncio.sleep(self._throttle.paid_at - time.monotonic())
+                await asyncio.sleep(self._throttle.pause_ends_at - time.monotonic())
         self._throttle.charge(PAUSE_MIN_S)
         return spent_s
 
@@ -201,8 +218,8 @@ class QueryWatch:
         callers = dict(self._waiting.get(query, {}))
         applied = self._applied()
         members = outline_of(self._raft).membership.membership.nodes
-        if all(self._is_current(query, caller) for caller in callers.values()):
-            self._settle_callers(callers, applied, result=None)
+        if all(self._has_latest_result(query, caller) for caller in callers.values()):
+            self._settle_callers(callers, applied, result=None)  # the node may still have lost its leader
             return 0.0
         may_take_long = any(caller.may_take_long for caller in callers.values())
         result = await self._execute(query, members, applied, may_take_long=may_take_long)

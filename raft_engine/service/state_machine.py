@@ -149,6 +149,7 @@ class InThread(Generic[T]):
     Attributes:
         unless: Returns True if the function should run on the loop after all. `look` calls it just
             before the function, so that the answer can depend on the current state.
+            The recipes use it where the application may rely on the loop's thread (`recipes/member.py`).
     """
 
     def __init__(self, function: Callable[[Any], T], unless: Callable[[], bool] = _never) -> None:
@@ -160,7 +161,16 @@ class InThread(Generic[T]):
 
 
 class ServiceMachine:
-    """The application's state machine in `inner`, and raftctl's keys in `keys`."""
+    """The application's state machine in `inner`, and raftctl's keys in `keys`.
+
+    Both the event loop and threads use the application's state, one at a time, under a lock called the *gate*.
+    The loop should neither do slow work nor block on the gate. Work moves to a thread in three ways:
+
+    - The engine asks `may_take_long` before it applies entries. With `has_own_loop`, that is true while `is_slow`.
+    - With `may_use_threads`, `apply` and `snapshot` raise `NeedsThread` on the loop if they foresee a delay.
+      They have changed nothing by then, and the engine repeats the call in a thread.
+    - `look`, which serves the reads, chooses a thread by itself.
+    """
 
     def __init__(
         self,
@@ -248,6 +258,7 @@ class ServiceMachine:
         takes_long = self._served is not None and (
             self._served.raft_is_upgrading() or any(len(entry.record) > LARGE_BYTES for entry in entries)
         )
+        # If `_turn` is held, a read is on its way to a thread, and may take the gate at any moment.
         may_wait_for_gate = self._turn.locked() or self._gate.locked()
         if takes_long or may_wait_for_gate:
             self._raise_if_on_loop()
@@ -315,9 +326,10 @@ class ServiceMachine:
         elif not function.unless():
             needs_thread = True
         else:
-            # The function may use objects that belong to the loop's thread, just as commands may. So it leaves
-            # the loop only if the commands have left it, and it waits for a snapshot or digest to release the gate.
+            # The function may rely on the loop's thread, just as commands may. So it leaves the loop only if the
+            # commands have left it, which `may_take_long` tells. A wrapper need not have that method.
             needs_thread = self.is_slow and getattr(self, "may_take_long", _never)()
+            # A held gate would send the function to a thread below, so let a snapshot or digest release it first.
             if self._gate.locked():
                 await self._wait_for_gate()
         if needs_thread:
@@ -372,6 +384,7 @@ class ServiceMachine:
 
         Such an application does not replay the log after a restart, so the keys would be lost.
         """
+        # A state machine without its own storage reports `BEFORE_LOG`, however many entries it has applied.
         stores_own_state = isinstance(self.inner, DurableStateMachine) or self.inner.applied() != BEFORE_LOG
         if stores_own_state:
             with disk_errors("saving the keys of raftctl", self._keys_file):
@@ -389,7 +402,7 @@ class ServiceMachine:
             logger.exception("the state machine failed to take the snapshot for the digest at %s", log_id)
 
     def _take_content(self, parts: dict[str, str]) -> tuple[LogId, Iterator[bytes]]:
-        """Return the application's state, and the last entry that the state includes."""
+        """Return the last applied entry and the application's state, of which `keys` computes a digest."""
         with self._gate:
             return self.inner_applied, _bytes_to_compare(self.inner, parts)
 
