@@ -58,6 +58,7 @@ class _Owned(_Kept, frozen=True):
     owner: str = ""
 
 
+# All three decoders read the same map. Each ignores the fields that its type lacks.
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(HardState)
 _generations_decoder = msgspec.msgpack.Decoder(Generations)
@@ -95,7 +96,7 @@ class HardStateFile:
         """
         generations = generations or self.generations
         if hard_state.recovery is None and generations.retired:
-            generations = Generations(generations.generation)
+            generations = Generations(generations.generation, retired="")
         fields = asdict(_bounded(hard_state)) | asdict(generations)
         content = _Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)
         self._slots.write(_encoder.encode(content))
@@ -114,7 +115,7 @@ class HardStateFile:
         """
         recovery = self.value.recovery
         if self.generations.retired and recovery is not None and last > recovery.until.index:
-            self.save(self.value, Generations(self.generations.generation))
+            self.save(self.value, Generations(self.generations.generation, retired=""))
 
     def sync(self) -> None:
         self._slots.sync()

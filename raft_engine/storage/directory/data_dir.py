@@ -180,6 +180,7 @@ class DataDir:
             stored = load_identity(self.path, self._files)
             if stored is None:
                 raise
+        # The disk is full, so the identity is changed only in memory.
         self._is_boot_counted = False
         return as_running(stored, self.path, self._files)
 
@@ -552,7 +553,8 @@ class DataDir:
     def _cover_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
         """Check that a snapshot covers the purged entries.
 
-        If the snapshot is lost but the state machine still has its files, the spare point takes the snapshot's place.
+        If the snapshot is lost but the state machine still has its files, the *spare point* takes the snapshot's
+        place. That is a copy of the snapshot's last log id and membership, without its data (`spare_point`).
         """
         purged = log.state().purged
         newest = snapshots.newest()

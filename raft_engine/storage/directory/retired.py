@@ -75,6 +75,13 @@ def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: 
     data of a wipe. The data of a wipe is taken to belong to the same cluster as the next newer replaced
     directory, or to the present cluster if there is none. So the directories are judged newest first.
 
+    For example, the node has moved from cluster A to its present cluster B:
+
+        directory           cluster   is kept
+        a wipe (newest)     B         no
+        replaced            A         if its log goes beyond what B took over, or if the wipe below is kept
+        a wipe (oldest)     A         if its barrier is beyond what B took over
+
     Args:
         taken_over_by_cluster: The last entry that the node's cluster has taken over from each earlier
             cluster, by the id of that cluster.
@@ -84,7 +91,7 @@ def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: 
     """
     with disk_errors("listing retired data", path):
         listed: list[Retired] = []
-        cluster = _Cluster(is_present=True)
+        cluster = _Cluster(is_present=True)  # of the wipes up to the next older replaced directory
         for directory in _newest_first(path, files):
             reason = why_replaced(directory, files) or ""
             if is_replaced(directory, files):
@@ -93,13 +100,12 @@ def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: 
                 why_kept = _ONLY_COPY if verdict.may_be_only_copy else None
             elif (wipe := read_note(directory, files)) is None:
                 why_kept = _NO_NOTE
-            elif _present_cluster_holds(cluster, wipe.recovery.until):
-                reason = wipe.recovery.reason
-                why_kept = None
             else:
                 reason = wipe.recovery.reason
-                why_kept = _ONLY_COPY
-                listed = _with_replaced_kept(path, listed, files)
+                barrier = wipe.recovery.until  # the leader wrote it after the node had stopped for the wipe
+                why_kept = None if _present_cluster_holds(cluster, barrier) else _ONLY_COPY
+                if why_kept:
+                    listed = _with_replaced_kept(path, listed, files)
             listed.append(Retired(directory.name, _size_bytes(directory), reason, why_kept))
     return listed[::-1]
 
@@ -137,6 +143,8 @@ def _judge_replaced(
     """Judge a replaced directory. `newer_cluster` is the cluster of the data that was retired after it."""
     if not _is_earlier_incarnation(directory, path, files):
         return _judge_earlier_cluster(directory, taken_over_by_cluster, files)
+    # The present cluster holds the writes of an earlier incarnation, unless the node was in another cluster since.
+    # The same doubt then applies to the older wipes, so they inherit `newer_cluster`.
     may_have_left_cluster = not newer_cluster.is_present
     return _Verdict(may_be_only_copy=may_have_left_cluster, cluster=newer_cluster)
 
@@ -185,5 +193,5 @@ def remove_retired(path: Path, name: str, files: Files) -> None:
             if file.is_symlink():
                 files.unlink(file)
             elif file.is_file() and file.stat().st_size > STEP_BYTES:
-                free(files, unname(files, file))
+                free(files, unname(files, file))  # in steps, so that syncs of the log are not delayed
         remove_tree(doomed, files)

@@ -15,8 +15,17 @@ An undo also stores its plan first, as `restore.json`, and is completed in the s
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
 identified by the *generation* of its log, a unique name that a log gets in a wipe or an undo (`generations`).
-Two generations are stored beside the vote (`Generations`): `generation` is that of the current log, and
-`retired` is that of the log that may be restored. In a plan or a note, `retired` is a directory's name instead.
+Two generations are stored beside the vote (`Generations`, called `stored` here): `generation` is that of the
+current log, and `retired` is that of the log that may be restored. For example:
+
+                      log in place                 `stored.generation`   `stored.retired`
+    at first          A                            A                     ""
+    after a wipe      B, which is empty            B                     A
+    after its undo    the first log, renamed C     C                     ""
+
+The plan of that wipe has B in `generation`, A in `retires`, and "" in `retired_before`. In a plan or a note,
+`retired` is not a generation, but the name of the directory with the retired data.
+
 Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
 Described in docs/rejoin.md.
 """
@@ -199,7 +208,7 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
 def _generation_to_retire(log_generation: str, stored: Generations, files: Files) -> str:
     """Return the generation under which the log in place may be restored, or "" if it may never be restored."""
     if not belongs(log_generation, stored):
-        return ""
+        return ""  # it is neither of the two logs that the vote names, so it may lack acknowledged entries
     if log_generation:
         return log_generation
     return new_generation(files)  # a log that was never wiped has no generation yet
@@ -233,6 +242,8 @@ def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     _save(path, plan.recovery, Generations(generation=plan.generation, retired=old_log_generation), files)
     make_directory(retired_path, files)
     for part in PARTS:
+        # An earlier attempt may have created the new log. If there was no old log, `retired_path` has none, so
+        # only the generation shows that the log in place must stay.
         is_new_log = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
         is_still_in_place = files.exists(path / part) and not files.exists(retired_path / part)
         if is_still_in_place and not is_new_log:
@@ -357,7 +368,7 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
     sync_directories(files, retired_path, path)
     write_generation(path, plan.generation, files)
     _save(path, plan.recovery, Generations(generation=plan.generation, retired=plan.retired_before), files)
-    for name in (NOTE_NAME, WIPE_NAME):
+    for name in (NOTE_NAME, WIPE_NAME):  # the second is the name of the note in version 0.1.0
         unlink_if_present(files, retired_path / name)
     if files.exists(retired_path) and not files.names(retired_path):
         files.rmdir(retired_path)
@@ -376,6 +387,7 @@ def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
         note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
         files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
     for part in PARTS:
+        # A planned part that has left the retired directory is already back in place, and must stay there.
         was_restored_before_crash = not files.exists(path / plan.retired / part) and part in plan.parts
         if not was_restored_before_crash and files.exists(path / part):
             files.rename(path / part, aside / part)
@@ -401,6 +413,7 @@ def _check_may_be_undone(path: Path, name: str, files: Files) -> _BeforeWipe:
     the data of the last wipe.
     """
     hard_state, stored = _read_stored(path, files)
+    # `stored.retired` is cleared before the log grows beyond the barrier (`HardStateFile.forbid_restore`).
     if hard_state.recovery is None or not stored.retired:
         raise WouldLose(
             f"the node has continued since it was wiped ({_end_of_log(path, files)}): entries that it acknowledged would be lost",
