@@ -59,7 +59,9 @@ _UNPACKED_BY: Final = {
 """The program that unpacks a compressed file, by the first bytes of the file."""
 _END_MAGIC: Final = b"RAFTBEND"
 _HEADER: Final = struct.Struct("<8sHHII")
+"""The magic, the version, a reserved zero, the length of the description, and the CRC."""
 _END: Final = struct.Struct("<8sQ32s")
+"""The mark of the end, the size of the whole file, and the SHA-256."""
 _DIGEST_AT: Final = _END.size - hashlib.sha256().digest_size
 _READ_BYTES: Final = 1024 * 1024
 """Data of a given length is read in parts of this size, so that a false length cannot exhaust the
@@ -163,7 +165,8 @@ def encode_header(description: BackupDescription) -> bytes:
         )
     version = _COMPLETE_VERSION if description.left_out is None else BACKUP_VERSION
     covered = _HEADER.pack(_MAGIC, version, 0, len(encoded), 0)[:-_CRC_BYTES]
-    return covered + zlib.crc32(encoded, zlib.crc32(covered)).to_bytes(_CRC_BYTES, "little") + encoded
+    crc = zlib.crc32(encoded, zlib.crc32(covered))  # of the fields before the CRC, and the description after it
+    return covered + crc.to_bytes(_CRC_BYTES, "little") + encoded
 
 
 class BackupChecksum:
@@ -186,7 +189,7 @@ class BackupChecksum:
         covered = _END.pack(_END_MAGIC, self.size_bytes + _END.size, b"")[:_DIGEST_AT]
         self.update(covered)
         digest = self._digest.digest()
-        self.update(digest)
+        self.update(digest)  # the stored digest cannot cover itself, but `sha256` and `size_bytes` do
         return covered + digest
 
     @property
@@ -300,6 +303,7 @@ class BackupReader:
         fixed = _exactly(read, _HEADER.size)
         if not fixed:
             raise Damaged("the file is empty", path=path)
+        # A file that ends inside the magic counts as cut short, so only the bytes that exist are compared.
         if fixed[: len(_MAGIC)] != _MAGIC[: len(fixed)]:
             tool = next((tool for magic, tool in _UNPACKED_BY.items() if fixed.startswith(magic)), "")
             hint = f"it is compressed; unpack it first with {tool}" if tool else ""
@@ -318,14 +322,14 @@ class BackupReader:
             return _description_decoder.decode(encoded), fixed + encoded
 
     def _read_snapshot(self, offset: int, count: int) -> bytes:
-        """Return bytes of the snapshot, as a `ReadAt` does, although the backup cannot be read backwards.
+        """Return `count` bytes at `offset` within the snapshot, although the backup cannot be read backwards.
 
         The snapshot's reader goes back only once: it reads the start of the trailer, and then the whole
         trailer. For that, the last piece is kept in `_last`.
         """
-        position = self._checksum.size_bytes - self._snapshot_at
-        reread = self._last if offset < position else b""
-        assert offset == position - len(reread), "a backup is read from front to end"
+        first_unread = self._checksum.size_bytes - self._snapshot_at  # an offset within the snapshot too
+        reread = self._last if offset < first_unread else b""
+        assert offset == first_unread - len(reread), "a backup is read from front to end"
         self._last = b""  # frees the previous piece before the next one is read
         fresh = _exactly(self._read, count - len(reread))
         self._checksum.update(fresh)

@@ -22,7 +22,8 @@ def continued_crc(first: int, data: bytes, second: int) -> int:
     """Return `zlib.crc32(data, first)`; `second` is `zlib.crc32(data)`."""
     if len(data) < _SHORT_BYTES:
         return zlib.crc32(data, first)
-    # Each base-256 digit of the length is applied separately, so that the cache of `_shift` stays small.
+    # Shifting by a + b bytes is shifting by a, and then by b. So a length of 0x018200 is applied as 0x8200 and
+    # 0x010000, one base-256 digit at a time. Few such sizes exist, and the cache of `_shift` stays small.
     for place, digit in enumerate(len(data).to_bytes(4, "little")):
         if digit:
             first = _product(first, _shift(digit * 256**place))
@@ -33,17 +34,22 @@ def continued_crc(first: int, data: bytes, second: int) -> int:
 def _shift(size: int) -> int:
     """Return the factor by which `size` more bytes change a CRC."""
     if size == 1:
-        return _ONE >> 8
+        return _ONE >> 8  # x to the power of 8
     half = size // 2
     return _product(_shift(half), _shift(size - half))
 
 
 def _product(left: int, right: int) -> int:
-    """Return the product of two polynomials modulo `_POLYNOMIAL`."""
+    """Return the product of two polynomials modulo `_POLYNOMIAL`.
+
+    This is long multiplication. In turn n, the highest bit of `left` is its coefficient of x to the power of n,
+    and `right` has been multiplied by that power.
+    """
     product = 0
     while left:
         if left & _ONE:
             product ^= right
         left = (left << 1) & 0xFFFFFFFF
+        # Multiply by x. A bit that drops out is x to the power of 32, whose remainder is `_POLYNOMIAL`.
         right = (right >> 1) ^ _POLYNOMIAL if right & 1 else right >> 1
     return product

@@ -27,6 +27,12 @@ class DiskCall:
     """A `with` block that uses the disk. It must not run the code of an application, and it may
     sleep only briefly, between calls of `note_progress`.
 
+    The engine calls `waited_ms` from its event loop at each tick. That looks for two signs of progress:
+
+    - The thread has used `PROGRESS_S` of CPU time, or has called `note_progress`. Its wait begins again at zero.
+    - The thread has completed a write between two counts. Its wait then begins at the earlier count, because
+      the moment of the write is unknown. With counts after 500 and 750 ms, a wait of 250 ms remains.
+
     Args:
         path: The file or directory, or None for the log output, which all engines of the process share.
     """
@@ -59,8 +65,7 @@ class DiskCall:
         """Add the time since the last call of this method, and return for how long the thread has made no progress."""
         self._waited_ms += elapsed_ms
         with suppress(OSError):  # the thread has just ended
-            # This is Linux's id of a thread's CPU clock. `pthread_getcpuclockid` may crash for a thread that has ended.
-            cpu_s = time.clock_gettime(~self._thread << 3 | 6)
+            cpu_s = _cpu_s_of(self._thread)
             if cpu_s >= self._cpu_s + PROGRESS_S:
                 self._cpu_s = cpu_s
                 self._waited_ms = 0.0
@@ -77,6 +82,12 @@ class DiskCall:
             self._waited_ms -= self._counted_at_ms
         self._writes = writes
         self._counted_at_ms = self._waited_ms
+
+
+def _cpu_s_of(thread: int) -> float:
+    """Return the CPU time of a thread, or raise `OSError` if it has ended. `pthread_getcpuclockid` may crash then."""
+    # Linux's id of a CPU clock is the inverted thread id, followed by three bits: 4 for a thread, 2 for its run time.
+    return time.clock_gettime(~thread << 3 | 6)
 
 
 def _writes_of(thread: int) -> int | None:
