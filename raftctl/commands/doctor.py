@@ -1,4 +1,8 @@
-"""doctor: problems of the cluster, and the command that fixes each."""
+"""doctor: problems of the cluster, and the command that fixes each.
+
+`_gather` collects the *facts* from the nodes and from this machine's files. `examine` applies the rules to the facts, and
+returns a *report* of findings. `_view` and `_data` turn that report into text and JSON.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ from raftctl.config.durations import parse_duration
 from raftctl.config.known_clusters import recall
 from raftctl.credentials.renewal import folder_of
 from raftctl.credentials.tokens import TOKENS_FILE, read_lines
-from raftctl.deadline import poll
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
@@ -51,7 +55,7 @@ from raftctl.views import cluster
 from raftctl.views.etcd_vitals import vitals_view
 
 _POLL_AGAIN_S = 0.5
-"""The time that is set aside for the pause between the two polls, in which repeated elections become visible."""
+"""The time budget of the pause between the two polls, in which repeated elections become visible. The pause uses half."""
 _SECOND_POLL_NEEDS_S = 0.75
 """A second poll is made only if more time than this is left, for the pause and the poll together."""
 
@@ -130,10 +134,11 @@ def _judge(session: Session) -> tuple[Observation, Health]:
     """Examine the cluster, and return the result as the health checks that `--all-contexts` shows."""
     facts = _gather(session, only_judged=True)
     report = examine(facts)
-    by_code = {code: condition for condition, code in EXIT_OF.items()}
-    condition = by_code.get(exit_code(facts, report), Condition.UNREACHABLE)
+    condition_by_exit_code = {code: condition for condition, code in EXIT_OF.items()}
+    condition = condition_by_exit_code.get(exit_code(facts, report), Condition.UNREACHABLE)
     problems = [one for one in report.found if one.severity is not Severity.INFO]
-    return facts.now, Health(condition, tuple(Check(title_of(one.rule), condition, one.evidence) for one in problems))
+    failed_checks = tuple(Check(title_of(one.rule), condition, one.evidence) for one in problems)
+    return facts.now, Health(condition, failed_checks)
 
 
 def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = True) -> DoctorInput:
@@ -144,19 +149,26 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         polls_twice: Whether to poll a second time, which the rules about elections and links need.
     """
     session.warns_of_credentials = False
+
+    # The nodes. With only one poll, `before` and `now` are the same.
     before = session.client.observe()
     clocks = _clocks(session, before)
     second_poll = _second_poll(session) if polls_twice else None
     has_two_polls = second_poll is not None
     now = before if second_poll is None else second_poll
     node_settings = _node_settings(session, now)
+
+    # This machine: its context and, on an admin's machine, the certificate directory with the tokens file.
     entry = session.settings.context_if_readable
     known_cluster, lost_cluster = _remembered_ids(session)
     folder = _own_folder(session)
     tokens = None if folder is None else _tokens_in(folder)
+
+    # The runbooks that are running or were interrupted.
     run = current_run(session, now)
     lock = visible_lock(session, now) if run is not None and run.running else None
     unfinished, half_restored = _unfinished(session, now)
+
     return DoctorInput(
         before=before,
         now=now,
@@ -205,6 +217,7 @@ def _remembered_ids(session: Session) -> tuple[str, str]:
 
 
 def _leftovers(session: Session, observed: Observation) -> Leftovers:
+    """Return what removed nodes have left behind, in a cluster that `cluster apply` has deployed."""
     if observed.knows_members and session.is_deployed_by_apply(observed):
         from raftctl.actions.leftovers import find_leftovers  # noqa: PLC0415 (loads tomlkit)
 
@@ -249,6 +262,10 @@ def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[s
 
 
 def _revoked_names(session: Session, observed: Observation, settings: Mapping[int, NodeSettings | None]) -> frozenset[str]:
+    """Return the owners whose credential was revoked, according to the audit logs.
+
+    The logs are read only if a node admits all certificates of some owner, which may include a revoked one.
+    """
     if not admitted_by_name(observed, settings.values()):
         return frozenset()
     audit_logs = Reports(observed, "history", session.engine.audit_lines).found
@@ -303,7 +320,7 @@ def _tokens_in(folder: Path) -> list[TokenLine] | None:
 def _uses_admins_tokens(
     session: Session, settings: Mapping[int, NodeSettings | None], lines: Sequence[TokenLine] | None
 ) -> dict[int, bool]:
-    """Return whether each node that reports its settings uses these tokens.
+    """Return whether each node that reports its settings uses `lines`, the tokens file on this machine.
 
     The request carries a tag of the tokens, and a node with other tokens answers `precondition_failed`. Only an admin
     may ask. A node that answers with any other error is left out.
@@ -341,8 +358,7 @@ def _backup_problem(session: Session, observed: Observation) -> str:
 def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
     if session.deadline.left_s > _SECOND_POLL_NEEDS_S:
-        pause = poll(_POLL_AGAIN_S, every_s=_POLL_AGAIN_S)
-        pause()  # a poll never sleeps for more than half of its time, so this takes a quarter of a second
+        Deadline(_POLL_AGAIN_S).again(every_s=_POLL_AGAIN_S)  # sleeps for half of the budget
         observed = session.client.observe()
         if not any(node.is_unknown for node in observed.nodes):
             return observed
@@ -355,6 +371,7 @@ def _second_poll(session: Session) -> Observation | None:
 
 
 def _exposed_token(path: Path | None) -> Path | None:
+    """Return the token file if its permissions expose it to other users."""
     try:
         return path if path is not None and why_exposed(path) else None
     except OSError:
@@ -377,7 +394,10 @@ def _authorities(session: Session) -> Sequence[Certificate]:
 
 
 def _unfinished(session: Session, observed: Observation) -> tuple[dict[str, Advice], str | None]:
-    """Return how to end each open run, and the id of the latest one if it has left the nodes with mixed data."""
+    """Return how to end each open run, by its id, and the id of a half-done restore.
+
+    The latest run counts as a half-done restore if it has left the nodes with mixed data.
+    """
     if not (runs := open_runs(session, observed)):
         return {}, None
     from raftctl.runbook.resume_advice import has_mixed_data, how_to_end  # noqa: PLC0415 (it loads the runbooks)

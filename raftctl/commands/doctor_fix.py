@@ -76,11 +76,45 @@ class Healing(NamedTuple):
         return any(fix.exit_code for fix in self.fixes)
 
 
+class _Round(NamedTuple):
+    """One diagnosis, the fixes that may run after it, and the reasons why other fixes may not run."""
+
+    facts: DoctorInput
+    report: Report
+    due: list[Fix]
+    why_not_fixed: list[str]
+
+
+class _GracePeriod:
+    """The time in which the problems that a fix or a restart has caused may go away by themselves.
+
+    - A successful fix begins a new period, and a failed fix ends the period.
+    - Before any fix, the signs of a restart begin a period, but only once.
+    """
+
+    def __init__(self, first_report: Report) -> None:
+        self._first_report = first_report
+        self._deadline: Deadline | None = None  # None until a fix or a restart is seen
+
+    def note_fix(self, fix: Fix) -> None:
+        seconds = _SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0
+        self._deadline = Deadline(seconds)
+
+    def wait_if_problems_may_pass(self, latest: _Round, fixes: list[Fix]) -> bool:
+        """Sleep for a moment and return True, unless the period is over or waiting would change nothing."""
+        may_be_restarting = _may_be_due_to_restart(latest)
+        if may_be_restarting and self._deadline is None:
+            self._deadline = Deadline(_SETTLE_S)
+        may_pass = may_be_restarting or _may_be_after_effect(latest.report, self._first_report, fixes)
+        if not may_pass or self._deadline is None:
+            return False
+        return self._deadline.again()
+
+
 def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """Fix problems until no problem with an automatic fix is left. A dry run only lists the fixes.
 
-    A fix or a restart can cause problems that pass. While such problems remain, the diagnosis is repeated for
-    a grace period. A successful fix begins that period anew, and a failed fix ends it.
+    Each turn either runs one fix or waits a moment of the grace period, and then diagnoses the cluster again.
 
     Args:
         gather: Examines the cluster. The argument says whether to poll twice. Only rules without an automatic
@@ -95,61 +129,19 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
 
     fixes: list[Fix] = []
     first = _diagnose(session, gather, fixes, polls_twice=False)
-    # The quick diagnosis is enough to begin fixing, but only a full one may be the result.
+    # One poll is enough to begin fixing. Any other diagnosis may become the result, and so needs both polls.
     latest = first if first.due else _diagnose(session, gather, fixes, polls_twice=True)
-    grace = _GracePeriod()
+    grace = _GracePeriod(first.report)
     while True:
         if latest.due:
             fix = latest.due[0]
             fixes.append(fix)
             _carry_out(session, fix)
-            if fix.exit_code == ExitCode.DONE:
-                grace.begin_anew()
-            else:
-                grace.end()
-        elif _may_be_due_to_restart(latest):
-            grace.begin_unless_begun()  # the restart may be somebody else's, so that no fix has begun the period
-            if not grace.pause():
-                break
-        elif _may_be_after_effect(latest.report, first.report, fixes):
-            if not grace.pause():
-                break
-        else:
-            break  # nothing is left that a fix or a wait would change
+            grace.note_fix(fix)
+        elif not grace.wait_if_problems_may_pass(latest, fixes):
+            break
         latest = _diagnose(session, gather, fixes, polls_twice=True)
     return _healing(latest, fixes)
-
-
-class _GracePeriod:
-    """The time in which problems may go away by themselves. There is none until a fix or a restart is seen."""
-
-    def __init__(self) -> None:
-        self._deadline: Deadline | None = None
-
-    def begin_anew(self) -> None:
-        self._deadline = Deadline(_SETTLE_S)
-
-    def begin_unless_begun(self) -> None:
-        """Begin the period, unless it is running or has ended."""
-        if self._deadline is None:
-            self.begin_anew()
-
-    def end(self) -> None:
-        """End the period at once. Only `begin_anew` can begin another."""
-        self._deadline = Deadline(0.0)
-
-    def pause(self) -> bool:
-        """Wait a moment if there is time left, and return whether there was."""
-        return self._deadline is not None and self._deadline.again()
-
-
-class _Round(NamedTuple):
-    """One diagnosis, the fixes that may run after it, and the reasons why other fixes may not run."""
-
-    facts: DoctorInput
-    report: Report
-    due: list[Fix]
-    why_not_fixed: list[str]
 
 
 def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: list[Fix], *, polls_twice: bool) -> _Round:
@@ -175,10 +167,13 @@ def _may_be_after_effect(report: Report, first_report: Report, fixes: list[Fix])
     """Return whether a problem is new since the first diagnosis, or concerns a node that was just fixed."""
     problems = _problems(report)
     fixed_nodes = {fix.node for fix in fixes}
-    return bool(problems - _problems(first_report)) or any(node in fixed_nodes for _rule, node in problems)
+    new_problems = problems - _problems(first_report)
+    concerns_fixed_node = any(node in fixed_nodes for _rule, node in problems)
+    return bool(new_problems) or concerns_fixed_node
 
 
 def _problems(report: Report) -> set[tuple[str, int | None]]:
+    """Return the rule and the node of each finding that is more than information."""
     return {(one.rule, one.node) for one in report.found if one.severity is not Severity.INFO}
 
 
@@ -197,8 +192,10 @@ def _is_changing(facts: DoctorInput) -> bool:
 def _due(session: Session, observed: Observation, report: Report, done: list[Fix]) -> tuple[list[Fix], list[str]]:
     """Return the fixes that may run now, the worst finding first, and the reasons why other fixes may not run.
 
-    No fix is due if the cluster has no quorum, or if any finding was given up. Only a dry run gets more than one
-    fix, because a real run diagnoses the cluster again after each fix.
+    All fixing stops if the cluster has no quorum, or if a finding was given up because its fix failed or did not help.
+    A rebuild that is left to a person is only skipped, and the next fix may run.
+
+    Only a dry run gets more than one fix, because a real run diagnoses the cluster again after each fix.
     """
     candidates, reasons_to_stop = _untried_commands(report, done)
     if candidates and (observed.leader is None or not observed.quorum.reached):
