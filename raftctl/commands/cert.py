@@ -1,4 +1,12 @@
-"""cert ca, node, client, renew, show: the certificates of a cluster, kept in one directory."""
+"""cert ca, node, client, renew, show: the certificates of a cluster, kept in one directory.
+
+Terms in this module:
+
+- The *folder* is that directory. In a `folder.together()` block, files are collected, and written when the block ends.
+- A *stem* is the base name of a certificate's files: `ca`, `node-2` or `client-alice`.
+- A client's certificate has an *id*, so that it can be revoked alone. A renewal normally keeps the id.
+- The nodes *admit* a client's certificate if a line of the tokens file gives a role to one of its DNS names.
+"""
 
 from __future__ import annotations
 
@@ -171,7 +179,8 @@ def _rewrite_local_settings(folder: CertificateFolder, moved: Iterable[Machine])
     """Write the new hosts into the machines' node.toml files that are here. Return these files by node id."""
     settings_files: dict[int, Path] = {}
     for machine in moved:
-        has_local_directory = bool(machine.raft_port)  # only that directory tells the raft port
+        # The raft port is read from the machine's node.toml, so it is 0 if that file is not here.
+        has_local_directory = machine.raft_port != 0
         if has_local_directory:
             settings_files[machine.node_id] = folder.move_machine(machine)
     return settings_files
@@ -259,8 +268,8 @@ def client(
     folder = folder_at(session, directory)
     wanted = [wanted_client(name, days, role or "")._replace(has_new_id=new_id) for name in names]
     if new_id and role is None:
-        # A new id has no line in the tokens file. Its files replace the old ones, so without the old role the client
-        # would lose access.
+        # The new certificate overwrites the files of the earlier one, but the tokens file has no line for the new id.
+        # Carry the earlier role over, so that the client keeps its access.
         wanted = [one._replace(role=_role_of(folder, one.stem)) for one in wanted]
     _issue_all(session, folder, wanted, renew=renew or new_id)
 
@@ -351,14 +360,17 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
     _show_made(session, made)
     if session.flags.dry_run:
         return
-    clients = [(one, new) for one, new in zip(wanted, made, strict=True) if not one.is_node]
-    for one, new in clients:
-        _tell_if_earlier_stays_refused(session, one, earlier[one.stem])
-        _tell_of_access(session, folder, one, new, earlier[one.stem])
+    client_files = []
+    for request, new in zip(wanted, made, strict=True):
+        if request.is_node:
+            continue
+        client_files.append(new.certificate)
+        _tell_if_earlier_stays_refused(session, request, earlier[request.stem])
+        _tell_of_access(session, folder, request, new, earlier[request.stem])
     if set(folder.tokens()) != tokens_before:
         tell_of_tokens(session, folder)
-    _tell_to_deliver_certificates(session, folder, node_count=len(made) - len(clients))
-    tell_how_to_hand_over(session, folder, [new.certificate for _one, new in clients])
+    _tell_to_deliver_certificates(session, folder, node_count=len(made) - len(client_files))
+    tell_how_to_hand_over(session, folder, client_files)
 
 
 def _tell_if_earlier_stays_refused(session: Session, wanted: Wanted, earlier: _Earlier) -> None:
@@ -379,25 +391,23 @@ def _tell_of_access(session: Session, folder: CertificateFolder, wanted: Wanted,
     """
     name = wanted.stem.removeprefix("client-")
     name_without_id, name_with_id = new.about.hosts
-    was_admitted_without_id = name_without_id in earlier.admitted_names
-    was_admitted_with_same_id = name_with_id in earlier.admitted_names
-    stays_valid = f"The earlier certificate of {name} stays valid until it expires or {name} is revoked."
+    had_line_for_owner = name_without_id in earlier.admitted_names
+    had_line_for_id = name_with_id in earlier.admitted_names
 
-    if wanted.role:  # the tokens file gets a line with the id, which replaces a line without an id
-        if was_admitted_without_id:
-            session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
-        elif was_admitted_with_same_id:
-            session.output.note(stays_valid)
-        else:
-            tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=name_with_id).id)
-        return
-
-    # No role was asked for, so only an earlier line can admit the new certificate.
-    is_plain_renewal = earlier.exists and not earlier.is_revoked and not wanted.has_new_id
-    if was_admitted_without_id or was_admitted_with_same_id:
-        session.output.note(stays_valid)
-    elif not is_plain_renewal:
-        _tell_how_to_give_role(session, folder, name, name_with_id)
+    if wanted.role and had_line_for_owner:
+        # `--role` has replaced the owner's line with a line for the new id.
+        session.output.note(f"The earlier certificates of {name} are refused once the nodes have the new tokens file.")
+    elif had_line_for_owner or had_line_for_id:
+        # One line admits both the earlier and the new certificate.
+        session.output.note(f"The earlier certificate of {name} stays valid until it expires or {name} is revoked.")
+    elif wanted.role:
+        # `--role` has added a line for the new id. The owner's other lines, if any, stay.
+        tell_of_others(session, folder, name, TokenLine(wanted.role, name, host=name_with_id).id)
+    else:
+        # The new certificate has no role here. After a plain renewal that is no change, and needs no advice.
+        is_plain_renewal = earlier.exists and not earlier.is_revoked and not wanted.has_new_id
+        if not is_plain_renewal:
+            _tell_how_to_give_role(session, folder, name, name_with_id)
 
 
 def _tell_how_to_give_role(session: Session, folder: CertificateFolder, name: str, name_with_id: str) -> None:
