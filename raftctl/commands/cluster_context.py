@@ -1,4 +1,8 @@
-"""Chooses the context of `cluster apply`. The directory decides, and a missing context is derived from it."""
+"""Chooses the context of `cluster apply`. The directory decides, and a missing context is derived from it.
+
+The *directory* (`folder`) is a cluster's certificate directory. A session can *switch* to a saved context, or *assume* one
+that exists only in memory.
+"""
 
 from __future__ import annotations
 
@@ -44,16 +48,16 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
         if _is_name_of_cluster(flags.context, folder) and flags.context not in read_config().contexts:
             _derive(session, folder, flags.context)
         return
-    if own := context_of(folder):
+    if own := context_of(folder):  # case 2
         own_name, _entry = own
         _switch_unless_current(session, own_name)
-    elif variable("ENDPOINT"):
+    elif variable("ENDPOINT"):  # case 3: the session already uses that endpoint
         _refuse_folder_of_other_cluster(session, folder)
-    elif trusting_name := _context_trusting_authority(settings, folder):
+    elif trusting_name := _context_trusting_authority(settings, folder):  # case 4
         _switch_unless_current(session, trusting_name)
-    elif folder.machines and not _current_context_fits(settings, folder):
+    elif folder.machines and not _current_context_fits(settings, folder):  # case 6
         _derive(session, folder, _free_context_name(folder))
-    else:
+    else:  # cases 5 and 7: the session stays as it is
         _refuse_folder_of_other_cluster(session, folder)
 
 

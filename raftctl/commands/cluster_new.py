@@ -1,6 +1,9 @@
 """cluster new: writes one directory for each machine of a secure cluster, with everything that it
 needs.
 
+The *folder* is the certificate directory, normally `certs/`. The *typed* machines are those of the command line, and the
+*present* machines are those that the folder already knows. A machine's *place* is its host and management port.
+
 When the command is repeated, its hosts mean one of three things:
 
 - `ID=HOST` gives that node another host.
@@ -172,7 +175,9 @@ def _plan_changes(
     Raises:
         CtlError: A typed machine has the id or the address of a member.
     """
-    protected_ids = _protected_ids(folder, present, admin) | notes_of(folder).former
+    member_ids = _protected_ids(folder, present, admin)
+    removed_ids = notes_of(folder).former
+    protected_ids = member_ids | removed_ids
     protected_machines = {node_id: present[node_id] for node_id in present.keys() & protected_ids}
     _check_no_member_is_named(folder, name, typed, protected_machines)
     named, dropped = numbered(typed, present, protected_ids)
@@ -246,8 +251,10 @@ def _check_is_new(session: Session, name: str) -> None:
 def _protected_ids(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
     """Ask the nodes, and return the ids whose directories must not change. There are none before the cluster is formed.
 
-    If a node reports members, the result is the highest id that a member has ever had, and every present id below
-    it, because ids are given out in ascending order.
+    If a node reports members, the result is the highest id that a member has ever had, and every present id below it.
+    Ids are given out in ascending order, so a lower id may be that of a removed member. For example, with the present
+    ids 1 to 5 and the members 1, 2 and 4, only 5 is unprotected. The highest id is included even if it is not present,
+    so that new ids begin above it.
 
     If no node reports members, the cluster may exist all the same. Then every present id is protected, because
     it may be a member's.
@@ -255,17 +262,17 @@ def _protected_ids(folder: CertificateFolder, present: Mapping[int, Machine], ad
     if not present:
         return set()
     context, entry = context_of(folder) or (None, None)
-    answers, removed = _ask_nodes(folder, context, admin)
+    answers, removed_ids = _ask_nodes(folder, context, admin)
     statuses = [one for one in answers if isinstance(one, NodeStatus) and one.cluster.lower() == folder.domain]
     remembered = last_reached(context) if context else None
 
     are_members_reported = any(status.membership.members for status in statuses)
     if are_members_reported:
-        highest = _highest_id(statuses, removed, remembered)
+        highest = _highest_id(statuses, removed_ids, remembered)
         return {highest, *(node_id for node_id in present if node_id < highest)}
 
     is_known_to_context = bool(remembered) or (entry is not None and bool(entry.cluster_id))
-    is_unverifiable = context is None and not statuses
+    is_unverifiable = context is None and not statuses  # neither a context nor a node can tell
     if is_known_to_context or _is_denied(answers) or is_unverifiable:
         return set(present)
     return set()
@@ -317,8 +324,8 @@ def _check_no_member_is_named(
 ) -> None:
     """Refuse a machine that has the id of a member, or of a removed node.
 
-    Also refuse a machine at the address of a member, unless the machine is given a new id to take over that
-    address.
+    Also refuse a machine at the address of a current member, unless the machine is given a new id to take over that
+    address. `members` has all machines with protected ids, including those that are no longer in use.
     """
     in_use = machines_in_use(folder) if members else []
     current_members = [one for one in members.values() if one in in_use]
@@ -363,7 +370,8 @@ def _check_address_is_free(name: str, machine: Machine, members: Sequence[Machin
 
 
 def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: _Changes, *, dry_run: bool) -> None:
-    """Add the context and make it the current one, or change its endpoints."""
+    """Change the endpoints of the folder's context. If there is none, a cluster that is not formed yet gets a new one."""
+    # A dropped or replaced machine loses its endpoint, unless another machine has taken its place.
     places_in_use = {one.place for one in (*changes.named, *changes.others)}
     stale_places = {one.place for one in changes.gone} - places_in_use
 
@@ -397,7 +405,8 @@ def _view(session: Session, folder: CertificateFolder, name: str, changes: _Chan
     view: list[Part] = [prose(line) for line in _what_changed(folder, changes, dry_run=dry_run)]
     if creates_ca:
         view.append(prose(f"Keep {folder.path}/ on this machine: it has the keys of the CA and of the admin."))
-    # The user may have meant to correct a machine that is still waiting, but has added one more.
+    # If machines of an earlier command are not members yet and none was replaced, the user may have meant to correct
+    # one of them, but has added one more.
     has_unnamed_waiting = len(changes.waiting) > len(changes.named)
     if has_unnamed_waiting and not changes.gone:
         nodes = listed(f"{one.node_id} ({one.short})" for one in changes.waiting)

@@ -1,4 +1,10 @@
-"""init, and the runtime configuration of a node."""
+"""init, and the runtime configuration of a node.
+
+An init takes each node from `blank` over `prepared` to `started`. If it never completes, it leaves prepared nodes, which
+`--abort` makes blank again.
+
+Each change is an `Action` for `perform`. Its `send` makes the request, and its `seen` looks for the effect in a later poll.
+"""
 
 from __future__ import annotations
 

@@ -203,15 +203,18 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
     """Return a context with the settings for etcd that the options and this shell's variables give."""
 
     def stored_path(name: str) -> str | None:
-        return absolute_file(settings.path(name), settings.where(name) or "")
+        """Return the file of a setting. An error names the option or variable `where` it was given."""
+        return absolute_file(settings.path(name), where=settings.where(name) or "")
 
     warn_of_variables(settings)
-    # Certificates in a context turn TLS on, whereas those in variables do not affect http endpoints.
+    # Certificates in variables are ignored for http endpoints, but in a context they would turn TLS on. So they are
+    # stored only for https endpoints.
     uses_tls = any(url.startswith("https:") for url in settings.endpoints)
     user = _user_to_store(settings, session.flags.user or variable("USER") or settings.user_of_etcdctl)
     request_timeout = session.flags.request_timeout
-    if settings.where("request_timeout") is None and settings.request_timeout_s > REQUEST_TIMEOUT_S:
-        # The longer timeout comes from etcdctl's variables.
+    is_set_for_raftctl = settings.where("request_timeout") is not None
+    if not is_set_for_raftctl and settings.request_timeout_s > REQUEST_TIMEOUT_S:
+        # Only etcdctl's variables can have raised the timeout above the default.
         request_timeout = f"{settings.request_timeout_s:.0f}s"
     return ContextEntry(
         endpoints=settings.endpoints,
@@ -265,8 +268,8 @@ def _explain_password(session: Session, name: str, settings: Settings) -> None:
 def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     """Return the URLs to store.
 
-    A bare host is an endpoint that was typed without scheme and port. If no node answers there yet, it is stored
-    as it is, so that the port can be found later.
+    A bare host is an endpoint that was typed without scheme and port, such as `10.0.0.1`. Once its port is known, it is
+    stored as a full URL. If no node answers there yet, it stays bare, so that the port can be found later.
     """
     settings = session.settings
     # A bare host has one candidate URL if its port is known, and otherwise one for each port that it may use.
@@ -274,7 +277,8 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     flags = session.flags
     is_plain = settings.endpoints[0].startswith("http:")
     stores_certificates = flags.cacert is not None or flags.cert is not None
-    # A bare host says nothing about TLS. So an https endpoint may stay bare only if stored certificates imply https.
+    # Later commands choose https for a bare host if the context has certificates. Without them, only a full URL keeps
+    # the scheme, so an https endpoint is stored with its first candidate port.
     may_stay_bare = is_plain or stores_certificates
     stored = []
     for url in settings.endpoints:

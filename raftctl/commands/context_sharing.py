@@ -1,5 +1,8 @@
 """context export, import: hands a cluster's endpoints, its CA certificate and one credential to a
 colleague.
+
+They travel in one *access file* (`AccessFile`), which holds certificates, key and token as text. An import unpacks them
+into `credentials/NAME/` next to the configuration file, and adds a context that points to those files.
 """
 
 from __future__ import annotations
@@ -144,7 +147,7 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
         key = colleague_settings.key or colleague_settings.cert
     with as_config_error():
         credentials = read_credentials(cert, key, session.settings.cacert)
-        client_context(credentials)
+        client_context(credentials)  # raises unless OpenSSL accepts the certificate with the key
     private_key = _KEY.search(read_text(key)) if key else None
     token = colleague_settings.token if flags.token_file else None
     access = AccessFile(
@@ -248,7 +251,8 @@ def import_context(
                 change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths), dry_run=dry_run)
 
         files_to_write = [new for new in new_files.values() if new.contents]
-        # The context is saved before the files get their names, so a failure to save it leaves the old files in place.
+        # `write` creates temporary files, calls `first`, and only then renames them. So if the context cannot be saved,
+        # the old files stay in place.
         write(files_to_write, replaces=True, first=[save_context], dry_run=dry_run)
     if dry_run:
         session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])

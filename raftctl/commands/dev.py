@@ -1,4 +1,7 @@
-"""dev up, status, stop, start, down: a local cluster to experiment with."""
+"""dev up, status, stop, start, down: a local cluster to experiment with.
+
+A `Sandbox` is the directory and the processes of that cluster. It knows each node by its `number`, which is the node id.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ def up(
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
         is_current = _write_context(sandbox, dry_run=dry_run)
         if session.settings.context_name != CONTEXT:
-            _ = session.settings.context  # an unknown context must fail before anything is started
+            _ = session.settings.context  # raises for an unknown context, before anything is started
         if dry_run:
             session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
             return
@@ -243,6 +246,7 @@ def _wait_for_answer(session: Session, sandbox: Sandbox, client: ClusterClient, 
 def _find(directory: Path | None, typed: list[str]) -> tuple[Sandbox, list[int]]:
     """Return the local cluster, and the ids of some of its nodes."""
     sandbox = Sandbox.load(sandbox_path(directory))
+    # `parse_node` looks up a host in a poll. The nodes may be stopped, so it gets a stand-in with only their URLs.
     nodes = tuple(NodeReport(node_id=number, management=sandbox.url(number)) for number in sandbox.state.nodes)
     numbers = list(dict.fromkeys(parse_node(one, lambda: Observation(nodes=nodes)) for one in typed))
     for number in numbers:

@@ -3,6 +3,9 @@
 In this module, `pod_options` are the options of etcd in the manifest of this machine's static pod. They are empty if
 this machine has no such manifest.
 
+etcd knows a member by its *id*. raftctl gives each member a small *node number*, which the context stores with the
+member's name. Unless its name says otherwise, a mapping of members has these numbers as keys.
+
 A member that is typed as `--member NAME=PEER-URL,CLIENT-URL` has no id yet. It gets a negative one, which no real
 member has, and by which `_has_typed_urls` recognises it.
 """
@@ -65,7 +68,8 @@ def restore_etcd(
 ) -> None:
     """Restore from `file`, or from a survivor if there is no file. `member_options` has the values of --member.
 
-    The list of members comes from the cluster or the context. The snapshot's list is used only if neither has one.
+    The *existing* members are those before the restore. They come from the cluster or the context, and from the snapshot
+    only if neither knows any. The members *to restore* are those of --member, or else the existing voters.
     """
     entry = _required_context(session)
     etcdutl = find_etcdutl(program)
@@ -92,6 +96,7 @@ def restore_etcd(
         bump=bump,
         timeout_s=session.timeout_s,
         before=_changed_members_as_they_are(to_restore, existing),
+        # Any snapshot matches its own member list, so other URLs must show that it belongs to this cluster.
         own_urls=_own_urls(session, requested.values(), pod_options) if is_list_from_snapshot else None,
         quota_bytes=_quota(session, observed, pod_options),
     )
@@ -121,7 +126,8 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
         CtlError: The members refuse raftctl, or a survivor is needed and none answers.
     """
     observed = session.etcd.observe(full_timeout_for=ALL_NODES)
-    # A survivor may still name a leader that has just died. Poll until that no longer casts doubt on the lost quorum.
+    # A restore from a survivor is meant for a lost quorum. For a few seconds after the loss, a survivor may still lead or
+    # name its dead leader, as if the cluster worked. Poll until that has ended.
     again = poll(_FORGETS_S, every_s=0.5)
     while needs_survivor and observed.doubt_of_lost_quorum and again():
         observed = session.unless_cut_short(session.etcd.observe(full_timeout_for=ALL_NODES), observed)
@@ -150,10 +156,11 @@ def _members_on_record(session: Session, observed: Observation, listed: dict[int
 
 
 def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
-    """Return a numbering that continues those of the context and the cluster, and saves no new number."""
+    """Return the source of node numbers. A known name keeps its number, and the number of a new name is not saved."""
     of_context = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
     of_cluster = {member.name: number for number, member in listed.items()}
-    return Numbering(of_context | of_cluster, keep=lambda _new_numbers: None)
+    number_by_name = of_context | of_cluster
+    return Numbering(number_by_name, keep=lambda _new_numbers: None)
 
 
 def _only_complete(members: Mapping[int, Member]) -> dict[int, Member]:
@@ -178,7 +185,7 @@ def _changed_members_as_they_are(members: Mapping[int, Member], existing: Mappin
 
 
 def _own_urls(session: Session, requested: Iterable[Member], pod_options: Mapping[str, str]) -> list[str]:
-    """Return URLs of this cluster that do not come from the snapshot. The rule `same-cluster` compares it with them.
+    """Return URLs of this cluster that do not come from the snapshot. The rule `same-cluster` looks for them there.
 
     These are the peer URLs of the command line and of the manifest. If the manifest has none, the endpoints take
     their place.

@@ -96,10 +96,12 @@ def _clock_warnings(
     conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
     warnings = []
     if conflicts:
-        latest_conflict = max(conflicts)
+        latest_conflict = max(conflicts)  # conflicts are tuples that begin with a time
         warnings.append(str(latest_conflict))
+    # A clock's offset is known only as a range, which is negative if the clock is behind. The end that is closer to zero
+    # is certain: (7, 8) is at least 7 s ahead, and (-8, -7) is at least 7 s behind.
     for node, (least_ahead_s, most_ahead_s) in session.client.clocks(nodes).items():
-        apart_s = max(least_ahead_s, -most_ahead_s)  # the difference that is certain, in either direction
+        apart_s = max(least_ahead_s, -most_ahead_s)
         if apart_s > _CLOCKS_APART_S:
             side = "ahead of" if least_ahead_s > 0 else "behind"
             warnings.append(f"the clock of node {node} is {human_seconds(apart_s)} {side} this machine's clock")

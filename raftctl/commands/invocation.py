@@ -30,6 +30,8 @@ class TypedNode(str):
 class Invocation:
     """The options that were parsed so far, and their session.
 
+    Options may stand before and after the command. The parser passes each group to `begin`, and then the command to `call`.
+
     Args:
         dispatch: Parses a command line and calls its command.
     """
@@ -50,7 +52,7 @@ class Invocation:
         return self._session
 
     def begin(self, flags: Flags) -> None:
-        """Add parsed options. Later options take precedence."""
+        """Add parsed options, which take precedence. A session of the earlier options is dropped."""
         self._flags = flags.over(self._flags)
         self._session = None
 
@@ -87,7 +89,8 @@ class Invocation:
             return session.node_id(value) if isinstance(value, TypedNode) else value
 
         with warnings_to(session.output.warn):
-            _check_engine(session, [name for name, value in values.items() if value not in (None, False)])
+            given_options = [name for name, value in values.items() if value not in (None, False)]
+            _check_engine(session, given_options)
             function(session, **{name: with_node_ids(value) for name, value in values.items()})
             session.update_context()
         signals.ignore_all()
@@ -101,8 +104,9 @@ def _check_engine(session: Session, given: Sequence[str]) -> None:
     The engine is looked up only if it matters, because some commands must work without a valid context. For
     the same reason, a command that only raft_engine has is not refused here, but when it asks for a client.
     """
-    etcd = COMMANDS[session.command].etcd or Works()
-    if etcd.instead_on_raft and session.settings.engine is not Engine.ETCD:
+    etcd = COMMANDS[session.command].etcd or Works()  # how the command differs on etcd
+    is_only_for_etcd = bool(etcd.instead_on_raft)
+    if is_only_for_etcd and session.settings.engine is not Engine.ETCD:
         raise CtlError("not_supported", "this command is for etcd clusters", hint=etcd.instead_on_raft)
     for name in given:
         if name in etcd.lacks or name in etcd.adds:

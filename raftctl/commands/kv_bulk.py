@@ -1,5 +1,9 @@
 """kv delete, export and import: the commands that may change or copy many keys. Keys below raftctl/ are
 always left out.
+
+A deletion by prefix and an import first collect their planned writes in `Changes`. `Keys` counts a group of keys for the
+plan and the report. After the confirmation, a `KeyWriter` sends the writes. It skips each key that a client has changed
+since the plan, and lists that key as `raced`. A key's revision is the log index of its last write.
 """
 
 from __future__ import annotations
@@ -64,7 +68,8 @@ class _Listing(NamedTuple):
     Attributes:
         to_delete: The keys to delete.
         reserved: The keys below raftctl/, which stay.
-        seen_upto: A log index at which the listing began. A key with a higher revision was written after that.
+        seen_upto: The listing reflects every write up to this log index. A key with a higher revision may be missing
+            from the plan, and so is not deleted.
     """
 
     to_delete: Keys
@@ -78,7 +83,7 @@ def _list_deletions(session: Session, prefix: str, observed: Observation, change
     to_delete = Keys()
     reserved = Keys()
     for number, page in enumerate(pages(session, typed_bytes(prefix), "keys", ahead=True)):
-        if number == 0:  # a later page may reflect writes to keys that an earlier page has listed
+        if number == 0:  # the first page is the oldest read, so only its index holds for the whole listing
             seen_upto = max(seen_upto, page.applied)
         names = [name for name in page.keys if not name.startswith(OWN_PREFIX)]
         if len(names) < len(page.keys):
@@ -327,8 +332,8 @@ def _with_present(
 ) -> Iterator[tuple[bytes, bytes, tuple[bytes, int] | None]]:
     """Yield the sorted keys and values, each with the value and revision that the cluster has now, or None.
 
-    The cluster is read page by page. Each page begins near the next key of `rows`, so that the keys in between
-    are not read.
+    Both sides are sorted, so one page of the cluster's keys is held at a time. It answers for all keys of `rows` up to
+    its end. For a key beyond that end, reading jumps ahead to near that key, and goes on until a page covers it.
     """
     page: KeyPage | None = None
     present: dict[bytes, tuple[bytes, int]] = {}
@@ -347,7 +352,8 @@ def _ends_before(page: KeyPage, key: bytes) -> bool:
 
 def _page_near(session: Session, key: bytes, *, previous: KeyPage | None) -> KeyPage:
     """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
-    after = key[:-1]  # a prefix sorts before the key, and a page begins after its start key
+    # A page excludes the key `after`. To include `user/42`, ask for the keys after `user/4`, which sorts before it.
+    after = key[:-1]
     if previous is not None and previous.next is not None:
         after = max(after, previous.next)
     return next(pages(session, b"", "rows", after=after, page_keys=2000))
