@@ -123,7 +123,14 @@ def formed_and_valid(statuses: Mapping[str, NodeStatus]) -> dict[str, NodeStatus
 
 
 def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, CtlError]:
-    """Return the error of each node that repeats another node's id, or answers at the address of another member."""
+    """Return the error of each node that repeats another node's id, or answers at the address of another member.
+
+    The URLs claim their node ids in turn, the most credible first:
+
+    - If the id is taken, the node is a duplicate, unless both URLs lead to one process.
+    - If the URL is another member's, and the membership does not know the node's incarnation, the node has a wrong id.
+    - Otherwise the URL gets the id.
+    """
     membership = _membership(statuses)
     member_at = {address.management.rstrip("/"): node_id for node_id, address in membership.nodes.items()}
     errors: dict[str, CtlError] = {}

@@ -6,7 +6,8 @@ operator's action is recorded by the node that carried it out, and is placed by 
 time that was recorded; `clock_conflicts` says where those times contradict each other.
 
 raftctl sends the typed command with each request, followed by an invocation id that is the same for all
-requests of that command, so that the requests become one event.
+requests of that command, so that the requests become one event. A *run* is one execution of a runbook, and each of its
+requests is an event of its own.
 
 `history` warns if recorded times contradict each other by more than 5 seconds.
 
@@ -61,7 +62,8 @@ class _Line(msgspec.Struct, frozen=True):
     """The fields of an audit log line that raftctl uses.
 
     A request has two lines with the same `id`, whose `event` is `begin` and `end`. Each kind of line has only
-    some of the fields. In an election, `before` is the previous leader.
+    some of the fields. In an election, `before` is the previous leader. `asked` has the parameters of a request, and
+    `effective` has what its reply reported.
     """
 
     at: str
@@ -154,6 +156,7 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     in_log_order = _agreed_events(lines, requests)
     others = [*map(_action, _by_command(requests)), *_local_events(lines), *_changes_of_access(lines)]
     others.sort(key=lambda event: event.at)
+    # Unlike a sort by time, the merge keeps the order of the log even where a wrong clock contradicts it.
     return list(heapq.merge(others, in_log_order, key=lambda event: event.at))
 
 
@@ -167,9 +170,11 @@ def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list
         is_election = not line.index  # only a change of members records the index of an entry
         if is_election:
             may_be_requested = line.cause in {"transfer", "requested", ""}  # a follower's line has an empty cause
-            events.append(_with_operator(_election(line), request_by_term.get(line.term) if may_be_requested else None))
+            request = request_by_term.get(line.term) if may_be_requested else None
+            events.append(_with_operator(_election(line), request))
         else:
-            events.append(_with_operator(_change_of_members(line), _request_in_progress(line, member_requests)))
+            request = _request_in_progress(line, member_requests)
+            events.append(_with_operator(_change_of_members(line), request))
     return events
 
 
@@ -211,6 +216,7 @@ def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
 def _one_line_per_event(lines: Sequence[_Line]) -> list[_Line]:
     """Return one line for each election and change of members, in the order of the log."""
     by_position: dict[tuple[int, int], _Line] = {}
+    # The first line of an event wins: that of the leader, or else the earliest one of a follower.
     leaders_first = sorted(lines, key=lambda line: (line.node != line.leader, line.at))
     for line in leaders_first:
         if line.event in _AGREED:
@@ -266,7 +272,8 @@ def removed_nodes(logs: Iterable[Iterable[Mapping[str, object]]]) -> set[int]:
     for line in _one_line_per_event([line for log in logs for line in _readable(log)]):
         members_before = {*line.voters_before, *line.learners_before}
         members_after = {*line.voters, *line.learners}
-        removed = (removed | members_before) - members_after
+        removed |= members_before - members_after
+        removed -= members_after  # a node may have been added again
     return removed
 
 
@@ -393,7 +400,10 @@ def _outcome(end: _Line | None) -> str:
 
 
 def _described(begin: _Line) -> str:
-    """Describe a step of a run, or the request of a client that sent no command."""
+    """Describe a step of a run, or the request of a client that sent no command.
+
+    For example, a request to `/v1/trigger/purge-log` becomes `purge-log upto=1200 on node 2`.
+    """
     path = begin.path.removeprefix("/v1/").removeprefix("trigger/").removeprefix("node/")
     name = _NAMES.get(path, path.replace("membership/", "member remove "))
     given = {field: value for field, value in begin.asked.items() if (field, value) not in _DEFAULTS}

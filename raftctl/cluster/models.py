@@ -245,6 +245,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         out_of_service: Why the node refuses reads and writes. Such a node still votes.
         waiting_ms: On the leader, how long it has been waiting for each member to store an entry.
         continues: After a recovery, the last surviving log entry of each old cluster, by that cluster's id.
+        snapshot_is_point: The newest snapshot is a checkpoint, which refers to the database and has no copy of the data.
     """
 
     cluster: str
@@ -301,10 +302,12 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def positions(self) -> dict[int, int]:
         """For each member, the index up to which it has done its work, according to this leader.
 
-        Later entries are waiting for that member, which is how a stall is detected.
+        A follower's work is to store an entry. The leader must also apply it once it is committed. Later entries are
+        waiting for that member, which is how a stall is detected.
         """
         own = own_position(index_of(self.last_log), index_of(self.committed), index_of(self.applied))
-        return {node: index_of(target.matching) for node, target in (self.replication or {}).items()} | {self.node_id: own}
+        of_followers = {node: index_of(target.matching) for node, target in (self.replication or {}).items()}
+        return of_followers | {self.node_id: own}
 
     @property
     def leads(self) -> bool:
@@ -372,7 +375,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     def _is_before(self, minor: int) -> bool:
         """Return whether the node runs a release before 0.`minor`. Other modules ask for a capability by its name."""
-        return self.version.startswith(tuple(f"0.{earlier}." for earlier in range(1, minor)))
+        earlier_releases = tuple(f"0.{earlier}." for earlier in range(1, minor))
+        return self.version.startswith(earlier_releases)
 
     @property
     def reads_settings_with_engine(self) -> bool:
@@ -419,7 +423,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
             return self.application != other.application
         # Release 0.4 does not report its application, and hashes the application's state in another way.
         only_one_reports = bool(self.application or other.application)
-        return only_one_reports and self._is_before(5) != other._is_before(5)
+        only_one_is_old = self._is_before(5) != other._is_before(5)
+        return only_one_reports and only_one_is_old
 
     def sends_file_to(self, target: NodeStatus) -> bool:
         """Return whether this leader would send its database file to a node, and not a full snapshot."""
@@ -666,7 +671,7 @@ class Problem(Hinted, frozen=True, kw_only=True):
     measured: dict[str, object] = msgspec.field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        if self.hint_steps is None:
+        if self.hint_steps is None:  # a node before 0.4.0 may append its hint to the detail
             detail, hint = split_detail(self.detail, self.hint)
             msgspec.structs.force_setattr(self, "detail", detail)
             msgspec.structs.force_setattr(self, "hint", hint)

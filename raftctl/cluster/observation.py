@@ -16,6 +16,9 @@ Each of these terms is stricter than the one before:
 
 So a recovering node is not up, but is not in `down` either.
 
+An *incarnation* identifies a node's data directory. A node that returns with a new directory has the same id, but
+another incarnation.
+
 No I/O: a client gathers the replies. Nothing here needs a leader, so reads work without one.
 Source: docs/concepts.md (which nodes count as up).
 """
@@ -260,7 +263,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Why a quorum may have a leader although no leader answers. The text is empty if nothing suggests a leader."""
         if self.leader is not None or self._silent_leader is None:
             return ""
-        if not self.quorum.reached or self.quorum.unknown:
+        if not self.quorum.reached or self.quorum.unknown:  # the quorum itself is in question, or the poll is incomplete
             return ""
         return f"the others follow node {self._silent_leader}, which does not answer"
 
@@ -357,7 +360,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         status = self.status(node_id)
         reports_stalled_disk = status is not None and status is not leader and status.has_alarm("disk_stalled")
         delays_entry = bool(leader.waiting_ms.get(node_id))
-        if node_id not in leader.stalled_members and not (reports_stalled_disk and delays_entry):
+        is_stalled_by_own_report = reports_stalled_disk and delays_entry
+        if node_id not in leader.stalled_members and not is_stalled_by_own_report:
             return ""
         if node_id == leader.node_id and leader.out_of_service:
             return "is out of service"
@@ -380,8 +384,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
         Nodes that have a leader are believed first, because a node that is cut off may report a deploy that has ended.
         """
-        current = [status for status in self.of_members if status.leader is not None] or self.of_members
-        reports = [status.set_aside for status in current if status.set_aside]
+        with_leader = [status for status in self.of_members if status.leader is not None]
+        believed = with_leader or self.of_members
+        reports = [status.set_aside for status in believed if status.set_aside]
         return max(reports, key=lambda report: len(report.attributes), default=None)
 
     def has_alarm(self, *codes: str) -> bool:
@@ -538,7 +543,8 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         stall = self.stall(node_id)
         if self.has_caught_up(node_id, lag_max):
             return f"node {node_id} {stall}" if stall else ""
-        # A stalled node that is also silent or recovering has another absence, and is described by its replication.
+        # The node is behind. Blame the stall only if nothing else is wrong: a silent or recovering node also keeps
+        # entries waiting, but the state of its replication says more.
         if self.absence(node_id) is Absence.STALLED:
             return f"node {node_id} {stall}"
         replication = self.replication(node_id)

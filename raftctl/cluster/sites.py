@@ -25,7 +25,11 @@ class Site(NamedTuple):
         return None if self.deployment.is_service else pod_at(self.address.management)
 
     def fit(self, command: Command) -> Command:
-        """Return a command of `raft-engine`, written with the placeholder `node.toml`, for this node."""
+        """Return a command of `raft-engine`, written with the placeholder `node.toml`, for this node.
+
+        A node that was started by hand only gets the path of its settings. For a service or a pod, the command is also
+        wrapped in `ssh` or `kubectl exec`. Redirections stay outside, so that they name the operator's own files.
+        """
         if not (self.deployment.is_service or self.pod):
             if "config" in command.options:
                 return command.with_options(config=self.deployment.config)
@@ -79,6 +83,6 @@ def site_among(statuses: Sequence[NodeStatus], node: int | None) -> Site:
         return Site()
     if pod_at(addresses[0].management):
         return Site(statuses[0].deployment or Deployment(), addresses[0])
-    if all(one.deployment == SHIPPED for one in statuses):
+    if all(one.deployment == SHIPPED for one in statuses):  # all run as the standard service, with its default paths
         return Site(SHIPPED, addresses[0])
     return Site()
