@@ -46,6 +46,8 @@ class PlainOnly(NotYetSupported):
 def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     """Return the data of the log entry for a command (with or without a session), or for `OPEN`.
 
+    `OPEN` opens a session. A command of a session has three numbers in front ("Sessions" in codec.py), which are kept.
+
     Raises:
         Rejected: The data is not a call that any member accepts.
         NotYetSupported: Some member could not apply the call exactly.
@@ -160,22 +162,27 @@ def _attributes_to_set_aside(state: State, command: str, members: Collection[int
         NotYetSupported: The command changes such an attribute, and its effect could be lost.
     """
     programs = state.programs.in_force(members)
-    if {program.id for program in programs.values()} <= {state.program.id}:
+    if {program.id for program in programs.values()} <= {state.program.id}:  # all run this node's program
         return []
     _check_effect_is_kept(state, command, programs)
     return sorted({name for program in programs.values() for name in state.program.missing_in(program)})
 
 
 def _check_effect_is_kept(state: State, command: str, programs: dict[int, Program]) -> None:
-    """Raise `NotYetSupported` if the effect of a command depends on an attribute that one of the programs lacks."""
+    """Raise `NotYetSupported` if the effect of a command depends on an attribute that one of the programs lacks.
+
+    Each program lists the attributes that its version of the command changes. Suppose that only a new version has the
+    attribute `audit`, which is therefore set aside, and that the old version changes {total}:
+
+    - If the new version changes {total, audit}, the call is admitted. The whole effect of the old version remains.
+    - If the new version changes {audit} instead of {total}, the call is refused. It would have no effect there.
+    """
     changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
     are_changes_complete = state.version >= TRACKED  # earlier programs omit what helper functions change
     if are_changes_complete:
-        # Suppose that one version of the class changes {total}, and another changes {total, audit}. Setting `audit`
-        # aside then leaves the whole effect of the first version.
         changed_by_all = set.intersection(*changes_per_program)
-        one_changes_only_those = changed_by_all in changes_per_program
-        if one_changes_only_those:
+        others_only_extend_one_version = changed_by_all in changes_per_program
+        if others_only_extend_one_version:
             return
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
@@ -271,11 +278,11 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
         Rejected: The data is invalid.
     """
     state = codec.state
-    neutral = Neutral(call, state)
+    neutral = Neutral(call, state)  # decoded without the application's classes, so that any program can judge it
     programs = state.programs.in_force(members)
     own_problem = neutral.problem(state.program, is_command=is_command)
     must_fit_others = is_command and any(program.id != state.program.id for program in programs.values())
-    if own_problem or must_fit_others:
+    if own_problem or must_fit_others:  # after a problem here, the other programs decide which error is raised
         problems = {
             node: own_problem if program.id == state.program.id else neutral.problem(program, is_command=is_command)
             for node, program in programs.items()
@@ -305,9 +312,11 @@ def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
 def _check_versions(state: State, method: Method[..., Any], members: Collection[int]) -> None:
     """Raise `NotYetSupported` if a member has reported a version that is too old for the command.
 
-    Each member reports two versions. The version of the application's commands is stored under the member's
-    id, and is compared with `since`. The version of the recipes is stored under the negated id, and is compared
-    with `recipes_since`, unless the state itself (`CLUSTER`) has already reached that version.
+    `state.versions` has three kinds of keys that matter here. A member without a report has version 1.
+
+        node      The member's version of the application's commands. It must reach `method.since`.
+        -node     The member's version of the recipes. It must reach `method.recipes_since`.
+        CLUSTER   The version of the state. If it has reached `method.recipes_since`, no `-node` is compared.
     """
     versions = state.versions
     needs_no_reports = method.since == 1 and method.recipes_since <= versions.get(CLUSTER, 1)

@@ -1,8 +1,14 @@
 """The entries that a member writes by itself: its versions, its program, and the ages of leases.
 
 Unless it says otherwise, a *version* here is a version of this package's entries (`RECIPES_VERSION`),
-and not one of the application. `State.versions` records which version each member knows, and, under the
-key `CLUSTER`, which version the whole cluster uses.
+and not one of the application. A *program* describes one version of the application's class (program.py).
+A *report* is an entry that sets one key of `State.versions`:
+
+    node           the version of the application's commands that the node knows
+    -node          the version of this package that the node knows
+    CLUSTER        the version that the whole cluster uses
+    CALLS          the form of calls that the cluster uses: the older *plain* form, or the *exact* form
+    CALLS + node   the form of calls that the node asks for, which is its *wish*
 
 A member first reports the versions that it knows, in a form that all releases read. Once every
 member has reported version 4 (`RECORDED`), each member announces its program. The first announcement
@@ -122,14 +128,15 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
 def _reports_on_versions(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
     """Return this node's due reports on the versions of the application's commands and of the recipes."""
     versions = state.versions
-    recipes_key = -node  # `State.versions` lists the kinds of keys
+    recipes_key = -node
     reports = []
     commands_version = max((command.since for command in state.commands.values()), default=1)
     if versions.get(node, 1) != commands_version:
         reports.append(Report(node, commands_version))
     is_report_outdated = versions.get(recipes_key, 1) != RECIPES_VERSION
     if is_report_outdated and CLUSTER not in versions and has_snapshot:
-        # The snapshot has version 2, which sorts dicts ("The switch to version 3" in state.py).
+        # The snapshot has version 2, which sorts dicts, so their order on this node may differ from that on others.
+        # This report makes all nodes sort theirs when version 3 begins ("The switch to version 3" in state.py).
         reports.append(Report(CLUSTER, SORTED))
     may_become_exact = not state.is_exact and state.all_know(EXACT, members)  # one more report begins version 3
     if is_report_outdated or may_become_exact:
@@ -159,11 +166,11 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
         # An upgrade is under way. One member records that the cluster keeps plain calls.
         return [] if CALLS in versions else [Report(CALLS, _PLAIN_CALLS)]
 
-    # A member's *wish* is the form of calls that it asks for. It is stored under `CALLS` plus the member's id.
+    # Each member reports its wish. The last one to wish for exact calls switches the cluster instead.
     own_wish = _EXACT_CALLS if state.asks_for_exact_calls else _PLAIN_CALLS
     others_wish_exact = all(versions.get(CALLS + member) == _EXACT_CALLS for member in members if member != node)
     if own_wish == _EXACT_CALLS and others_wish_exact:
-        return [Report(CALLS, _EXACT_CALLS)]  # this report switches the cluster to exact calls
+        return [Report(CALLS, _EXACT_CALLS)]
     own_wish_key = CALLS + node
     if versions.get(own_wish_key, _PLAIN_CALLS) == own_wish:
         return []
@@ -212,7 +219,7 @@ class Announcer:
         self._old_writes: list[tuple[int, int]] = []
         """The session and number of each write whose result `forget_results` will drop at `_forgets_at`."""
         self._forgets_at = 0.0
-        self._has_waited = False
+        self._has_waited_for_reports = False
         """Whether a call has waited for the other members' reports since the engine started."""
         self._logged: SetAside | None = None
         """The set-aside attributes that the log was last told of, so that each change is logged once."""
@@ -232,18 +239,17 @@ class Announcer:
 
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
-        self._has_waited = False
+        self._has_waited_for_reports = False
         has_reported = False
-        was_check_slow = False
-        pause_s = PAUSE_S
+        pause_s = PAUSE_S  # it is longer after a slow check of the leases
         while not raft.is_closed:
             try:
                 if not has_reported or self._is_due(raft):
                     await self._report(raft)
                     has_reported = True
                 self._log_set_aside(raft)
+                was_check_slow = pause_s > PAUSE_S
                 check_s = await self._do_periodic_work(raft, checks_in_thread=was_check_slow)
-                was_check_slow = BUSY_PAUSE * check_s > PAUSE_S
                 pause_s = max(PAUSE_S, BUSY_PAUSE * check_s)
                 await self._pause(raft, pause_s)
             except WaitTimeout:
@@ -322,6 +328,9 @@ class Announcer:
         Otherwise the last results of a client that has ended would stay in every snapshot. The
         numbers of the writes stay, so no write is applied twice. Each node decides by its own
         clock, because digests leave out the results from version 4 on.
+
+        A result has no timestamp. So every `RESULTS_S`, this method drops the results of the writes that it listed
+        last time, and lists the present writes for the next time.
         """
         state = self._state
         now = state.leases.now()
@@ -334,17 +343,20 @@ class Announcer:
     async def until_ready(self, raft: ServiceRaft, timeout_s: float) -> None:
         """Wait until this node knows the programs of the members, and the members know its program.
 
+        Each command calls this first. Only the first call after a start has to wait, and any call while this node
+        has an entry due, or while the programs differ. If there is no reason to wait, `_ready_with` caches that.
+
         Raises:
             Refused: There was no quorum in time.
             Fatal: The engine has stopped.
         """
         situation = (members_of(raft), self._state.programs, self._state.versions.copy())
-        if self._has_waited and situation == self._ready_with:  # nothing has changed since this node was last ready
+        if self._has_waited_for_reports and situation == self._ready_with:
             return
         # While the programs differ, each call first catches up with the log. Otherwise a node that lags
         # could miss the end of a deploy, and set aside attributes that all members have by now.
         is_mixed = _programs_differ(self._state, members_of(raft))
-        must_wait = not self._has_waited or self._is_due(raft) or is_mixed
+        must_wait = not self._has_waited_for_reports or self._is_due(raft) or is_mixed
         if must_wait:
             await self._catch_up_and_await_announcement(raft, timeout_s)
         else:
@@ -355,10 +367,10 @@ class Announcer:
         now = asyncio.get_running_loop().time
         deadline = now() + timeout_s
         await raft.read(lambda _: None, timeout_s=timeout_s)  # catch up with the log
-        if not self._has_waited:  # only the first call waits for the other members' reports, and only briefly
+        if not self._has_waited_for_reports:
             with contextlib.suppress(WaitTimeout):
                 await raft.wait(min(REPORTS_S, timeout_s)).metrics(lambda _: self._has_heard_all(raft), "all reports")
-            self._has_waited = True
+            self._has_waited_for_reports = True
         remaining_s = max(0.0, deadline - now())
         try:
             await raft.wait(remaining_s).metrics(lambda _: not self._is_due(raft), "this node's program")

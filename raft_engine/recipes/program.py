@@ -43,7 +43,9 @@ from raft_engine.recipes.values.names import Names
 
 Type = list[Any] | None
 """An annotation as data: None for any value, else the name of a class or one of the three signs
-below, followed by the arguments."""
+below, followed by the arguments. `dict[str, Any]` is `["dict", ["str"], None]`, and `int | str` is
+`["|", ["int"], ["str"]]`.
+"""
 _ONE_OF = "|"
 """A union. The arguments are its options."""
 _LITERAL = "="
@@ -144,8 +146,8 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
     def missing_in(self, other: Program) -> set[str]:
         """Return the attributes of this program that `other` is known to lack.
 
-        An attribute in `held` counts only if `other` records its own `held` too, and does not list the
-        attribute as unstorable.
+        For an attribute in `held`, that is not always known. Before version 5, `other` has no `held`, and so may
+        have the attribute without listing it. And if `other` lists the attribute as unstorable, it does have it.
         """
         compared = {*self.attributes}
         if other.held is not None:
@@ -242,7 +244,7 @@ def describe(
     classes = names.classes()
     places = _places_of(classes.values(), annotations, names.modules)
 
-    uses = used_by_commands(owner)
+    uses = used_by_commands(owner)  # the attributes that the bytecode of the commands names
     assigned_or_read = uses.assigned | uses.loaded
     undeclared = {name for name in assigned_or_read if may_be_state(owner, name)}
 
@@ -427,6 +429,7 @@ class Check:
                 return ""
             return f"{shape.name} does not take {len(contents)} fields"
 
+        # The sender marks each attribute as a field with data (`NEEDED`), a field at its default (`DEFAULT`), or no field.
         types = record.fields.types
         for name, mark, value in zip(shape.fields, shape.marks, foreign.parts[:field_count], strict=True):
             is_known_field = name in types
@@ -546,7 +549,11 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         return any(name in program.classes for program in self.by_id.values())
 
     def name_in(self, target: Program, name: str) -> str | None:
-        """Return the name in `target` of the class that some recorded program calls `name`, or None."""
+        """Return the name in `target` of the class that some recorded program calls `name`, or None.
+
+        If `target` lacks that name, the programs that have it are tried, the newest first. Such a `source` may list
+        the same class under an alias that `target` has too. Otherwise `target` may have a successor of the class.
+        """
         if name in target.classes:
             return name
         for source in reversed(self.by_id.values()):

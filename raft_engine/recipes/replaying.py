@@ -7,6 +7,9 @@ a stricter rule would stop them all.
 A version of the class has two identities. Its *program* describes its commands, queries and attributes
 (program.py). Its *code* is a hash of its source text, which even a comment changes. An attribute that some
 member lacks is *set aside*: a command sees its first value, and cannot change it.
+
+The *writer* of an entry is the member that received the call. The entry has the id of the writer's program in
+`call.program`, and the attributes that the writer has set aside in `call.without`.
 """
 
 from __future__ import annotations
@@ -34,10 +37,17 @@ class Replay:
     def __init__(self, state: State, local: Collection[str]) -> None:
         self._state = state
         self._local = local
+        """The attributes in `raft_local`, which belong to this process and are not replicated."""
         self._warned: set[str] = set()
 
     def check_entry(self, call: ExactCall, index: int) -> Collection[str]:
         """Check that this node can apply an entry, and warn if its result may differ from the writer's.
+
+        Suppose that the writer's class has the attributes {total, audit}, and this node's has {total, rank}:
+
+        - Only the writer has `audit`, so a change to it would be lost here. `_check_lacking` judges that risk.
+        - Only this node has `rank`. The writer could not change it, so it is set aside here.
+        - Both have `total`. It is set aside here if the writer has set it aside, for the sake of a third member.
 
         Returns:
             The attributes to set aside, because some member lacked them when the entry was written.
@@ -47,7 +57,7 @@ class Replay:
         """
         state = self._state
         own_program = state.program
-        is_applications_command = call.name in own_program.changes
+        is_applications_command = call.name in own_program.changes  # built-in commands are not listed there
         if is_applications_command and state.code:
             other_codes = {*state.programs.code.values()} - {state.code}
             if other_codes:
@@ -57,32 +67,35 @@ class Replay:
 
         if problem := Neutral(call, state).problem(own_program, is_command=True):
             raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
-        # The writer is the program of the member that wrote the entry. If it is not recorded, no difference is known.
+        # If the writer's program is not recorded, no difference is known.
         writer = state.programs.by_id.get(call.program, own_program)
         self._check_local(call, writer)
 
         only_writer_has = writer.missing_in(own_program)
-        lacking_here = only_writer_has.difference(call.without, self._local)  # unless set aside anyway, or local here
+        # Nothing is lost if the writer has set the attribute aside, or if this node keeps it in `raft_local`.
+        lacking_here = only_writer_has.difference(call.without, self._local)
         if lacking_here and call.name in writer.changes:
             self._check_lacking(call, index, writer, lacking_here)
 
-        writer_lacks = own_program.missing_in(writer)
-        other_members_lack = own_program.all_attributes.intersection(call.without)
-        return writer_lacks.union(other_members_lack)
+        only_this_node_has = own_program.missing_in(writer)
+        set_aside_by_writer = own_program.all_attributes.intersection(call.without)
+        return only_this_node_has.union(set_aside_by_writer)
 
     def _check_lacking(self, call: ExactCall, index: int, writer: Program, lacking: AbstractSet[str]) -> None:
         """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
 
-        A cluster whose version is below `TRACKED` gets only the warning in both cases.
+        The writer's program lists what the command changes, both directly and in helper functions. These lists come
+        from the bytecode, and can miss a change. There is one sign of such an *unlisted* change: no command is known
+        to use an attribute (`writer.held`), and yet it is part of the replicated state (`state.foreign` has the
+        replicated attributes that this class lacks). Some command then uses it, and that may be this one.
+
+        Before version 5 of the state (`TRACKED`, see state.py), the node only warns.
         """
         state = self._state
         changed_directly = writer.changes[call.name]
         changed_in_helpers = [name for command, name in writer.indirect if command == call.name]
-        # `state.foreign` has the attributes that came in a snapshot, and that this class lacks. `writer.held` lists
-        # attributes that no command is known to use. If a snapshot has one of them, some command does use it, and
-        # that may be this one.
-        possibly_changed = state.foreign.keys() & (writer.held or ())
-        lost = lacking & {*changed_directly, *changed_in_helpers, *possibly_changed}
+        with_unlisted_changes = state.foreign.keys() & (writer.held or ())
+        lost = lacking & {*changed_directly, *changed_in_helpers, *with_unlisted_changes}
         if lost and state.version >= TRACKED:
             raise MissingAttribute(
                 f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "

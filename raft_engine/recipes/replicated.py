@@ -170,6 +170,7 @@ class Replicated(ServedMachine):
     _raft_sets: Collection[str] = ()
     """The attributes that are annotated as sets."""
     _raft_tracker: Tracker | None = None
+    """Observes which attributes the commands use, because even one without an annotation then becomes state."""
     _raft_has_run_plain = False
     """Whether this node has applied a command while the state had a version below 4, whatever the form of the call."""
     _raft_has_recomputed = False
@@ -200,6 +201,7 @@ class Replicated(ServedMachine):
         because their texts may differ between versions of Python.
         """
         thread, context = self._raft_definition
+        # The context is always that of the defining thread: its present one, or else the copy from the definition.
         self._raft_context = contextvars.copy_context() if thread == get_ident() else context.copy()
         """Commands and queries run in copies of this context, on whichever thread. With plain calls,
         a query runs in the context of its caller.
@@ -497,6 +499,7 @@ class Replicated(ServedMachine):
                 return int(entry.index)  # the id of the new session
             return self._raft_run(decode_any_call(entry.data), entry.index)
 
+        # `serial` numbers the write in its session. The client has received all results below the number `floor`.
         session, serial, floor, data = numbered
         call = decode_any_call(data)
         is_retry_or_expired, stored_result = sessions.find(session, serial, floor)
@@ -543,7 +546,9 @@ class Replicated(ServedMachine):
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
 
-        # Note the two cases in which the effect of the command may depend on this node's version of the class.
+        # The effect of the command may depend on this node's version of the class. Two flags note that for snapshots:
+        # - No programs are recorded yet. `_raft_note` will ask for a snapshot, so that the command is never replayed.
+        # - No member had this node's `code`, the hash of its source. `_raft_why_log_is_safer` then distrusts a snapshot.
         if not state.is_recorded:
             self._raft_has_run_plain = True
         code_of_members = state.programs.code
@@ -551,7 +556,7 @@ class Replicated(ServedMachine):
         if can_compare_code and not method.is_built_in:
             self._raft_has_recomputed = state.code not in code_of_members.values()
 
-        # Run the command.
+        # Run the command. From version 3 on, sets are kept sorted, so that they iterate alike on every node.
         has_lossless_snapshots = state.is_exact
         if has_lossless_snapshots:
             method.make_repeatable(typed)
