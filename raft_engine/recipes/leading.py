@@ -64,7 +64,10 @@ def while_leading(raft: Raft | SyncRaft, work: Callable[[int], Any]) -> Awaitabl
 
 
 def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
-    """Run the work in the calling thread, for each term that the engine's thread reports."""
+    """Run the work in the calling thread, for each term that the engine's thread reports.
+
+    The engine's thread puts the terms into a queue, and this thread takes them out. A term may be over by then.
+    """
     terms: SimpleQueue[int | None] = SimpleQueue()
     """The terms in which this node leads. None means that the engine has stopped."""
 
@@ -88,7 +91,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     try:
         while (term := terms.get()) is not None:
             if raft.leads(term):
-                before = raft.working_for.set(term)
+                before = raft.working_for.set(term)  # inside the work, `raft.is_leader` refers to this term
                 try:
                     work(term)
                 finally:
@@ -100,6 +103,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
 
 
 async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -> None:
+    """Start the work in each term in which this node leads, until the work fails or the engine ends."""
     failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     async def start(term: Term) -> None:

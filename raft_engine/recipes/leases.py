@@ -74,24 +74,25 @@ class Leases:
         self.recorded = Recorded()
         self.ignores_clock = False
         """Whether `is_over` uses only the recorded ages, on which all nodes agree. True while a watched query runs."""
-        self._born: dict[int, float] = {}
+        self._began_at: dict[int, float] = {}
         """For each lease, by id, the latest moment at which it can have begun."""
         self._noted_at = 0.0
+        """When this node applied the latest note, or restored a snapshot."""
 
     def replace(self, recorded: Recorded) -> None:
         """Replace the ages with those recorded in a snapshot."""
         self.recorded = recorded
-        self._born = {}
+        self._began_at = {}
         self._count_from_now()
 
     def start(self, lease_id: int) -> None:
         """Start to count the age of a lease, unless the count is already running."""
-        self._born.setdefault(lease_id, self.now())
+        self._began_at.setdefault(lease_id, self.now())
 
     def age_ms(self, lease_id: int) -> int:
         """Return a lower bound of a lease's age. An unknown lease, such as one from a snapshot, starts now."""
         now = self.now()
-        return int((now - self._born.setdefault(lease_id, now)) * 1000)
+        return int((now - self._began_at.setdefault(lease_id, now)) * 1000)
 
     def is_over(self, lease_id: int, ttl_ms: int) -> bool:
         age_ms = self.recorded.ages.get(lease_id, 0) if self.ignores_clock else self.age_ms(lease_id)
@@ -123,7 +124,7 @@ class Leases:
 
     def _forget_all_but(self, lease_ids: Iterable[int]) -> None:
         """Stop counting all other leases. The count of each of these leases must be running."""
-        self._born = {lease_id: self._born[lease_id] for lease_id in lease_ids}
+        self._began_at = {lease_id: self._began_at[lease_id] for lease_id in lease_ids}
 
     def apply(self, note: TimeNote, index: int, leases: Iterable[Lease]) -> None:
         """Record the ages of `leases` after the note at `index`."""
@@ -144,4 +145,4 @@ class Leases:
         """Count on from the recorded ages, except where this node's own count is higher."""
         now = self._noted_at = self.now()
         for lease_id, age_ms in self.recorded.ages.items():
-            self._born[lease_id] = min(self._born.get(lease_id, now), now - age_ms / 1000)
+            self._began_at[lease_id] = min(self._began_at.get(lease_id, now), now - age_ms / 1000)

@@ -146,7 +146,14 @@ class Holder:
         return not (self.is_over or self.is_inherited) and self.now() < self.held_until
 
     async def acquire(self, deadline: float) -> bool:
-        """Return whether the lock was taken before `deadline`. If not, leave the lock's queue."""
+        """Return whether the lock was taken before `deadline`. If not, leave the lock's queue.
+
+        There are three ways to leave, which differ in how long the caller waits for the cluster:
+
+        - `release` waits for the answer. It is used at the deadline, and after `dismiss`.
+        - `withdraw` waits briefly. It is used if the caller is interrupted, or gets an error other than a refusal.
+        - `leave_later` does not wait. It is used if the cluster is silent (`OverdueError`) or refuses requests.
+        """
         UNRELEASED.add(self)
         try:
             with Place((id(self._shared), "lock", self.name, self._ttl_ms), self._style, self.owner) as place:
@@ -187,8 +194,16 @@ class Holder:
             await watch.next(deadline)
 
     async def _acquire(self, place: Place, deadline: float) -> bool:
-        """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`."""
-        expired_lease = 0
+        """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`.
+
+        Each round sends one request, which ends in one of three ways:
+
+        - It fails. If it was the first, the error is raised. Later the caller may have a place to keep, so a
+          refusal is retried until the deadline.
+        - It returns a token. The caller holds the lock, unless the answer took longer than the lease lasts.
+        - It returns 0. The caller waits in the queue, until it has the lock or a reason to ask again.
+        """
+        expired_lease = 0  # the index of the holder's lease, if the last wait has seen it expire
         has_been_answered = False
         late_grants = 0
         while not self._is_dismissed:
@@ -248,6 +263,7 @@ class Holder:
                 return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, 0)))
             except NotYetSupported:
                 self._places_have_leases = False
+        # The queue came in the same version as sessions. A client of `connect` cannot write without a session.
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
         command = shared.lock_queue if has_queue else shared.lock_take
         state: LockState = await self._style.result(command(*arguments))
@@ -326,12 +342,15 @@ class Holder:
         """Hold the granted lock if its lease is fresh. Otherwise the caller has to ask for the lock again.
 
         Args:
+            grant: The fencing token, the index of the granted lease, and the newest index that the read has seen.
             queued_at: When the request that joined the queue was sent.
             read_at: When the read that returned the grant was sent.
         """
         if not self._places_have_leases:  # with such members, a grant is never used
             return
         token, lease_index, newest_index = grant
+        # Choose between the two moments of "Hand-over". A read that was sent at `marked_at` saw no lease beyond
+        # `marked_index`, so a lease with a higher index began after `marked_at`.
         marked_index, marked_at = place.line.mark
         began_after_mark = lease_index > marked_index
         lease_from = max(queued_at, marked_at) if began_after_mark else queued_at
@@ -363,19 +382,23 @@ class Holder:
             await self._style.result(self._shared._lock_stay(self.name, waiter, self._ttl_ms))
 
     async def keep(self, released: Signal) -> None:
-        """Renew the lock until it is released or lost. After a loss, leave the lock."""
+        """Renew the lock until it is released or lost. After a loss, leave the lock.
+
+        A renewal (`lock_take`) also takes a free lock, with a new token. So a renewal that was applied after the
+        release may have taken the lock again. It then sets `was_replaced`, and the holder leaves a second time.
+        """
         was_released = await self._renew_until(released)
         if was_released:
             return
         is_already_leaving = self.is_over
         if is_already_leaving and not self.was_replaced:
             return
-        self.leave_later()  # the last renewal may have taken the lock again, if it was free
+        self.leave_later()
 
     async def _renew_until(self, released: Signal) -> bool:
         """Renew the lock regularly. Return True once `released` is set, or False once the lock is not held."""
         ttl_s = self._ttl_ms / 1000
-        asked_at = self.held_until - ttl_s
+        asked_at = self.held_until - ttl_s  # the moment from which the first lease is counted
         while not await released.wait(asked_at + ttl_s / RENEWALS - self.now()):
             if not self.is_held:
                 return False
@@ -502,13 +525,14 @@ class SharedLock(Recipe[Owner_co]):
         self._shared = shared
         self._ttl_ms = ttl_in_ms(ttl_s)
         self._wait_s = wait_s
-        self._topic = object()
+        self._line_key = object()
         """The key of the line in which the tasks or threads that share this object take turns. With
         `self` as the key, the line would keep a forgotten lock from being garbage-collected.
         """
-        self._use: Place
+        self._place_in_line: Place
         """The holder's place at the front of that line, which it leaves at the release."""
         self._released: Signal
+        """Is set at the release, and ends the renewals."""
         self._interruption: _Interruption | None = None
         self._is_entered = False
 
@@ -566,6 +590,11 @@ class SharedLock(Recipe[Owner_co]):
         return self._shared._lock_revoke(self.name)
 
     async def _acquire(self, style: Style, *, interrupts: bool = False) -> bool:
+        """Wait for the other users of this object, then for the lock itself, and start to renew it.
+
+        Args:
+            interrupts: Whether a loss of the lock cancels the caller's task.
+        """
         if self._shared.raft_is_inside:
             raise RuntimeError(f"a command or query cannot wait for the lock {self.name!r}")
         if self._shared.raft_client.style is not style:
@@ -574,12 +603,12 @@ class SharedLock(Recipe[Owner_co]):
         deadline = deadline_after(self._wait_s)
         holder = Holder(self._shared, self.name, self._ttl_ms)
         with contextlib.ExitStack() as on_failure:
-            place = on_failure.enter_context(Place(self._topic, style))
+            place = on_failure.enter_context(Place(self._line_key, style))
             if not (await place.until_first(deadline) and await holder.acquire(deadline)):
                 return False
-            on_failure.pop_all()
+            on_failure.pop_all()  # keep the place until `_release`
         self._released = style.signal()
-        self._use = place
+        self._place_in_line = place
         self._holder = holder
         self._is_entered = True
         renewing: Any = style.start(holder.keep(self._released), f"lock-{self.name}")
@@ -588,6 +617,9 @@ class SharedLock(Recipe[Owner_co]):
 
     async def _release(self, leaving_with: type[BaseException] | None, *, is_block: bool = True) -> None:
         """Release the lock, and raise `LockLost` if it was lost and the caller has to be told.
+
+        A loss shows in one of two ways. Either the holder knows of it already (not `was_held`), or the cluster
+        answers the release by saying that this caller was not the holder (`was_taken_away`).
 
         Args:
             leaving_with: The type of the exception with which the `with` block ends, if any.
@@ -599,7 +631,7 @@ class SharedLock(Recipe[Owner_co]):
         self._is_entered = False
         if holder.is_inherited or (holder.is_over and sys.is_finalizing()):
             return
-        with self._use:
+        with self._place_in_line:  # at the end of this block, the next user of this object gets its turn
             was_held = holder.is_held
             was_taken_away = False
             was_interrupted = self._interruption is not None and self._interruption.end()

@@ -3,6 +3,15 @@
 A claimed item stays in the state until it is acknowledged. Like a lock, a claim is a lease
 (recipes/leases.py). An entry that takes over an expired claim names the index of the claim's last
 change. If the claim was renewed meanwhile, that index differs, and the claim stays with its holder.
+
+`claim`, and a `take` that waits, work in two steps, so that waiting writes nothing to the log:
+
+1. The query `_queue_next` finds an *offer*, which is a pair of numbers. For an expired claim, these are its token
+   and the index of its last change. (0, 0) offers the oldest item, and is the only offer that `take` gets.
+2. A command *accepts* the offer. It returns None if other callers were faster, and the caller goes back to step 1.
+
+Each method serves both asyncio and blocking callers. `style.run` returns an awaitable or blocks (api/call_style.py),
+and `@styled` tells type checkers which of the two happens (styles.py).
 """
 
 from __future__ import annotations
@@ -21,12 +30,20 @@ from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, OverdueError, Plac
 REPORTS_S: Final = 3.0
 """How long `claim` waits for the members of a cluster that has just formed to report their
 versions."""
+
+# Everything from here to `SharedQueue` is only for type checkers. It gives `SharedQueue.claim` these result types:
+#
+#                                  blocking        with asyncio
+#   wait_s=None       (Sure_co)    Claim           a coroutine that returns Claim
+#   any other wait_s  (Maybe_co)   Claim | None    a coroutine that returns Claim | None
+#
+# `@styled` can choose the column, but not the row, because its `ParamSpec` cannot carry overloads.
 Sure_co = TypeVar("Sure_co", covariant=True)
 Maybe_co = TypeVar("Maybe_co", covariant=True)
 
 
 class _ClaimCall(Protocol[Sure_co, Maybe_co]):
-    """A call of `claim`. A wait without a limit never returns None."""
+    """The bound method `claim`, whose `wait_s` chooses the row. A wait without a limit never returns None."""
 
     @overload
     def __call__(self, *, ttl_s: float = 30, wait_s: None) -> Sure_co: ...
@@ -35,7 +52,7 @@ class _ClaimCall(Protocol[Sure_co, Maybe_co]):
 
 
 class _StyledClaim(Protocol):
-    """`Styled` for `claim`, because a `ParamSpec` cannot carry overloads."""
+    """The attribute `claim`, whose queue chooses the column. A queue that is used with asyncio is a `Recipe[Awaited]`."""
 
     @overload
     def __get__(self, owner: None, cls: type | None = None, /) -> Self: ...
@@ -48,6 +65,7 @@ class _StyledClaim(Protocol):
 
 
 def _styled_claim(method: Callable[..., Claim | None]) -> _StyledClaim:
+    """Return the method unchanged, with the types of the table above."""
     return cast("_StyledClaim", method)
 
 
@@ -88,6 +106,7 @@ class SharedQueue(Recipe[Owner_co]):
         style = self._waiting_style("take with wait_s")
 
         def take_oldest(_expired_token: int, _last_change: int) -> Awaitable[Any]:
+            """Accept an offer. Without claims, every offer is (0, 0), so its numbers are not needed."""
             return style.result(self._shared.queue_take(self.name))
 
         return style.run(self._next(take_oldest, deadline_after(wait_s), with_claims=False))
@@ -110,6 +129,7 @@ class SharedQueue(Recipe[Owner_co]):
         style = self._waiting_style("claim")
 
         async def claim(expired_token: int, last_change: int) -> Any:
+            """Accept an offer. A new cluster refuses this command until its members have reported their versions."""
             until = time.monotonic() + REPORTS_S
             while True:
                 try:
@@ -122,21 +142,21 @@ class SharedQueue(Recipe[Owner_co]):
         return cast("Claim | None", style.run(self._next(claim, deadline_after(wait_s), with_claims=True)))
 
     def _waiting_style(self, what: str) -> Style:
+        """Return how the caller waits, by awaiting or by blocking. Inside a command or query, refuse the call `what`."""
         if self._shared.raft_is_inside:
             raise RuntimeError(f"{what} depends on a node's clock, so a command or query cannot call it; use take()")
         return self._shared.raft_client.style
 
-    async def _next(self, get: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
-        """Return the first result of `get` that is not None, or None at the deadline.
+    async def _next(self, accept: Callable[[int, int], Awaitable[Any]], deadline: float, *, with_claims: bool) -> Any:
+        """Pass each offer to `accept`, and return its first result that is not None. Return None at the deadline.
 
-        `get` writes an entry, so it is called only after the query `_queue_next` has found something
-        to get. That *offer* is two numbers, which become the arguments of `get`: the token of an expired claim and
-        the index of its last change, or (0, 0) for the oldest item. `get` returns None if another caller was faster.
+        Args:
+            with_claims: Whether expired claims are offered too.
         """
         watch = self._shared.raft_watch_queue(self.name, with_claims=with_claims)
         # First try without waiting.
         while (offer := await watch.now()) is not None:
-            item = await get(*offer)
+            item = await accept(*offer)
             if item is not None:
                 return item
 
@@ -149,7 +169,7 @@ class SharedQueue(Recipe[Owner_co]):
                 offer = await soon_after(deadline, style, watch.next(deadline))
                 if offer is None:  # nothing has arrived yet
                     continue
-                item = await get(*offer)
+                item = await accept(*offer)
                 if item is not None:
                     return item
                 watch.forget()  # the watch reports only changes, and the next offer may look the same as this one

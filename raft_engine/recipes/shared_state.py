@@ -87,6 +87,7 @@ class LockState(msgspec.Struct, frozen=True, omit_defaults=True):
     """The state of a lock.
 
     Attributes:
+        token: The fencing token, which is the index of the entry that made `owner` the holder.
         changed: The index of the entry that took or renewed the lock.
         waiting: The waiters, in the order in which they will get the lock.
     """
@@ -163,6 +164,7 @@ class SharedState(Replicated):
     locks: Locks
 
     def raft_watch_lock(self, name: str, owner: str, known: str = "") -> Watch:
+        """Return a watch of `_lock_turn` for the waiter `owner`. It first waits for a result other than `known`."""
         request = Request(self.raft_codec, SharedState._lock_turn, {"name": name, "owner": owner})
         return Watch(self.raft_client, request, self.raft_codec.encode_result(known))
 
@@ -270,6 +272,7 @@ class SharedState(Replicated):
                 return Turn(must_ask=True, expired=held.changed)
             if process_of(held.owner) == process_of(owner):
                 local_holder = held.owner
+            # Without sessions, the members may be too old to have a queue, so a waiter need not be in it.
             has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
             if has_lost_place:
                 return Turn(must_ask=True, holder=local_holder)
