@@ -27,7 +27,7 @@ QUEUE_S: Final = 0.02
 """The longest time that batching adds to the duration of a call."""
 
 _REQUEST: Final = object()
-"""Stands for the request itself in `_Caller.open_parts`."""
+"""Stands for the request itself in `_Caller.open_parts`. A request can outlast its callers if they are cancelled."""
 
 Call = TypeVar("Call")
 Answer = TypeVar("Answer")
@@ -169,5 +169,5 @@ class Batches(Generic[Call, Answer]):
                     return
             if queue:
                 queue[0].signal.set()
-            elif self._queues.get(destination) is queue:
+            elif self._queues.get(destination) is queue:  # batches can overlap, so a newer queue may be listed by now
                 del self._queues[destination]

@@ -131,7 +131,10 @@ def query(method: Callable[Concatenate[Any, P], R]) -> Query[P, R]:
 
 
 class Method(Generic[P, R]):
-    """A command or a query. On an instance it is a function that sends the call."""
+    """A command or a query. On an instance it is a function that sends the call.
+
+    `P` stands for the method's parameters without `self`, and `R` for its result.
+    """
 
     since = 1
     """The first version of the application that has this method."""
@@ -171,6 +174,7 @@ class Method(Generic[P, R]):
 
     @functools.cached_property
     def types(self) -> dict[str, Any]:
+        """The annotations by name. `*args: int` counts as `tuple[int, ...]`, and `**kwargs: int` as `dict[str, int]`."""
         types = get_type_hints(self.method)
         for name, parameter in self.signature.parameters.items():
             if parameter.kind is parameter.VAR_POSITIONAL:
@@ -290,6 +294,7 @@ class Method(Generic[P, R]):
         """Run the method with `typed`, which has the arguments after their conversion."""
         if self.takes_names:
             return self.method(machine, **typed)
+        # `BoundArguments` splits the arguments into positional and named ones. The first parameter is `self`.
         bound = inspect.BoundArguments(self.signature, {next(iter(self.signature.parameters)): machine, **typed})
         return self.method(*bound.args, **bound.kwargs)
 
@@ -375,7 +380,7 @@ def _error_of_subclass(cls: type[Exception], text: str) -> Exception:
     """Return an exception with this text, whose class is a new subclass of `cls` with the same name and module.
 
     Pickle cannot find that subclass by its name, so the exception is pickled as a call of `_error_of`.
-    So pickles hold the name of that function.
+    That function must therefore keep its name.
     """
     pickling_attributes = {"__module__": cls.__module__, "__reduce__": lambda _self: (_error_of, (cls, text))}
     if cls.__module__.startswith("pydantic_core") and hasattr(cls, "from_exception_data"):

@@ -120,7 +120,10 @@ def decode_any_call(data: bytes) -> Call | ExactCall:
 
 
 class _FixedCatalog:
-    """A catalog of the built-in types and the given classes. It names no functions."""
+    """A catalog of the built-in types and the given classes. It names no functions.
+
+    A *catalog* gives a `Writer` the name of a class, and a `Reader` the class of a name.
+    """
 
     def __init__(self, classes: dict[str, Any]) -> None:
         built_in = {name: cls for name, cls in BUILT_IN.items() if cls is not functools.partial}
@@ -143,7 +146,11 @@ _NO_CLASSES: Final = _FixedCatalog(dict.fromkeys(BUILT_IN))  # None in place of 
 
 
 class Neutral:
-    """The arguments of a call, decoded without any class of the application."""
+    """The arguments of a call, decoded without any class of the application.
+
+    Each object of the application is left as a `Foreign`, which only describes its class and holds its contents.
+    So the call can be checked against any member's *program*, the description of its class (program.py).
+    """
 
     def __init__(self, call: ExactCall, state: State) -> None:
         """Decode the arguments of `call`.
@@ -285,9 +292,11 @@ class Codec:
             return method.decode_plain_result(data)
         frames = data[len(EXACT_MARK) :]
         values = scalars_in(frames)
-        if not values:
+        if not values:  # the fast path for scalars does not apply
             values = self._read_result(method, frames)
         (result,) = values
+
+        # Convert the result to the method's return annotation, with one exception for each kind of method.
         if isinstance(method, Command):
             is_used_as_it_is = is_own
         else:
@@ -298,13 +307,18 @@ class Codec:
         return result
 
     def _read_result(self, method: Method[..., Any], data: bytes) -> list[Any]:
-        """Decode a result that another version of the class may have written. Return a list with that one value."""
+        """Decode a result that another version of the class may have written. Return a list with that one value.
+
+        That version may have another name for a class. When the reader meets an unknown class, `renamed` guesses its
+        successor in this program. A class that the result has already named exists in both versions, and so is no
+        candidate. The guess therefore depends on the order in which the classes appear.
+
+        Columns change that order. So if a result by columns has both known and unknown classes, it is encoded by rows
+        and read a second time, which gives the same guesses as without columns.
+        """
 
         def renamed(shape: Shape) -> Any:
-            """Return the class of this program that succeeds a class of the other version.
-
-            `reader`, which is created below, calls this while it reads.
-            """
+            """Return the successor of the class that `shape` describes. `reader` calls this while it reads."""
             names_so_far = [earlier.name or "" for earlier in reader.shapes]
             successor = self.state.program.successor_of_shape(shape, result_place(method), names_so_far)
             return self.state.names.find(successor or "")
@@ -317,8 +331,6 @@ class Codec:
         knows_only_some_classes = any(is_known) and not all(is_known)
         if not knows_only_some_classes:
             return values
-        # `renamed` looks at the names that were read before, so it depends on the order in which the classes
-        # appear. Columns change that order. So encode the result by rows, and read that.
         (without_classes,) = ColumnReader(_NO_CLASSES).read([data])
         by_rows = self.encode_result(without_classes)[len(EXACT_MARK) :]
         return self._read_result(method, by_rows)
@@ -388,7 +400,7 @@ class Request:
                 return data
             if not isinstance(error, TypeError):
                 return None
-            self.method.checked(decode_call(data).arguments, len(data))
+            self.method.checked(decode_call(data).arguments, len(data))  # raises unless the annotations fit
             warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
         except Exception:  # noqa: BLE001 (the plain form cannot hold the call either, or does not fit the annotations)
             return None

@@ -227,6 +227,13 @@ class _Link:
 class Endpoints:
     """Sends requests to the leader if its URL is known, and otherwise to the member that answered
     last. One object serves one process.
+
+    `post` makes one attempt, and its caller retries. An attempt that fails has one of three effects:
+
+    - Every member would refuse the call, as with invalid arguments. The error is final.
+    - The member cannot serve the call now, or does not answer. The next attempt avoids its URL (`_avoid`).
+    - The member refuses this client, as with an unknown token. Only that member may be misconfigured, so its URL is
+      avoided too. The error becomes final once most URLs refuse and the rest are unreachable (`_raise_if_most_refuse`).
     """
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style, scale: float = 1) -> None:
@@ -311,6 +318,8 @@ class Endpoints:
             RaftError: Any other error is final.
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
+
+        # Choose the URL. A long poll stays at the leader only briefly, and not at all when idle (see `LEADER_WATCH_S`).
         is_poll = watch_s != 0
         start_position = self._at
         current_url = self._urls[start_position]
@@ -322,6 +331,7 @@ class Endpoints:
             watch_s = LEADER_WATCH_S
             body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
 
+        # Send the call, in the form that this member takes.
         self._turned_away.pop(url, None)
         limit_s = max(limit_s, 0.05)
         try:
@@ -329,7 +339,7 @@ class Endpoints:
                 response = await self._send(link, url, path, body, limit_s, watch_s)
             elif time.monotonic() < self._plain_until.get((url, path), 0):  # the exact form was just refused
                 response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
-            else:
+            else:  # try the exact form, ask again while a slow query runs, and fall back on the plain form
                 exact_body = body | {"version": _EXACT_CALL_VERSION}
                 response = await self._send(link, url, path, exact_body, limit_s, watch_s)
                 while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
@@ -349,6 +359,7 @@ class Endpoints:
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
 
+        # The member has answered. Forget the failures, and note what helps to choose the next URL.
         self._turned_away = {}
         self.last_failure = ""
         if is_poll:
@@ -363,7 +374,7 @@ class Endpoints:
             start_position: The position of the current URL when the request began. Counting from there
                 lets concurrent requests that fail together advance the position only once.
         """
-        failure = error.__cause__
+        failure = error.__cause__  # `_send` chains the pool's error, and the pool chains that of the socket
         timed_out = isinstance(failure, NoResponseError) and isinstance(failure.__cause__, TimeoutError)
         self._leader.leave(url, hangs=timed_out)
         if url == self._urls[start_position]:
@@ -375,6 +386,7 @@ class Endpoints:
             self._turned_away[url] = error
 
     def _status(self, link: _Link, url: str) -> Response:
+        """Request a member's status on a new connection. This blocks, and runs in a thread of `LeaderSearch`."""
         return BLOCKING.run(
             BlockingPool(link.tls).request(url, "/v1/status", self._headers(link), b"", CONNECT_S, CONNECT_S)
         )
@@ -399,6 +411,7 @@ class Endpoints:
         loop = None if self._style is BLOCKING else asyncio.get_running_loop()
 
         async def request(target: str, content: object) -> Response:
+            """Send one HTTP request. The member gets `limit_s`, and this client waits a margin longer."""
             has_just_failed = self.last_failure != ""
             margin_s = REPLY_S if has_just_failed else REPLY_S * self._scale
             connect_timeout_s = min(limit_s + margin_s, CONNECT_S)

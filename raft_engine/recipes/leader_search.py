@@ -45,6 +45,7 @@ class LeaderSearch:
         """The number of calls that followers have answered since the last search."""
         self._pause_s = 0.0
         self._next_at = 0.0
+        """The earliest time for the next search. Each search sets it `_pause_s` ahead."""
 
     def notice(self, url: str, response: Response, ask: Callable[[str], Response]) -> None:
         """Learn from the reply to a call, and start a search if one is due.
@@ -54,14 +55,14 @@ class LeaderSearch:
         """
         if response.leader in _NO_LEADER:
             return
-        if response.leader != self._leader:
+        if response.leader != self._leader:  # a new leader, so start afresh
             self._leader = response.leader
             self._excluded = set()
             self._pause_s = PAUSE_S
             self._next_at = 0
             if url != self.url:  # the former leader may be frozen, and then never reports its successor
                 self.url = None
-        if response.leader == response.node:
+        if response.leader == response.node:  # the leader itself has answered
             return
         # Some calls go to a follower by choice, such as queries and long waits. They are no reason for a search.
         leader_url = self.url

@@ -74,6 +74,7 @@ class _Process:
         self.endpoints = Endpoints(urls, access, style, scale)
         self.writer = SessionWriter(style, lambda: self.endpoints.last_failure)
         self.gates: dict[asyncio.AbstractEventLoop, asyncio.Semaphore] = {}
+        """The semaphore that limits the calls in progress on each event loop."""
 
 
 class RemoteClient:
@@ -108,6 +109,7 @@ class RemoteClient:
         )
 
     async def _call(self, request: Request) -> Any:
+        """Carry out a command. The session numbers it, and calls `_send` for each attempt until a member answers."""
         deadline = self.style.now() + self._timeout_s
         async with contextlib.nullcontext() if request.method.is_renewal else self._gate():
             sending = _SENDING.set(request)
@@ -185,6 +187,12 @@ class RemoteClient:
         A query of the application carries a random *ticket* in its field `now_ms`. By that ticket, a member
         recognises a further attempt of a query that it is still running (`slow_queries.py`). A member answers
         a query with a ticket without waiting for a change, so a long poll is sent without the ticket.
+
+        The query is repeated at three levels, from the outside in:
+
+        1. `until_answered` calls `attempt` again if a member fails or is silent.
+        2. `attempt` goes on to the next member if a member's version of the class lacks the query.
+        3. `Endpoints.post` asks the same member again while that member reports that the query is still running.
 
         Args:
             timeout_s: The time limit of all attempts together, to which `watch_s` is added.
