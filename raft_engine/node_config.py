@@ -522,12 +522,13 @@ def _raft(document: Mapping[str, object]) -> Config:
 
 
 def _table(document: Mapping[str, object], key: str, table_name: str = "", described_as: str = "") -> Mapping[str, object]:
-    """Return a table after checking its keys against `SETTINGS`. `config_from_mapping` checks the
-    keys of [raft].
+    """Return a table after checking its keys against `node_settings.SETTINGS`.
+
+    That list has no keys for [raft], which `config_from_mapping` checks instead.
 
     Args:
-        table_name: The table's full name for messages, if that is not `key`.
-        described_as: The table's name in `SETTINGS`, if that is not its full name.
+        table_name: The table's full name for messages, if that is not `key`, such as `bootstrap.members.3`.
+        described_as: The table's name in `SETTINGS`, if that is not its full name, such as `bootstrap.members.ID`.
     """
     table_name = table_name or key
     table = document.get(key, {})
@@ -573,14 +574,14 @@ def _directory_as_typed(path: Path) -> Path:
     return path.absolute().parent
 
 
-def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: NodeId) -> tuple[Path, tuple[Alarm, ...]]:
+def _data_dir(written: str, base: Path, legacy_base: Path, cluster: str, node_id: NodeId) -> tuple[Path, tuple[Alarm, ...]]:
     """Return the data directory, and an alarm if it is not where the setting says.
 
     A relative path is relative to `base`, the directory of the settings file. If that file is a link, version 0.1.0
-    used `target` instead, the directory of the link's target. If the node's data is only there, the node still uses it.
+    used `legacy_base`, the directory of the link's target. If the node's data is only there, the node still uses it.
     """
     path = setting_path(written, "data_dir", base)
-    legacy_path = setting_path(written, "data_dir", target)
+    legacy_path = setting_path(written, "data_dir", legacy_base)
     if os.path.realpath(path) == os.path.realpath(legacy_path):
         return path, ()
     if not holds_data(legacy_path, cluster, node_id):
@@ -596,14 +597,14 @@ def _data_dir(written: str, base: Path, target: Path, cluster: str, node_id: Nod
     return legacy_path, (Alarm("data_dir_of_link", detail, f'set data_dir = "{legacy_path}"', node_id),)
 
 
-def _token_path(table: Mapping[str, object], base: Path, target: Path) -> Path | None:
-    """Return the path of the tokens file. As in `_data_dir`, a file that exists only relative to `target` is used."""
+def _token_path(table: Mapping[str, object], base: Path, legacy_base: Path) -> Path | None:
+    """Return the path of the tokens file. As in `_data_dir`, a file that exists only relative to `legacy_base` is used."""
     try:
         written = _optional(table, "security.tokens", str)
         if written is None:
             return None
         path = setting_path(written, "security.tokens", base)
-        legacy_path = setting_path(written, "security.tokens", target)
+        legacy_path = setting_path(written, "security.tokens", legacy_base)
     except ConfigError as error:
         raise TokensSettingError(str(error)) from error
     return legacy_path if legacy_path.exists() and not path.exists() else path
