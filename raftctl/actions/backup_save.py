@@ -1,9 +1,11 @@
 """Saves a backup: chooses a node, downloads the backup from it, verifies and records the backup.
 
 Keys and checksums are checked as they arrive. A file gets its final name only after the whole file was read
-back. If the node fails, another node is asked.
+back. If the node fails, another node is asked (`Saver._make` has the rules).
 
-A *part* is the range of a backup's bytes that one request downloads.
+A *part* is the range of a backup's bytes that one request downloads. A backup is *current* if it holds every write
+that was acknowledged before it was made. Confirming that needs a quorum. To *record* a backup is to note it under a
+key of the cluster, as the latest backup.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ FIRST_BYTES: Final = DESCRIPTION_BYTES_MAX + 4096
 """The size of the first part of a download, which contains the whole description."""
 PART_BYTES_MAX: Final = 16 * 1024 * 1024
 _FAST_PART_S: Final = 1.0
-"""If a part arrives within this time, the next part is twice as large."""
+"""If a part is downloaded and written within this time, the next part is twice as large."""
 _PROGRESS_BAR_BYTES_MIN: Final = 8 * 1024 * 1024
 """No progress bar is shown for a smaller backup."""
 _FIRST_PART_POLL_S: Final = 30.0
@@ -144,6 +146,15 @@ class Source(NamedTuple):
     sha256: str | None
 
 
+class _Download(NamedTuple):
+    """A download that is complete and verified, and whose file has its final name."""
+
+    source: Source
+    summary: Summary
+    path: Path
+    is_resumed: bool
+
+
 class _Arriving:
     """Wraps an iterator of byte strings so that it can be read like a file."""
 
@@ -169,8 +180,9 @@ class Saver:
         """Whether the nodes are ranked by what they have applied. With `--skip-damaged`, the usual ranking stays."""
         self._skip_damaged = skip_damaged
         self._failed: dict[int, CtlError] = {}
+        """The nodes that are skipped, each with the error that it gave."""
         self._reported: set[tuple[int, str]] = set()
-        """The failures that were already printed."""
+        """The node and error code of each failure that was already printed."""
 
     def plan(self, written: str, target: Target | None, keep: Retention, forget: str | None) -> SavePlan:
         """Return which node makes the backup, and which files are deleted afterwards.
@@ -225,51 +237,60 @@ class Saver:
             CtlError: No node can make the backup, the download fails, or the file cannot be written.
         """
         observed = self._session.observe_with_leader()
-        unfinished = self._resume_or_clean_up(target, observed)
-        is_resumed = unfinished is not None
-        file, source = unfinished or self._begin_download(target, observed)
-        while (completed := self._complete(file, source, is_resumed=is_resumed)) is None:
-            is_resumed = False
-            observed = self._session.observe()
-            file, source = self._begin_download(target, observed)
-        summary, final_path = completed
-        self._drop(source)
-        about = summary.about
+        download = self._download(target, observed)
+        self._drop(download.source)
+        about = download.summary.about
         # A resumed backup was made before this command, so it lacks any entry that was written since.
-        has_every_entry = not is_resumed or _covers_log_of_leader(about, observed)
-        recording = record(self._session, summary, str(final_path.absolute()))
+        has_every_entry = not download.is_resumed or _covers_log_of_leader(about, observed)
+        recording = record(self._session, download.summary, str(download.path.absolute()))
         to_delete = [] if recording.failure else plan.removed
-        removed, others = self._prune(target, about, final_path, plan, to_delete)
+        removed, others = self._prune(target, about, download.path, plan, to_delete)
         return Saved(
-            node=source.node,
-            summary=summary,
-            path=final_path,
+            node=download.source.node,
+            summary=download.summary,
+            path=download.path,
             recording=recording,
             removed=removed,
             others=others,
             damaged=target.damaged,
-            resumed=is_resumed,
+            resumed=download.is_resumed,
             up_to_date=about.current and has_every_entry,
         )
+
+    def _download(self, target: Target, observed: Observation) -> _Download:
+        """Finish the download of an earlier command if possible. Otherwise begin new ones until one succeeds."""
+        if (unfinished := self._resume_or_clean_up(target, observed)) is not None:
+            file, source = unfinished
+            if (download := self._complete(file, source, is_resumed=True)) is not None:
+                return download
+            observed = self._session.observe()
+        while True:
+            file, source = self._begin_download(target, observed)  # raises when no node is left
+            if (download := self._complete(file, source, is_resumed=False)) is not None:
+                return download
+            observed = self._session.observe()
 
     def _begin_download(self, target: Target, observed: Observation) -> tuple[UnfinishedFile, Source]:
         """Have a node make a new backup, and write its first part to a new unfinished file."""
         source, beginning = self._make(observed)
         return self._create_unfinished_file(target, source, beginning), source
 
-    def _complete(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> tuple[Summary, Path] | None:
+    def _complete(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> _Download | None:
         """Download the rest, verify the file and give it its final name.
 
-        Return the summary and that name. If the node has failed, or a resumed file turns out to be damaged, remove
-        the file and return None, so that the caller starts over. But if the operator has named the failed node, its
-        error is raised, and the file stays.
+        Return None if the caller should start over; the file is then removed. That happens in two cases:
+
+        - A resumed file turns out to be damaged.
+        - The node has failed, and `_skip_node_or_raise` skips it.
+
+        Any other error is raised, and this method then leaves the file for a later command to resume.
         """
         try:
             file.need(source.size_bytes)
             summary = self._fetch(source, str(file.path), file.pieces(), file.size, file.append)
             file.sync()
             _read_back(file, summary.sha256)
-            final_path = file.path.with_suffix("")
+            final_path = file.path.with_suffix("")  # without `.part`
             file.finish(final_path)
         except CtlError as error:
             if error.code == "damaged" and is_resumed:
@@ -278,14 +299,14 @@ class Saver:
             elif error.code in _NODE_FAILED:
                 self._skip_node_or_raise(source.node, error)
             else:
-                if not file.path.exists():  # nothing is left to resume
+                if not file.path.exists():  # removed after a full disk, for example, so nothing is left to resume
                     self._drop(source)
                 raise
             file.remove()
             return None
         finally:
             file.close()
-        return summary, final_path
+        return _Download(source, summary, final_path, is_resumed)
 
     def _resume_or_clean_up(self, target: Target, observed: Observation) -> tuple[UnfinishedFile, Source] | None:
         """Return an unfinished file whose download can be resumed, and remove the files that cannot be resumed."""
@@ -307,6 +328,7 @@ class Saver:
         is_of_cluster = observed.view is not None and observed.view.cluster_id == about.cluster_id
         if not is_of_cluster or observed.status(about.node_id) is None:
             return None
+        # Asking again for the last downloaded byte shows whether the node still has the backup.
         try:
             last_byte = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
         except CtlError:
@@ -398,17 +420,30 @@ class Saver:
     def _make(self, observed: Observation) -> tuple[Source, bytes]:
         """Ask the nodes for a backup, the most suitable node first. Return the backup and its first bytes.
 
+        What follows a failure depends on its kind:
+
+        - The node is busy with another backup. The next node is asked at once. When only busy nodes are left,
+          the command waits, and then gives every node a new chance.
+        - The node has failed in another way. The next node is asked after a pause. If the operator named the
+          node, there is no next node, and the error is raised.
+        - There is no quorum. That is not the node's fault, so no node is skipped. The request is repeated after
+          a pause, for up to `_QUORUM_WITHIN_S`.
+
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
         """
         quorum_deadline = time.monotonic() + _QUORUM_WITHIN_S
         while True:
+            busy_nodes = sorted(node for node, failure in self._failed.items() if failure.code == "busy")
+            if busy_nodes and not self._has_next_node(observed):
+                self._wait_for_busy_nodes(busy_nodes)
+                self._failed.clear()
             node = self._choose_node(observed)
             try:
                 return self._made_by(node)
             except CtlError as error:
                 if error.code == "busy":
-                    self._skip_node_or_raise(node, error)  # `_choose_node` pauses if no other node is left
+                    self._skip_node_or_raise(node, error)
                 elif error.code in _NODE_FAILED:
                     self._skip_node_or_raise(node, error)
                     if not self._session.deadline.again(every_s=0.5):
@@ -424,43 +459,31 @@ class Saver:
             observed = self._session.observe()
 
     def _choose_node(self, observed: Observation) -> int:
-        """Return the node that the operator named, or else the most suitable one. Wait if only busy nodes are left."""
+        """Return the node that the operator named, or else the most suitable one that has not failed.
+
+        Raises:
+            CtlError: `node_not_found` if the named node does not answer; `no_healthy_member` if no node is left.
+        """
         if self._node is None:
-            return self._await_most_suitable_node(observed)
-        if self._busy_nodes():
-            self._wait_for_busy_nodes()
-            self._failed = {}
+            failures = {node: error.message for node, error in self._failed.items()}
+            best_first = sources(observed, stale=self._prefers_most_applied, failed=failures)
+            return best_first[0].node_id
         if observed.status(self._node) is None:
             reachable = ", ".join(str(status.node_id) for status in observed.statuses)
             raise CtlError("node_not_found", f"node {self._node} does not answer; reachable nodes: {reachable}")
         return self._node
 
-    def _await_most_suitable_node(self, observed: Observation) -> int:
-        """Return the best node that has not failed. If only busy nodes are left, wait and consider all nodes again."""
+    def _has_next_node(self, observed: Observation) -> bool:
+        """Return whether another node can be asked in place of those that have failed."""
+        if self._node is not None:
+            return False
         try:
-            return self._best_remaining_node(observed)
+            self._choose_node(observed)
         except CtlError:
-            if not self._busy_nodes():
-                raise
-        self._wait_for_busy_nodes()
-        self._failed = {}
-        return self._best_remaining_node(observed)
+            return False
+        return True
 
-    def _best_remaining_node(self, observed: Observation) -> int:
-        """Return the best node that has not failed.
-
-        Raises:
-            CtlError: `no_healthy_member` if there is no such node.
-        """
-        failures = {node: error.message for node, error in self._failed.items()}
-        best_first = sources(observed, stale=self._prefers_most_applied, failed=failures)
-        return best_first[0].node_id
-
-    def _busy_nodes(self) -> list[int]:
-        """Return the nodes that have failed because they were busy with another backup."""
-        return sorted(node for node, error in self._failed.items() if error.code == "busy")
-
-    def _wait_for_busy_nodes(self) -> None:
+    def _wait_for_busy_nodes(self, busy_nodes: list[int]) -> None:
         """Give the busy nodes a moment to finish their other backups.
 
         Raises:
@@ -468,7 +491,7 @@ class Saver:
         """
         deadline = self._session.deadline
         if deadline.left_s < _LAST_TRY_S or not deadline.again(every_s=_BUSY_POLL_S):
-            message = f"{node_list(self._busy_nodes(), 'is', 'are')} busy with another backup; nothing was saved"
+            message = f"{node_list(busy_nodes, 'is', 'are')} busy with another backup; nothing was saved"
             raise CtlError(
                 "busy", message, hint="repeat the command when that backup has finished, or wait with a longer --timeout"
             )
@@ -479,7 +502,7 @@ class Saver:
         Raises:
             CtlError: The node's error, if the operator named this node and the node is not merely busy.
         """
-        if error.code == "not_found":
+        if error.code == "not_found":  # the node does not know the route
             error = CtlError(
                 error.code, "its version does not support backups", hint="upgrade the node", status=error.status
             )
@@ -552,9 +575,12 @@ class Saver:
         return summary
 
     def _rest(self, source: Source, offset: int) -> Iterator[BackupPart]:
-        """Yield the parts of the backup from byte `offset` on. A failed request for a part is retried a few times.
+        """Yield the parts of the backup from byte `offset` on.
 
-        The size that a part reports is an estimate until a part carries the checksum.
+        - The size that the node reports is an estimate until it reports the checksum too. So the download ends
+          only when the checksum is known, and that size is reached.
+        - The parts begin small, and double in size while they arrive quickly.
+        - If the node is unreachable, the parts begin small again. It gets `_SAME_NODE_TRIES` tries in a row.
         """
         latest_report: Source | BackupPart = source  # of the backup's size and checksum
         part_bytes = FIRST_BYTES
