@@ -9,6 +9,9 @@ If the cluster was recovered without that disk, the two logs may fork:
     1 ... common -+- ... last    the log on the disk
                   +- ... kept    the log that the recovery kept, which the cluster continues
 
+The result decides which keys are restored. A plain restore brings back old values. A *replay* (`--after`) repeats
+writes that the cluster never had, such as those on the disk's branch.
+
 Source: Raft paper 5.3 (log matching), 5.4.1 (which log is more up to date).
 """
 
@@ -56,8 +59,8 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
     if any(status.cluster_id == about.cluster_id for status in statuses):
         return _of_own_disk(about, committed)
     # The disk is of another cluster. If this cluster was recovered from that one, it knows the last entry that was kept.
-    ends = [status.continues.get(about.cluster_id) for status in statuses]
-    kept = next((end for end in ends if end is not None), None)
+    reported = [status.continues.get(about.cluster_id) for status in statuses]
+    kept = next((log_id for log_id in reported if log_id is not None), None)
     if kept is None:
         return _of_unrelated_disk(about, committed, replays=replays)
     last = about.last_log_id
@@ -109,6 +112,7 @@ def _of_disk_ahead(about: BackupDescription, committed: int, kept: LogId) -> His
     """Return the history for a disk whose log is more up to date than the log that the recovery kept.
 
     The cluster has had the disk's writes up to the fork. It may lack the later ones, which may have been committed.
+    Both branches use the revisions after the fork, so a key counts as `newer` only beyond the ends of both.
     """
     last = about.last_log_id
     common = _common_index(about, kept)
@@ -128,6 +132,8 @@ def _common_index(about: BackupDescription, kept: LogId) -> int:
     """Return an index up to which the disk's log equals the log that ends with `kept`.
 
     A term has one leader, so two logs with entries of one term agree up to the earlier of those entries.
+    For example, if `kept` is entry 90 of term 3, and term 3 ends on the disk with entry 80, the result is 80.
+    It is 0 if the disk is not known to have an entry of that term.
     """
     ends = [end.index for end in (*about.term_ends, about.last_log_id) if end.term == kept.term]
     disk_end_in_term = max(ends, default=0)

@@ -70,8 +70,10 @@ class Target:
         self.path = path
         self.is_directory = path.is_dir()
         self._intact: dict[Path, bool] = {}
-        if not self.is_directory and (written.endswith("/") or not path.parent.is_dir()):
-            missing = path if written.endswith("/") else path.parent
+        """The result for each file that was verified, so that no file is read twice."""
+        asks_for_directory = written.endswith("/")
+        if not self.is_directory and (asks_for_directory or not path.parent.is_dir()):
+            missing = path if asks_for_directory else path.parent
             raise usage(f"there is no directory {missing}", f"mkdir -p {missing}, or mount the missing volume")
         if path.exists() and not self.is_directory and not path.is_file():
             raise usage(f"{path} is neither a file nor a directory", "name a file")
@@ -138,11 +140,14 @@ class Target:
     def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
         """Return the backups that `keep` gives up. If no backup is `saved` yet, the planned one counts as the latest."""
         now = dt.datetime.now(dt.UTC)
-        newest = saved or self.path  # a planned backup has no file yet, so the directory's own path stands for it
-        if saved is None and stored:
+        if saved is not None:
+            return keep.expired(stored, saved, now, self._is_intact)
+        # The planned backup has neither a file nor a description yet. A stand-in takes its place, with the
+        # directory's own path, and the description of the latest backup dated now.
+        if stored:
             about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
-            stored = [*stored, Stored(newest, about)]
-        return keep.expired(stored, newest, now, self._is_intact)
+            stored = [*stored, Stored(self.path, about)]
+        return keep.expired(stored, self.path, now, self._is_intact)
 
     def _is_intact(self, path: Path) -> bool:
         if path not in self._intact:
@@ -285,8 +290,8 @@ class UnfinishedFile:
         with self._reporting_write_errors():
             view = memoryview(data)
             while view:
-                room = WRITE_BEHIND_BYTES - self._unflushed_bytes
-                count = os.pwrite(self._descriptor, view[:room], self.size)
+                bytes_until_flush = WRITE_BEHIND_BYTES - self._unflushed_bytes
+                count = os.pwrite(self._descriptor, view[:bytes_until_flush], self.size)
                 view = view[count:]
                 self.size += count
                 self._unflushed_bytes += count
@@ -313,7 +318,7 @@ class UnfinishedFile:
     def finish(self, final: Path) -> None:
         """Give the file its name, durably."""
         try:
-            inherit(self._descriptor, final)
+            inherit(self._descriptor, final)  # keeps the owner and permissions of a file that is replaced
             self.path.replace(final)
         except OSError as error:
             self.remove()
