@@ -69,6 +69,13 @@ def _has_prevailing_digest(judged: DigestReply, replies: Collection[DigestReply]
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
     """The result of comparing the digests of all members.
 
+    Some examples, with the digests A and B on nodes 1, 2 and 3:
+
+        digests   programs    result
+        A A B     v1 v1 v1    Node 3 is outvoted, and so is `differing`.
+        A A B     v1 v1 v2    No node with its program contradicts node 3, so it is only `not_comparable`.
+        A B -     v1 v1 v1    Node 3 is `missing`. Nodes 1 and 2 are both `differing`, and `is_tied` is true.
+
     Attributes:
         answers: The digest of each member at `index`, or the member's error.
         marked: Whether a marker entry was appended for the comparison.
@@ -186,15 +193,28 @@ def compare(session: Session, at: int | None) -> Comparison:
 
 
 def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[int]) -> _Digests:
-    """Return the digests of the nodes at rest if possible, and otherwise at a mark."""
+    """Return the digests of the nodes at rest if possible, and otherwise at a mark.
+
+    There are `ROUNDS_MAX` rounds for finding the nodes at rest. If a mark seems possible, some of them are saved,
+    and are used only if this client turns out to lack the permission to write the mark.
+
+    Raises:
+        CtlError: The nodes were not found at rest, and the mark cannot be written.
+    """
     can_mark = not session.flags.dry_run and observed.leader is not None
-    rounds = _rounds_before_mark(observed, nodes) if can_mark else ROUNDS_MAX
-    at_rest = _try_at_rest(session, nodes, rounds)
-    if at_rest is not None:
+    first_rounds = _rounds_before_mark(observed, nodes) if can_mark else ROUNDS_MAX
+    saved_rounds = ROUNDS_MAX - first_rounds
+    if (at_rest := _try_at_rest(session, nodes, first_rounds)) is not None:
         return at_rest
     if not can_mark:
         raise _no_common_entry(dry_run=session.flags.dry_run)
-    return _at_a_mark_if_allowed(session, nodes, rounds_left=ROUNDS_MAX - rounds)
+    try:
+        return _at_a_mark(session, nodes)
+    except CtlError as error:
+        is_denied = error.exit_code is ExitCode.AUTH
+        if is_denied and (at_rest := _try_at_rest(session, nodes, saved_rounds)) is not None:
+            return at_rest
+        raise
 
 
 def _rounds_before_mark(observed: Observation, nodes: Sequence[int]) -> int:
@@ -204,21 +224,6 @@ def _rounds_before_mark(observed: Observation, nodes: Sequence[int]) -> int:
     if _are_at_same_entry(observed, nodes):
         return 1
     return 0  # writes are in progress, so the present digests could not be compared
-
-
-def _at_a_mark_if_allowed(session: Session, nodes: Sequence[int], *, rounds_left: int) -> _Digests:
-    """Return the digests at a mark. A client that may not write one uses `rounds_left` to find the nodes at rest.
-
-    Raises:
-        CtlError: The mark cannot be written, and the nodes were not found at rest.
-    """
-    try:
-        return _at_a_mark(session, nodes)
-    except CtlError as error:
-        is_denied = error.exit_code is ExitCode.AUTH
-        if is_denied and (at_rest := _try_at_rest(session, nodes, rounds_left)) is not None:
-            return at_rest
-        raise
 
 
 def _hashable_members(session: Session, observed: Observation) -> Collection[int]:
@@ -313,7 +318,11 @@ def check_allowed(answers: Answers) -> None:
 
 
 def _at_a_mark(session: Session, nodes: Sequence[int]) -> _Digests:
-    """Append a marker entry, and return the digests at that entry. The outcome of the last round stands, whatever it is."""
+    """Append a marker entry, and return the digests at that entry.
+
+    A new mark is appended if it is unknown whether the mark was committed, or if a node has missed it. The outcome of
+    the last round stands, whatever it is.
+    """
     for _ in range(ROUNDS_MAX - 1):
         try:
             mark_index = _append_mark(session)
