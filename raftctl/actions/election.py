@@ -39,12 +39,15 @@ class _Way(enum.Enum):
 
 
 def _way_to_elect(observed: Observation, node: int, *, pre_vote: bool, may_hand_over: bool) -> _Way:
-    if may_hand_over and _lacks_quorum(observed):
-        return _Way.PRE_VOTE  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
+    """Choose the way. `may_hand_over` asks for a forced election, which is made as gentle as the cluster allows."""
     if pre_vote:
         return _Way.PRE_VOTE
-    if not may_hand_over or observed.leads(node):
+    if not may_hand_over:
         return _Way.AT_ONCE
+    if _lacks_quorum(observed):
+        return _Way.PRE_VOTE  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
+    if observed.leads(node):
+        return _Way.AT_ONCE  # the node stays the leader, so there is nothing to force
     return _Way.CHECKED if observed.leader is None else _Way.HANDOVER_FIRST
 
 
