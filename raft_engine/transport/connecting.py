@@ -88,7 +88,11 @@ async def _resolve(host: str) -> list[str]:
 async def _connect_with_tls(
     make: Callable[[], Connection], address: str, tls: NodeTls, loaded: LoadedTls, node_id: NodeId | None
 ) -> Connection:
-    """Connect, and wait for the handshake. `tls.cannot_connect` records the reason for a failure."""
+    """Connect, and wait for the handshake. `tls.cannot_connect` records the reason for a failure.
+
+    The TLS layer reports through three callbacks. The first two end the wait, with the connection or with an
+    error. The third is for later errors: in TLS 1.3, this node learns only after its handshake that it is refused.
+    """
     loop = asyncio.get_running_loop()
     # An error is passed as the future's result. A future with an exception would form a reference
     # cycle through the traceback.
@@ -162,7 +166,7 @@ async def _explain_and_record(
     if isinstance(error, TransportError):
         return error
     if isinstance(error, ssl.SSLCertVerificationError):
-        theirs = await _presented(address)
+        theirs = await _fetch_certificate(address)
         why = explain(error, address, own=loaded.own, theirs=theirs)
         tls.cannot_connect(node_id, why)
         return DistrustError(_text(why))
@@ -183,7 +187,7 @@ class _SeenError(Exception):
     """Ends a handshake that was only made to see a certificate."""
 
 
-async def _presented(address: str) -> Certificate | None:
+async def _fetch_certificate(address: str) -> Certificate | None:
     """Fetch the certificate of the process at `address` without trusting it.
 
     The error message needs the certificate, and OpenSSL does not report a certificate that it has
@@ -195,11 +199,11 @@ async def _presented(address: str) -> Certificate | None:
     loop = asyncio.get_running_loop()
     seen: asyncio.Future[Certificate | None] = loop.create_future()
 
-    def look(layer: TlsLayer) -> Connection:
+    def take_certificate(layer: TlsLayer) -> Connection:
         settle(seen, layer.certificate)
         raise _SeenError
 
-    layer = TlsLayer(context, look, lambda _error: settle(seen, None))
+    layer = TlsLayer(context, make=take_certificate, failed=lambda _error: settle(seen, None))
     try:
         await _open(lambda: layer, address)
     except OSError:

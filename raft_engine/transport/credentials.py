@@ -105,6 +105,11 @@ def _check_names_node(certificate: Certificate, node_id: NodeId, settings: TlsSe
         )
 
 
+def _removes_authority(before: LoadedTls, after: LoadedTls) -> bool:
+    """Return whether `after` lacks a CA that `before` trusts."""
+    return not _authorities(before).issubset(_authorities(after))
+
+
 def _authorities(loaded: LoadedTls) -> set[str]:
     return {authority.fingerprint for authority in loaded.own.authorities}
 
@@ -129,7 +134,12 @@ def _rehearse(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLError | 
 
 
 class NodeTls:
-    """The settings that a node uses now, and what its handshakes have shown."""
+    """The settings that a node uses now, and what its handshakes have shown.
+
+    The settings can change while connections are open, but OpenSSL checks the CA only in a handshake. So this
+    class remembers what was verified since a CA was last removed: the certificates of peers, and the contexts that
+    clients connected with. `why_distrusted` and `accepts_client` use that to decide which connections may stay.
+    """
 
     def __init__(self, loaded: LoadedTls | None = None) -> None:
         self.loaded = loaded
@@ -161,8 +171,8 @@ class NodeTls:
         """Use other settings for new connections."""
         before = self.loaded
         self.loaded = loaded
-        if before is not None and loaded is not None and _authorities(before) - _authorities(loaded):
-            # A CA was removed, so no earlier verification counts any more.
+        if before is not None and loaded is not None and _removes_authority(before, loaded):
+            # Any earlier verification may have relied on the removed CA.
             self._verified.clear()
             self._trusted_contexts.clear()
         if loaded is not None:

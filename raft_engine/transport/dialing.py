@@ -53,12 +53,12 @@ class _Dialed(NamedTuple):
 
     Attributes:
         tls: The TLS settings with which it was made.
-        settled: Gets "" when the peer accepts the connection, or else the reason for the failure.
+        handshake_result: Gets "" when the peer accepts the connection, or else the reason for the failure.
         closed: Done when the connection is closed.
     """
 
     tls: LoadedTls | None
-    settled: asyncio.Future[str]
+    handshake_result: asyncio.Future[str]
     closed: asyncio.Future[None]
 
 
@@ -70,12 +70,13 @@ class _Attempt:
         was_established: The peer accepted a connection.
         needs_longest_delay: The wrong process answered, or the peer refused this node, so a quick
             retry would not help.
-        is_reported: Another incarnation answered. That is reported in place of a lost connection.
+        found_other_incarnation: Another incarnation answered. That is reported in place of a lost
+            connection.
     """
 
     was_established: bool = False
     needs_longest_delay: bool = False
-    is_reported: bool = False
+    found_other_incarnation: bool = False
 
 
 @dataclass(eq=False, repr=False)
@@ -83,7 +84,16 @@ class Link:
     """The outgoing connection to `peer`. `run` is its only task and ends when cancelled.
 
     After a change of the TLS settings, `renew` opens a *successor*, which replaces the connection
-    without an interruption.
+    without an interruption. So a link can have several connections for a moment. Each goes through
+    these stages:
+
+    1. `_dial` opens it, adds it to `_dialed`, and sends the handshake.
+    2. `_on_reply` checks the peer's answer. `_establish` then makes it the current `connection`, and
+       retires its predecessor.
+    3. `_on_lost` removes it from `_dialed`. Unless another connection is the current one, that wakes
+       `run`, which waits and dials again.
+
+    Stages 2 and 3 are callbacks, so they leave their results in `_attempt` and `_connection_lost`.
 
     Attributes:
         deliver: Gets each frame that arrives after the handshake.
@@ -110,8 +120,10 @@ class Link:
         successor or its predecessor.
         """
         self._up_to_date_for: LoadedTls | None = None
-        """The TLS settings under which the current connection needs no renewal. None if it has been
-        checked against none.
+        """The TLS settings under which the current connection needs no renewal.
+
+        These are the settings that it was dialed with, or later ones under which `renew` had to leave it
+        in plaintext. It is None if there were no settings, or if TLS has become worth another try.
         """
         self._connection_lost: asyncio.Future[str]
         """Receives the reason when the current connection is closed."""
@@ -126,7 +138,7 @@ class Link:
         while True:
             self._attempt = _Attempt()
             reason = await self._connect()
-            if not self._attempt.is_reported:
+            if not self._attempt.found_other_incarnation:
                 self.events.peer_lost(self.peer, reason)
             if self._attempt.was_established:
                 delay_ms = self.backoff.min_ms
@@ -175,14 +187,23 @@ class Link:
         try:
             connection = await self._open(make, in_plaintext_too=in_plaintext_too)
         except (TransportError, asyncio.CancelledError):
-            for failed in [made for made, its_dial in self._dialed.items() if its_dial is dialed]:
-                del self._dialed[failed]  # the event loop makes protocols that are never connected
+            self._forget_unconnected(dialed)
             raise
         late = f"{self.address} did not complete the handshake within {HELLO_TIMEOUT_S:g} s"
         timer = loop.call_later(HELLO_TIMEOUT_S, connection.abort_unless_established, late)
-        dialed.settled.add_done_callback(lambda _: timer.cancel())
+        dialed.handshake_result.add_done_callback(lambda _: timer.cancel())
         connection.send(handshake)
         return dialed
+
+    def _forget_unconnected(self, failed: _Dialed) -> None:
+        """Forget the `Connection` objects of a dial that has failed.
+
+        The event loop may create such an object before its socket is connected. If connecting then
+        fails, `_on_lost` is never called for it, and `_connect` would wait forever for it to close.
+        """
+        for connection, dialed in list(self._dialed.items()):
+            if dialed is failed:
+                del self._dialed[connection]
 
     async def _open(self, make: Callable[[], Connection], *, in_plaintext_too: bool) -> Connection:
         """Open the TCP connection.
@@ -200,7 +221,7 @@ class Link:
         except OSError as error:
             raise TransportError(f"{self.address} cannot be reached: {error.strerror or error}") from error
         except (DistrustError, NoTlsError):
-            raise
+            raise  # unchanged, because `renew` tells them apart
         except TransportError as error:
             raise TransportError(f"{self.address} cannot be reached: {error}") from error
 
@@ -209,8 +230,9 @@ class Link:
         if dialed is None:
             return
         dialed.closed.set_result(None)
-        settle(dialed.settled, reason)
-        if self.connection in {None, connection}:  # otherwise another connection still carries the link
+        settle(dialed.handshake_result, reason)
+        is_another_current = self.connection is not None and self.connection is not connection
+        if not is_another_current:
             self.connection = None
             settle(self._connection_lost, reason)
 
@@ -248,8 +270,8 @@ class Link:
         try:
             # Only a link that uses TLS may change to plaintext. One in plaintext would gain nothing by that.
             dialed = await self._dial(in_plaintext_too=self.uses_tls)
-            return await dialed.settled
-        except NoTlsError as error:
+            return await dialed.handshake_result
+        except NoTlsError as error:  # the peer does not speak TLS
             if loaded is None or loaded.settings.mode != "allow":
                 return str(error)
             self._up_to_date_for = loaded  # the settings allow the plaintext connection, so it is up to date
@@ -294,9 +316,9 @@ class Link:
     def _note_refusal(self, reply: Refused) -> None:
         # "Unverified" means that the peer's check of this node's address timed out, so a quick retry may succeed.
         self._attempt.needs_longest_delay = not reply.is_unverified
-        if reply.is_stale:
+        if reply.is_stale:  # the peer knows a later boot of this node
             self.identity.boots.refused(self.peer, reply.reason)
-        if reply.is_displaced:
+        if reply.is_displaced:  # the peer has found another process at this node's address
             self.identity.boots.displaced_by[self.peer] = reply.reason
         self.succession.refused(self.peer, reply)
 
@@ -310,7 +332,7 @@ class Link:
             raise TransportError(f"wrong peer at {self.address}: {foreign}")
         if reply.incarnation != self.peer.incarnation:
             self._attempt.needs_longest_delay = True
-            self._attempt.is_reported = True
+            self._attempt.found_other_incarnation = True
             self.events.peer_replaced(self.peer, reply.incarnation)
             raise TransportError(f"another incarnation of node {self.peer.node_id} answers at {self.address}")
         stale = self.identity.boots.learn_unless_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
@@ -330,7 +352,7 @@ class Link:
         older = self.connection
         self.connection = connection
         self._up_to_date_for = dialed.tls
-        dialed.settled.set_result("")
+        dialed.handshake_result.set_result("")
         if older is None:
             self.events.peer_connected(self.peer)
         else:

@@ -137,7 +137,11 @@ def serve_writes(connection: Connection, submit: Submit) -> None:
 
 
 class ForwardingConnection:
-    """A connection to the presumed leader. Call `open`, then `write` any number of times."""
+    """A connection to the presumed leader. Call `open`, then `write` any number of times.
+
+    Connecting can end in several places: at the reply to the handshake, at a timeout, or when the connection
+    is lost or closed. Each of them calls `settle` on `_established`, and only the first call counts.
+    """
 
     def __init__(self, address: str, tls: NodeTls | None = None) -> None:
         self.address = address
@@ -153,11 +157,13 @@ class ForwardingConnection:
         """
         self._refused_until = 0.0
         self._waiting: dict[int, asyncio.Future[ForwardedReply]] = {}
+        """The writes that were sent and wait for their replies, by number."""
         self._waiting_bytes = 0
         self._last = 0
         """The number of the latest write."""
         self._closes_when_answered = False
         self._deadline: asyncio.TimerHandle | None = None
+        """The timer that limits how long a retired connection waits for its answers."""
 
     @property
     def is_open(self) -> bool:

@@ -21,6 +21,7 @@ STALLED_S: Final = 0.5
 """How long one handshake may keep the other clients of a busy address waiting."""
 
 T = TypeVar("T", bound=Hashable)
+"""A client, which is one connection. A `dict[T, None]` serves as an ordered set of clients."""
 
 
 class _Address(Generic[T]):
@@ -31,22 +32,27 @@ class _Address(Generic[T]):
         """The clients whose handshake has not begun."""
         self.begun: dict[T, float] = {}
         """The clients whose handshake is in progress, with the time at which it began."""
-        self.most = FIRST
+        self.begun_max = FIRST
+        """How many handshakes may be in progress. It grows by one whenever a handshake leaves `begun`."""
         self.heard_at = 0.0
         """When the last data arrived."""
 
     def may_begin(self, now: float) -> bool:
-        """Give up waiting for stalled handshakes, and return whether another one may begin."""
-        limit_s = STALLED_S if self.heard_at > now - SILENT_S else SILENT_S
+        """Give up waiting for stalled handshakes, and return whether another one may begin.
+
+        A stalled handshake may still finish. It only stops counting against `begun_max`.
+        """
+        is_sending = self.heard_at > now - SILENT_S
+        limit_s = STALLED_S if is_sending else SILENT_S
         for client in [client for client, begun_at in self.begun.items() if begun_at <= now - limit_s]:
             self.end(client)
-        return len(self.begun) < self.most
+        return len(self.begun) < self.begun_max
 
     def end(self, client: T) -> None:
         self.waiting.pop(client, None)
         if client in self.begun:
             del self.begun[client]
-            self.most = min(self.most + 1, MOST)
+            self.begun_max = min(self.begun_max + 1, MOST)
 
 
 class HandshakeTurns(Generic[T]):

@@ -3,6 +3,13 @@
 The first frame of a connection is the *hello*, which says what the dialer wants. A *boot* is one start
 of a node, and a peer's hello lists its latest boots, newest first. An unknown boot is *verified* by
 dialing the member's own address, where the same boot must answer (`rollback_detection`).
+
+A peer passes these checks in turn before its messages count:
+
+1. `_on_hello`: its certificate names the node that it claims to be.
+2. `_on_peer`: it belongs to this cluster, and wants this incarnation of this node.
+3. `_admit_or_verify`: its boot is known, or is verified now, unless this node cannot know the peer's address.
+4. `_admit`: its boot is not *stale*, that is, it does not run on an older copy of its data directory.
 """
 
 from __future__ import annotations
@@ -95,6 +102,7 @@ class Listener:
         self._open: dict[Connection, None] = {}
         """The open connections, in the order of their arrival."""
         self._by_peer: dict[PeerId, tuple[Connection, FrameWriter]] = {}
+        """The newest connection of each admitted peer, which carries the answers to that peer."""
         self._boots: dict[Connection, Lineage] = {}
         """The boots that the peer behind each connection reported, newest first."""
         self._verifying: set[PeerId] = set()
@@ -297,6 +305,7 @@ class Listener:
         if not connection.is_open:
             return
         if hello.boots and not hello.is_unconfirmed:
+            # The peer participates. If it runs on a copied directory, the original is stale from here on.
             self.identity.boots.takes_part(peer, hello.boots[0])
         if self.on_hello is not None:
             self.on_hello(peer, hello.cluster_id)
@@ -343,7 +352,8 @@ class Listener:
         uses_tls = connection.certificate or older.certificate
         is_same_boot = self._boots.get(older) == hello.boots
         if uses_tls and is_same_boot:
-            # The peer has replaced the connection, and its last messages may still be on their way.
+            # The peer is switching to new TLS settings (`renewal`). It uses the older connection until it
+            # gets the welcome, so its last messages may still be on their way.
             asyncio.get_running_loop().call_later(RETIRES_WITHIN_S, older.abort, reason)
         else:
             older.abort(reason)

@@ -48,6 +48,14 @@ KNOWN_MAX: Final = 1024
 class Boots:
     """The boots of peers that this node knows.
 
+    A peer's next boot must descend from its last boot that participated. That is the known boot, except while
+    the peer runs on an unconfirmed copy. For example:
+
+        event                           _known   _took_part   the next boot must descend from
+        boot 6 runs on the original     6        -            6
+        boot 7 starts on a copy         7        6            6, so the original may be put back
+        boot 7 is about to take part    7        -            7, so the original is refused
+
     Args:
         mine: Returns the latest boots of this node.
         known: The boots that earlier processes of this node have stored.
@@ -195,7 +203,8 @@ class Boots:
 
         The result is True for a stale boot too; `why_stale` tells the two apart.
         """
-        if answering != peer or answering_lineage[:1] != lineage[:1]:
+        is_same_process = answering == peer and answering_lineage[:1] == lineage[:1]  # compares the newest boots
+        if not is_same_process:
             return False
         self.learn_unless_stale(peer, answering_lineage, is_unconfirmed=is_unconfirmed)
         return True

@@ -5,6 +5,8 @@ Requests are sent over the outgoing connection, answers over the newest connecti
 opened. So each side detects the failure of the other on its own connection, and a node can answer a
 leader whose address it does not know. Nothing here waits: a message that cannot be sent is dropped,
 as the interface says.
+
+A *boot* is one start of a node on a data directory (`rollback_detection.py`).
 Source: dissertation 10.2.1 (pipelining); etcd `rafthttp`; openraft `network/v2/`.
 """
 
@@ -112,6 +114,7 @@ class TcpTransport:
         self._first_addresses: dict[PeerId, str] = {}
         """The addresses that `introduce` was given."""
         self._ending: set[asyncio.Task[None]] = set()
+        """The tasks of removed links, which are cancelled but have not finished yet."""
         self._to_flush: set[Connection] = set()
         """The connections that were given a frame since the last `flush`."""
         self._renewing: asyncio.Task[None] | None = None

@@ -54,6 +54,15 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     """The protocol of a socket, and the transport of the protocol that `make` returns after the
     handshake.
 
+        socket -> data_received -> _incoming -> OpenSSL -> the protocol's data_received
+        socket <- _outgoing <- OpenSSL <- write <- the protocol
+
+    A handshake ends in one of three ways:
+
+    - It succeeds. `make` is called, and all later events go to its protocol.
+    - OpenSSL or `make` refuses it. `failed` is called at once, and `closed` when the socket has closed.
+    - The socket closes first. `failed` is called, and then `closed`.
+
     Args:
         make: Can read the other side's certificate, and raises an exception to refuse that side.
         failed: Called once if the handshake fails or the connection ends before the handshake is
@@ -97,6 +106,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self.has_received = False
         """The other side has sent something."""
         self._ignores_input = False
+        """Whether further bytes are dropped, as after a refusal, an error or the end of the data."""
         self._has_queued_close_notify = False
         self._has_reported_eof = False
         self._stays_open = False

@@ -3,6 +3,13 @@
 The first bytes show whether a client uses TLS. A handshake takes milliseconds of CPU time, and an
 election timeout may be only 150 ms. So each pass of the event loop does one step of one handshake,
 and `handshake_scheduler.py` decides which handshake.
+
+A new connection is an *arrival*, and its socket changes protocols as it proceeds:
+
+1. `_Arrival` reads the first bytes. A client in plaintext is refused, or goes straight to stage 3.
+2. `TlsLayer` does the handshake. Whenever data comes, the arrival stops reading and waits for its turn.
+   `TlsPort` then calls the arrival's `step`.
+3. The application's protocol takes over, on top of the TLS layer if there is one. The port forgets the arrival.
 """
 
 from __future__ import annotations
@@ -108,11 +115,11 @@ class TlsPort:
     def gone(self, arrival: _Arrival) -> None:
         """Forget a connection that is closed, or is handed to the application's protocol."""
         self._arrivals.pop(arrival, None)
-        self._end(arrival)
+        self._give_up_turn(arrival)
         if not self._arrivals:
             self._all_gone.set()
 
-    def _end(self, arrival: _Arrival) -> None:
+    def _give_up_turn(self, arrival: _Arrival) -> None:
         """Take this client out of the handshake scheduler, so that a waiting client may begin at once."""
         self._scheduler.end(arrival, arrival.network)
         if self._retry_timer is not None:
@@ -124,7 +131,7 @@ class TlsPort:
         return self.make(begun)
 
     def fail(self, arrival: _Arrival, error: Exception) -> None:
-        self._end(arrival)
+        self._give_up_turn(arrival)
         self.failed(error, arrival.host)
 
     def enqueue(self, arrival: _Arrival) -> None:
@@ -196,6 +203,7 @@ class _Arrival(asyncio.Protocol):
     def __init__(self, port: TlsPort, tls: PortTls) -> None:
         self.is_silent = True
         self.network = ""
+        """What the scheduler takes as the client's address: its IPv4 address, or its /64 for IPv6."""
         self.socket: asyncio.Transport
         self._port = port
         self._tls = tls
@@ -274,8 +282,8 @@ class _Arrival(asyncio.Protocol):
     def _make_layer(self) -> TlsLayer:
         layer = TlsLayer(
             self._tls.context,
-            lambda _layer: self._open(),
-            functools.partial(self._port.fail, self),
+            make=lambda _layer: self._open(),
+            failed=functools.partial(self._port.fail, self),
             is_server=True,
             ready=self._wait_for_turn,
             closed=self._closed,
