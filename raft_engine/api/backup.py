@@ -3,6 +3,9 @@
 A backup is a verified snapshot that covers every acknowledged write, in the format of
 `storage.backup_format`. Only its header and trailer are in memory. The snapshot is read from disk,
 and is kept until the backup is closed. The checksum after the data follows etcd's `snapshot save`.
+
+`BackupMaker.make` returns such a `Backup`. For the key-value store there is also `BackupMaker.stream`,
+which needs no snapshot. It encodes a *view*, the store's state at one applied entry, during the download.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from raft_engine.common.pacer import Pacer
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import Refused, Stopped, StorageError
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.views import View
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, encode_header
 from raft_engine.storage.files import Files
 from raft_engine.storage.interface import HeldSnapshot, HoldsSnapshots, SnapshotStorage, StateMachine
@@ -112,17 +116,28 @@ class Backup:
             StorageError: The backup is closed.
         """
         # The file is the header, the snapshot and the trailer. The range may touch each of them.
-        pieces = [self._header[offset : offset + count]]
-        begin = max(offset, len(self._header))
-        end = min(offset + count, self._trailer_at)
-        if begin < end:
-            piece = self._snapshot.read(begin - len(self._header), end - begin)
-            if len(piece) != end - begin:
-                raise StorageError("the snapshot file was truncated while the backup was reading it", path="the snapshot")
-            pieces.append(piece)
-        if offset + count > self._trailer_at:
-            pieces.append(self._trailer[max(0, offset - self._trailer_at) : offset + count - self._trailer_at])
-        return b"".join(pieces)
+        end = offset + count
+        from_header = self._header[offset:end]
+        return b"".join([from_header, self._from_snapshot(offset, end), self._from_trailer(offset, end)])
+
+    def _from_snapshot(self, offset: int, end: int) -> bytes:
+        """Return the part of a range of the file that lies in the snapshot."""
+        snapshot_at = len(self._header)
+        begin = max(offset, snapshot_at)
+        count = min(end, self._trailer_at) - begin
+        if count <= 0:
+            return b""
+        piece = self._snapshot.read(begin - snapshot_at, count)
+        if len(piece) != count:
+            raise StorageError("the snapshot file was truncated while the backup was reading it", path="the snapshot")
+        return piece
+
+    def _from_trailer(self, offset: int, end: int) -> bytes:
+        """Return the part of a range of the file that lies in the trailer."""
+        if end <= self._trailer_at:
+            return b""
+        begin = max(offset, self._trailer_at)
+        return self._trailer[begin - self._trailer_at : end - self._trailer_at]
 
     def __iter__(self) -> Iterator[bytes]:
         """Yield the whole file in pieces. Blocks.
@@ -145,10 +160,10 @@ class Backup:
         self.close()
 
 
-_Made = TypeVar("_Made", Backup, BackupStream)
+_AnyBackup = TypeVar("_AnyBackup", Backup, BackupStream)
 
 
-class _ShippedSnapshot:
+class _UnheldSnapshot:
     """A snapshot of a store that has no `hold` method. It is readable until the store replaces it."""
 
     def __init__(self, snapshots: SnapshotStorage, meta: SnapshotMeta) -> None:
@@ -164,7 +179,7 @@ class BackupMaker:
 
     Attributes:
         hold_present: Builds a full snapshot of the present state. It is used if the newest snapshot
-            is a point, which has no data.
+            is a *point*, which has no data and only says that the state machine has stored its state itself.
     """
 
     me: PeerId
@@ -175,7 +190,7 @@ class BackupMaker:
 
     def __post_init__(self) -> None:
         self._open: list[Backup | BackupStream] = []
-        self._over = threading.Event()
+        self._engine_stopped = threading.Event()
 
     async def make(
         self,
@@ -197,7 +212,7 @@ class BackupMaker:
             raise Refused(
                 Refusal(RefusalCode.TIMED_OUT, outcome.detail, hint="try again, because the snapshot is still in progress")
             )
-        abandoned = threading.Event()
+        abandoned = threading.Event()  # set if the caller is cancelled, which ends the verification in the thread
 
         def work() -> Backup:
             meta, snapshot = self._hold_newest()
@@ -228,23 +243,16 @@ class BackupMaker:
             raise Refused(
                 Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
             )
-        # The description needs the membership at the view's last entry, but only the newest one is available.
-        if skip_damaged:  # a damaged node may apply nothing more, so its first view has to do
+        if skip_damaged:
+            # A damaged node may apply nothing more. So its first view has to do, even if the membership is newer.
             view, left_out = await in_thread(store.intact_view)
             membership = await membership_after(view.last_applied)
         else:
+            view, membership = await _view_with_membership(store, membership_after)
             left_out = None
-            while True:
-                view = await in_thread(store.present_view)
-                membership = await membership_after(view.last_applied)
-                if membership.log_id.index <= view.last_applied.index:
-                    break
-                # The membership has changed since the view was taken. Wait until that is applied, and take a new view.
-                view.close()
-                await membership_after(membership.log_id)
         description = msgspec.structs.replace(describe(view.last_applied, membership), left_out=left_out)
         work = partial(BackupStream, description, store, view)
-        return await self._open_in_thread(work, threading.Event())
+        return await self._open_in_thread(work, abandoned=threading.Event())  # a stream has no long work to abandon
 
     async def _begin(
         self, backup_id: str, confirm: Callable[[], Awaitable[object]] | None
@@ -272,18 +280,18 @@ class BackupMaker:
 
         return describe
 
-    async def _open_in_thread(self, work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
+    async def _open_in_thread(self, work: Callable[[], _AnyBackup], abandoned: threading.Event) -> _AnyBackup:
         """Return the backup that `work` makes, and remember to close it when the engine stops."""
         backup = await _make_in_thread(work, abandoned)
         self._open = [backup, *(other for other in self._open if not other.is_closed)]
-        if self._over.is_set():
+        if self._engine_stopped.is_set():
             await in_thread(backup.close)
             raise Stopped("the engine has stopped, so the backup was abandoned")
         return backup
 
     def close(self) -> None:
         """Close every backup, because the directory of a stopped engine must have no readers. This blocks."""
-        self._over.set()
+        self._engine_stopped.set()
         for backup in self._open:
             backup.close()
 
@@ -296,13 +304,29 @@ class BackupMaker:
             if meta.is_point:
                 return self.hold_present()
             if not isinstance(self.snapshots, HoldsSnapshots):
-                return meta, _ShippedSnapshot(self.snapshots, meta)
+                return meta, _UnheldSnapshot(self.snapshots, meta)
             try:
                 return meta, self.snapshots.hold(meta)
             except StorageError:
                 if self.snapshots.newest() == meta:
                     raise
         raise StorageError("the snapshot was removed just as the backup was starting", path="the snapshot")
+
+
+async def _view_with_membership(
+    store: KeyValueStore, membership_after: Callable[[LogId], Awaitable[StoredMembership]]
+) -> tuple[View, StoredMembership]:
+    """Return a view of the store, and the membership at the view's last entry.
+
+    Only the last committed membership is available. If it is newer than the view, a later view is needed.
+    """
+    while True:
+        view = await in_thread(store.present_view)
+        membership = await membership_after(view.last_applied)
+        if membership.log_id.index <= view.last_applied.index:
+            return view, membership
+        view.close()
+        await membership_after(membership.log_id)  # waits until the newer membership is applied
 
 
 def kind_of(state_machine: StateMachine) -> str:
@@ -316,7 +340,7 @@ def kind_of(state_machine: StateMachine) -> str:
     return str(getattr(machine, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
 
 
-async def _make_in_thread(work: Callable[[], _Made], abandoned: threading.Event) -> _Made:
+async def _make_in_thread(work: Callable[[], _AnyBackup], abandoned: threading.Event) -> _AnyBackup:
     """Return the result of `work`. If the caller is cancelled, set `abandoned` and close the
     result.
     """
@@ -329,6 +353,6 @@ async def _make_in_thread(work: Callable[[], _Made], abandoned: threading.Event)
         raise
 
 
-def _close_unwanted(making: asyncio.Future[_Made]) -> None:
+def _close_unwanted(making: asyncio.Future[_AnyBackup]) -> None:
     if not making.cancelled() and making.exception() is None:
         making.result().close()

@@ -1,12 +1,15 @@
 """A backup of the key-value store that is encoded while it is downloaded, in one pass over a view.
 
-A thread encodes a little ahead of the reader. The bytes just behind the reader are kept, so that an
-interrupted download can resume.
+A *view* is the store's state at one applied entry. A thread encodes it a little ahead of the reader.
+The bytes just behind the reader are kept, so that an interrupted download can resume:
+
+    dropped | about BEHIND_BYTES | about AHEAD_BYTES | not encoded yet
+                                 ^ _reader_at        ^ _encoded_bytes
 
 Normally nothing is written to disk. But an open view makes the database's write-ahead log grow. If
-a slow reader lets that log grow too far, the rest of the backup goes into a temporary file, and the
-view is released. If there is no space for that file, the store revokes the view before the disk is
-full, and the backup fails.
+a slow reader lets that log grow too far, the rest of the backup goes into a temporary file, the *spool*,
+and the view is released. The earlier bytes stay in memory. If there is no space for that file, the store
+revokes the view before the disk is full, and the backup fails.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
-from typing import IO, Final
+from typing import IO, Final, NamedTuple
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES, write_behind
 from raft_engine.errors import Fatal, RaftError, SnapshotDeferred, StorageError
@@ -49,6 +52,17 @@ class PartGoneError(StorageError):
     """The requested part of a stream is no longer kept."""
 
 
+class _Piece(NamedTuple):
+    """Encoded bytes, and their position in the backup."""
+
+    offset: int
+    data: bytes
+
+    @property
+    def end(self) -> int:
+        return self.offset + len(self.data)
+
+
 class BackupStream:
     """The bytes of a backup file, to be read in order. The class is thread-safe, and every method
     may block.
@@ -70,16 +84,16 @@ class BackupStream:
         self.size_bytes = store.data_bytes + view.key_count * _ROW_BYTES + view.remembered_count * _IDEMPOTENCY_KEY_BYTES
         self._store = store
         self._changed = threading.Condition()
-        self._pieces: deque[tuple[int, bytes]] = deque()
-        """The bytes in memory, with their offsets."""
-        self._made_bytes = 0
+        self._pieces: deque[_Piece] = deque()
+        """The bytes in memory, oldest first and without gaps."""
+        self._encoded_bytes = 0
         """How many bytes have been encoded."""
-        self._read_from = 0
+        self._reader_at = 0
         """The highest offset at which a read has begun."""
         self._spool: IO[bytes] | None = None
         """The temporary file, which holds the bytes from `_spooled_from` on."""
         self._spooled_from = 0
-        self._directory = Path()
+        self._spool_directory = Path()
         self._failure: RaftError | None = None
         self._thread = threading.Thread(target=self._run, args=(view,), name="kv-backup", daemon=True)
         self._thread.start()
@@ -93,27 +107,33 @@ class BackupStream:
             StorageError, Fatal: The store cannot be read, or the backup is closed.
         """
         with self._changed:
-            kept_from = self._pieces[0][0] if self._pieces else offset
-            if not kept_from <= offset <= self._made_bytes:
+            kept_from = self._pieces[0].offset if self._pieces else offset
+            if not kept_from <= offset <= self._encoded_bytes:
                 raise PartGoneError(f"byte {offset} is no longer kept, because a backup must be read in order", path=_NAME)
             end = offset + min(count, PART_BYTES)
-            self._read_from = max(self._read_from, offset)
+            self._reader_at = max(self._reader_at, offset)
             self._changed.notify_all()
-            self._changed.wait_for(lambda: self._made_bytes >= end or self.sha256 or self._failure or self.is_closed)
+            self._changed.wait_for(lambda: self._encoded_bytes >= end or self._has_ended())
             if self._failure is not None:
                 raise self._failure
             if self.is_closed:
                 raise StorageError("it was closed", path=_NAME)
             data = b"".join([*self._from_memory(offset, end), self._from_spool(offset, end)])
-            if len(data) != min(end, self._made_bytes) - offset:
+            expected_bytes = min(end, self._encoded_bytes) - offset
+            if len(data) != expected_bytes:  # pieces were dropped while this call was waiting
                 raise PartGoneError("another reader has already read past this part of the backup", path=_NAME)
             return data
 
+    def _has_ended(self) -> bool:
+        """Return whether it is useless to wait for more bytes."""
+        is_complete = bool(self.sha256)
+        return is_complete or self._failure is not None or self.is_closed
+
     def _from_memory(self, offset: int, end: int) -> Iterator[memoryview]:
         """Yield the parts of a range that are in memory."""
-        for at, piece in self._pieces:
-            if at < end and at + len(piece) > offset:
-                yield memoryview(piece)[max(0, offset - at) : end - at]
+        for piece in self._pieces:
+            if piece.offset < end and piece.end > offset:
+                yield memoryview(piece.data)[max(0, offset - piece.offset) : end - piece.offset]
 
     def _from_spool(self, offset: int, end: int) -> bytes:
         """Return the part of a range that is in the temporary file."""
@@ -141,15 +161,15 @@ class BackupStream:
     def _run(self, view: View) -> None:
         try:
             checksum = BackupChecksum()
-            for piece in self._encoded(view):
+            for piece in self._encode(view):
                 checksum.update(piece)
                 self._wait_for_reader()
                 if self.is_closed:
                     return
                 self._add(piece)
-            end = checksum.end()
+            trailer = checksum.end()
             with self._changed:  # together, so that the reader of the last byte learns that the file has ended
-                self._add(end)
+                self._add(trailer)
                 self.size_bytes = checksum.size_bytes
                 self.sha256 = checksum.sha256
         except Exception as error:  # noqa: BLE001 (raised by the next read)
@@ -159,7 +179,7 @@ class BackupStream:
         finally:
             view.close()
 
-    def _encoded(self, view: View) -> Iterator[bytes]:
+    def _encode(self, view: View) -> Iterator[bytes]:
         last = self.description.last_log_id
         meta = SnapshotMeta(last, self.description.membership, new_snapshot_id(last, secrets.randbits(32)))
         return chain([encode_header(self.description)], encode_snapshot(meta, encode_state(view)))
@@ -171,7 +191,7 @@ class BackupStream:
         from then on.
         """
         with self._changed:
-            while self._spool is None and self._made_bytes >= self._read_from + AHEAD_BYTES and not self.is_closed:
+            while self._spool is None and self._encoded_bytes >= self._reader_at + AHEAD_BYTES and not self.is_closed:
                 if self._open_spool_if_wanted():
                     return
                 self._changed.wait(_LOOK_EVERY_S)
@@ -182,30 +202,38 @@ class BackupStream:
         if directory is None:  # the store names a directory only while the open views cost too much space
             return False
         try:
-            require_space(Files(), directory, self.size_bytes - self._made_bytes)
+            require_space(Files(), directory, self.size_bytes - self._encoded_bytes)
         except SnapshotDeferred:
             return False
         self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
-        self._directory = directory
-        self._spooled_from = self._made_bytes
+        self._spool_directory = directory
+        self._spooled_from = self._encoded_bytes
         return True
 
     def _add(self, piece: bytes) -> None:
         """Append an encoded piece to the temporary file or to memory, and wake the reader."""
         if self._spool is not None:
-            self._spool.write(piece)
-            self._spool.flush()
-            # After every `WRITE_BEHIND_BYTES`, start writing to the disk, and check that enough space is left.
-            has_crossed_step = self._made_bytes % WRITE_BEHIND_BYTES + len(piece) >= WRITE_BEHIND_BYTES
-            if has_crossed_step:
-                write_behind(self._spool.fileno())
-                require_space(Files(), self._directory, size_bytes=0, written_bytes=self._made_bytes - self._spooled_from)
+            self._write_to_spool(self._spool, piece)
         with self._changed:
             if self._spool is None:
-                self._pieces.append((self._made_bytes, piece))
-                # Drop the pieces that end far behind the reader. The oldest piece ends at the offset of the second.
-                while len(self._pieces) > 1 and self._pieces[1][0] <= self._read_from - BEHIND_BYTES:
-                    self._pieces.popleft()
-            self._made_bytes += len(piece)
-            self.size_bytes = max(self.size_bytes, self._made_bytes + 1)  # the estimate must show that more follows
+                self._keep_in_memory(piece)
+            self._encoded_bytes += len(piece)
+            self.size_bytes = max(self.size_bytes, self._encoded_bytes + 1)  # the estimate must show that more follows
             self._changed.notify_all()
+
+    def _keep_in_memory(self, piece: bytes) -> None:
+        """Append a piece, and drop the older ones that end far behind the reader."""
+        self._pieces.append(_Piece(self._encoded_bytes, piece))
+        keep_from = self._reader_at - BEHIND_BYTES
+        while len(self._pieces) > 1 and self._pieces[0].end <= keep_from:
+            self._pieces.popleft()
+
+    def _write_to_spool(self, spool: IO[bytes], piece: bytes) -> None:
+        """Append a piece. After every `WRITE_BEHIND_BYTES`, start writing to the disk, and check the free space."""
+        spool.write(piece)
+        spool.flush()
+        bytes_until_next_check = WRITE_BEHIND_BYTES - self._encoded_bytes % WRITE_BEHIND_BYTES
+        if len(piece) >= bytes_until_next_check:
+            write_behind(spool.fileno())
+            spooled_bytes = self._encoded_bytes - self._spooled_from
+            require_space(Files(), self._spool_directory, size_bytes=0, written_bytes=spooled_bytes)
