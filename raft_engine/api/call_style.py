@@ -51,6 +51,8 @@ class Style(Protocol):
 
 
 class _LoopSignal:
+    """A `Signal` for asyncio. Both `set` and the timeout wake the waiter, and `_is_set` tells them apart."""
+
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._thread = threading.get_ident()
@@ -66,6 +68,7 @@ class _LoopSignal:
                 self._loop.call_soon_threadsafe(self._wake_if_set)
 
     def _wake_if_set(self) -> None:
+        # A call from another thread arrives later. If a wait has cleared the flag meanwhile, the next must not be woken.
         if self._is_set:
             self._wake()
 

@@ -105,6 +105,7 @@ class SessionTable:
         if state is None or serial < state.floor:
             return True, Expired(session)
         self._sessions.move_to_end(session)
+        # The floor never falls, and never passes this write, whose result is still needed.
         state.floor = max(state.floor, min(floor, serial))
         for answered in [number for number in state.results if number < state.floor]:
             del state.results[answered]
@@ -112,7 +113,8 @@ class SessionTable:
             return True, state.results[serial]
         if len(state.results) >= self._results_max:
             return True, Expired(session)
-        # Reserve the place now, so that the state does not depend on how writes are batched.
+        # `keep` may follow only at the end of a batch, and nodes batch differently. Reserve the place now, so that
+        # every node reaches `results_max` at the same write.
         state.results[serial] = None
         return False, None
 
@@ -169,6 +171,7 @@ class ExactlyOnce:
     def __init__(self, inner: StateMachine, sessions_max: int = SESSIONS_MAX, results_max: int = RESULTS_MAX) -> None:
         self.inner = inner
         self.table = SessionTable(sessions_max, results_max)
+        # `check` is an optional method of a state machine. The wrapper has it only if the wrapped machine does.
         if check_of(inner) is not None:
             self.check = self._check
 
@@ -236,11 +239,13 @@ class ExactlyOnce:
         Raises:
             Damaged: The snapshot does not begin with a session table.
         """
+        # A snapshot is the table's length, the table, and the wrapped state. Chunks may end anywhere, so `head`, the
+        # bytes read so far, may already include the start of the wrapped state.
         rest = iter(chunks)
-        head = _read(rest, b"", _LENGTH.size, last_log_id)
+        head = _read_at_least(rest, b"", _LENGTH.size, last_log_id)
         (table_bytes,) = _LENGTH.unpack_from(head)
         table_end = _LENGTH.size + table_bytes
-        head = _read(rest, head, table_end, last_log_id)
+        head = _read_at_least(rest, head, table_end, last_log_id)
         try:
             self.table.replace(head[_LENGTH.size : table_end])
         except ValueError as error:
@@ -334,7 +339,7 @@ def _blank(entry: Entry) -> Entry:
     return make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")
 
 
-def _read(chunks: Iterator[bytes], head: bytes, size: int, last_log_id: LogId) -> bytes:
+def _read_at_least(chunks: Iterator[bytes], head: bytes, size: int, last_log_id: LogId) -> bytes:
     """Return `head` and as many chunks as are needed for `size` bytes.
 
     Raises:

@@ -27,6 +27,7 @@ logger = logging.getLogger("raft_engine.runtime.leader_watch")
 LONG_S = 3600.0
 """The time limit of one wait for a change. The wait is then repeated."""
 Seen = TypeVar("Seen")
+"""The type of a watched value: `LogId` or `Vote`."""
 
 
 class Progress(Generic[Seen]):
@@ -41,6 +42,7 @@ class Progress(Generic[Seen]):
         self._watch = watch
         self._name = name
         self._read = read
+        # Values are ordered by their rank: (term, index) for a log id, and (term, committed) for a vote.
         self._rank = rank
 
     def get(self) -> Seen:
@@ -92,17 +94,17 @@ class Progresses:
     """
 
     def __init__(self, watch: Watch) -> None:
-        self.log = _pointer(watch, "log", lambda metrics: metrics.last_log)
+        self.log = _log_id_progress(watch, "log", lambda metrics: metrics.last_log)
         self.vote: Progress[Vote] = Progress(
             watch, "vote", lambda metrics: metrics.vote, lambda vote: (vote.term, vote.committed)
         )
-        self.committed = _pointer(watch, "committed", lambda metrics: metrics.committed)
-        self.applied = _pointer(watch, "applied", lambda metrics: metrics.applied)
-        self.snapshot = _pointer(watch, "snapshot", lambda metrics: metrics.snapshot)
-        self.purged = _pointer(watch, "purged", lambda metrics: metrics.purged)
+        self.committed = _log_id_progress(watch, "committed", lambda metrics: metrics.committed)
+        self.applied = _log_id_progress(watch, "applied", lambda metrics: metrics.applied)
+        self.snapshot = _log_id_progress(watch, "snapshot", lambda metrics: metrics.snapshot)
+        self.purged = _log_id_progress(watch, "purged", lambda metrics: metrics.purged)
 
 
-def _pointer(watch: Watch, name: str, read: Callable[[RaftMetrics], LogId]) -> Progress[LogId]:
+def _log_id_progress(watch: Watch, name: str, read: Callable[[RaftMetrics], LogId]) -> Progress[LogId]:
     return Progress(watch, name, read, lambda log_id: (log_id.term, log_id.index))
 
 

@@ -4,6 +4,9 @@
 requests to the engine and return the answers. The rules are in the core. Coroutines may be awaited
 on any event loop. Other methods must be called on the loop on which the engine was started. Source:
 openraft `raft/mod.rs`.
+
+`Raft` inherits its means to reach the engine from `Requests`. `_loop` is the `EngineLoop`, and `_home` is the
+asyncio event loop and the thread on which it runs. `_ask` and `_wait_for` submit a request and await its outcome.
 """
 
 from __future__ import annotations
@@ -77,9 +80,10 @@ class Raft(Writes, EngineView):
 
     def __init__(self, running: RunningEngine, watch: Watch | None = None) -> None:
         """Create the interface of an engine. A handle that outlasts the engine passes its own `watch`."""
-        self._use(running)
+        self._use(running)  # initialises the other base class, `Writes`
         EngineView.__init__(self, running.loop, watch or running.loop.watch)
         self.state_machine = running.state_machine
+        # The stores are looked up at each call, because `_use` may replace the engine.
         self.trigger = Trigger(self._ask, lambda: self._running.log, lambda: self._running.snapshots)
         self.progress = Progresses(self._watch)
 

@@ -28,6 +28,7 @@ class Requests:
     def __init__(self, loop: EngineLoop) -> None:
         self._loop = loop
         self._home = loop.home
+        """The asyncio event loop and the thread on which the engine runs."""
 
     def why_not_committed(self) -> str:
         """Return why no write can be committed at present, or "" if no reason is known."""
@@ -50,7 +51,7 @@ class Requests:
         ticket = submit(resolve(answer))
         timeout_s = wait_s + ANSWER_GRACE_S
         try:
-            self._home.deadlines.begin(answer, timeout_s)
+            self._home.deadlines.begin(answer, timeout_s)  # makes `answer` raise TimeoutError after that time
             outcome = await answer
         except TimeoutError:
             outcome = self._give_up(ticket, timeout_s)
@@ -66,6 +67,7 @@ class Requests:
         return not_taken(timeout_s) if self._loop.withdraw(ticket) else timed_out(timeout_s, self.why_not_committed())
 
     def _error(self, refusal: Refusal, as_error: Callable[[Refusal], RaftError]) -> RaftError:
+        """Return the engine's fatal error if that has caused the refusal, or else `as_error(refusal)`."""
         return outcome_error(refusal, self._loop.fatal) or as_error(refusal)
 
     def _check_running(self) -> None:

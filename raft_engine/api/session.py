@@ -51,7 +51,7 @@ class Session:
         self._cause = cause
         self._style = style
         self._numbering = threading.Lock()
-        self._last = 0
+        self._last_serial = 0
         self._unanswered: set[int] = set()
 
     @classmethod
@@ -115,8 +115,8 @@ class Session:
             Fatal: The engine has stopped.
         """
         with self._numbering:
-            self._last += 1
-            serial = self._last
+            self._last_serial += 1
+            serial = self._last_serial
             self._unanswered.add(serial)
             floor = min(self._unanswered)  # tells the state machine that no lower serial number is still awaited
         try:
@@ -170,6 +170,7 @@ async def until_answered(
             answer = await send(data, min(deadline - now(), attempt_s))
         except (TimeoutError, OutcomeUnknown) as error:
             attempt_s *= 2
+            # The error of a timeout must name the caller's whole time limit, not that of this attempt.
             if isinstance(error, TimeoutError) or error.code is RefusalCode.TIMED_OUT:
                 unknown_outcome = OutcomeUnknown(timed_out(timeout_s, cause()))
             else:

@@ -150,11 +150,13 @@ class Trigger:
             return outcome
         # Space is freed in two ways. `free_space` deletes the files that were kept for reuse, and the purge
         # itself removes the other segments, which the log counts in `removed_bytes`.
-        left_s = min(deadline - time.monotonic(), WAIT_S)
-        spare_bytes = await in_thread(log.free_space, cast("int", outcome.effective["upto"]), left_s)
-        freed = spare_bytes + log.removed_bytes - removed_before
-        if not outcome.observed:
+        purged_upto = cast("int", outcome.effective["upto"])
+        removal_wait_s = min(deadline - time.monotonic(), WAIT_S)
+        spare_bytes = await in_thread(log.free_space, purged_upto, removal_wait_s)
+        segment_bytes = log.removed_bytes - removed_before
+        if not outcome.observed:  # the purge goes on, so the total is not known yet
             return outcome
+        freed = spare_bytes + segment_bytes
         return replace(outcome, changed=outcome.changed or freed > 0, effective=outcome.effective | {"freed_bytes": freed})
 
     @checked

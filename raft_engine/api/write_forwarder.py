@@ -2,6 +2,10 @@
 
 A write is sent again only after an answer that says that it was not appended, so it is never applied
 twice. The receiving node appends the write or refuses it, and never passes it on.
+
+`write` sets the time limit, and `_write` makes the attempts. An attempt ends in the subclass's `_write_here`
+if this node leads. Otherwise it goes through the subclass's `_pass_on` to `_send`. In all methods, `seen` is this
+node's latest knowledge of the leader and the membership.
 """
 
 from __future__ import annotations
@@ -39,16 +43,21 @@ WATCH_S: Final = 0.25
 FORMER_LEADER_S = 2.0
 """How long a former leader has to answer the writes that it was sent. After a transfer of leadership,
 it knows their outcomes at once."""
-_NOT_DONE: Final = frozenset({RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCode.NO_QUORUM, RefusalCode.OVERLOADED})
+_NOT_APPENDED: Final = frozenset(
+    {RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER, RefusalCode.NO_QUORUM, RefusalCode.OVERLOADED}
+)
 """The refusals of a leader that prove that it has not appended the write."""
 
 
 class Attempt:
     """The state of a write across its attempts.
 
+    The time limit may cancel the write at any `await`. `write` then chooses its error from this state.
+
     Attributes:
-        may_be_appended: Whether a leader may have appended the write to its log.
-        is_checked: Whether the data has been checked. A leader checks it when it submits the write.
+        may_be_appended: Whether a leader may have appended the write to its log. It is set just before the
+            write is handed over, and cleared by a refusal.
+        is_checked: Whether this node has checked the data before forwarding it, which is needed only once.
         trouble: Why the last attempt failed.
     """
 
@@ -77,7 +86,8 @@ class WriteForwarder(ABC):
         self._tls = tls
         self._no_leader = no_leader
         self._connection: ForwardingConnection | None = None
-        self._watch: asyncio.TimerHandle | None = None
+        self._leader_check: asyncio.TimerHandle | None = None
+        """The timer for the next `_check_leader`."""
 
     @abstractmethod
     async def _write_here(self, data: bytes) -> WriteOutcome:
@@ -92,11 +102,11 @@ class WriteForwarder(ABC):
         """Return whether the caller gets this refusal at once, instead of another attempt."""
 
     def close(self) -> None:
-        if self._watch is not None:
-            self._watch.cancel()
+        if self._leader_check is not None:
+            self._leader_check.cancel()
         if self._connection is not None:
             self._connection.close()
-        self._watch = self._connection = None
+        self._leader_check = self._connection = None
 
     async def write(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
         """Return when `data` is durable on a quorum, and its result is known.
@@ -122,6 +132,7 @@ class WriteForwarder(ABC):
             raise self._no_leader(f"no leader accepted the write in time{because}; the write was not applied") from error
 
     async def _write(self, data: bytes, attempt: Attempt) -> WriteOutcome:
+        """Repeat the write until it succeeds, may have been appended, or gets a refusal that is final."""
         while True:
             try:
                 seen = outline_of(self.raft)
@@ -133,7 +144,7 @@ class WriteForwarder(ABC):
                     attempt.is_checked = True
                 if seen.leader is None:  # submit nothing, so that a timeout leaves no doubt
                     self.raft._check_running()  # noqa: SLF001 (not for applications)
-                    raise self._no_leader("no leader is known")
+                    raise self._no_leader("no leader is known")  # a `ForwardToLeader` is caught below
                 return await self._pass_on(seen, data, attempt)
             except (ForwardToLeader, Overloaded, TransportError, Stopped) as error:
                 attempt.may_be_appended = False  # each of these errors proves that the write was not appended
@@ -150,12 +161,12 @@ class WriteForwarder(ABC):
             OutcomeUnknown: The write may have been applied.
         """
         address = _address_of_leader(seen)
-        if address is None:  # this node was wiped
+        if address is None:  # a wiped node hears from the leader before it has the membership again
             detail = f"node {seen.leader} leads, and this node does not know its address yet"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail, seen.leader))
         connection = self._connection_to(address)
-        if self._watch is None:
-            self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
+        if self._leader_check is None:
+            self._leader_check = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
         await connection.open(*self._cluster())
         attempt.may_be_appended = True
         reply = await connection.write(data)
@@ -178,12 +189,12 @@ class WriteForwarder(ABC):
 
     def _check_leader(self) -> None:
         """Stop waiting for a node that has been replaced as the leader, because it may hang."""
-        self._watch = None
+        self._leader_check = None
         connection = self._connection
         if connection is None or not connection.is_awaited:
             return
-        if _address_of_leader(outline_of(self.raft)) in {None, connection.address}:
-            self._watch = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
+        if _address_of_leader(outline_of(self.raft)) in {None, connection.address}:  # no other leader is known
+            self._leader_check = asyncio.get_running_loop().call_later(WATCH_S, self._check_leader)
         else:
             connection.retire(FORMER_LEADER_S)
             self._connection = None
@@ -200,6 +211,6 @@ def _error(reply: ForwardedReply) -> RaftError:
     code = reply.code or RefusalCode.OUTCOME_UNKNOWN
     if code is RefusalCode.TARGET_REFUSED:  # the leader has rejected the data
         return Rejected(reply.detail)
-    if code not in _NOT_DONE:
+    if code not in _NOT_APPENDED:
         code = RefusalCode.OUTCOME_UNKNOWN
     return refused(Refusal(code, reply.detail, reply.leader))

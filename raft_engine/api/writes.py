@@ -1,4 +1,8 @@
-"""The writes of `Raft`: one or many, with a callback, a future, or without an answer."""
+"""The writes of `Raft`: one or many, with a callback, a future, or without an answer.
+
+Two attributes come from `Requests`. `_loop` is the `EngineLoop`, which takes the writes. `_home` is the asyncio
+event loop and the thread on which it runs. A call from elsewhere is passed to `_home`, or raises an error.
+"""
 
 from __future__ import annotations
 
@@ -134,8 +138,8 @@ class Writes(Requests):
             ValueError: The data is longer than 64 MiB.
             Fatal: The engine has stopped. A write in progress may still be committed.
         """
-        loop = asyncio.get_running_loop()
-        if loop is not self._home.loop:  # the caller is not on the engine's event loop
+        caller_loop = asyncio.get_running_loop()
+        if caller_loop is not self._home.loop:
             return await self._home.run(lambda: self.client_write(data, timeout_s=timeout_s, expect=expect))
         if timeout_s is not None and type(timeout_s) is not int:  # an int, such as the default, is used as it is
             timeout_s = number("timeout_s", timeout_s)
@@ -143,12 +147,12 @@ class Writes(Requests):
             return await self.write(data, expect=expect).applied(timeout_s=timeout_s)
 
         # A write without conditions needs no `PendingWrite`, and only one future.
-        answer: asyncio.Future[Outcome] = loop.create_future()
+        answer: asyncio.Future[Outcome] = caller_loop.create_future()
         ticket = self.submit_write(data, resolve(answer))
         deadlines = self._home.deadlines
         tickets = self._loop.tickets
         try:
-            deadlines.begin(answer, timeout_s)
+            deadlines.begin(answer, timeout_s)  # makes `answer` raise TimeoutError after that time
             outcome = await answer
         except TimeoutError:
             outcome = self._give_up(ticket, timeout_s)
@@ -285,7 +289,8 @@ class Writes(Requests):
             if datas:  # an empty batch would never set the event
                 await wait_set(all_done, timeout_s)
         finally:
-            # A write that has timed out, but still waits to be appended, is withdrawn and has no effect.
+            # Stop listening for outcomes. `withdraw` returns True for a write that still waited to be appended, and
+            # that therefore never takes effect.
             withdrawn = [self._loop.withdraw(ticket) for ticket in tickets]
 
         def timeout_refusal(*, was_withdrawn: bool) -> Refusal:
