@@ -109,33 +109,36 @@ def _warn_if_entries_are_missing(log: Report | None, wanted: tuple[LogIndex, Log
 
 
 def _describe(directory: Path) -> Report:
-    """Return the report, and show one progress bar in bytes. The state machine counts keys, which `_by_bytes` converts."""
+    """Return the report, and show one progress bar in bytes."""
     state_machine = directory / STATE_MACHINE_DIRECTORY
     state_machine_bytes = sum(size for _, size, _ in fingerprint(state_machine))
-    done = 0
-    total = bytes_to_verify(directory) + state_machine_bytes
-
-    def advance(count: int, _name: str) -> None:
-        nonlocal done
-        done = min(done + count, total)  # a part that changed meanwhile is read twice
-        bar.update(done, total, "bytes verified")
-
+    total_bytes = bytes_to_verify(directory) + state_machine_bytes
+    verified_bytes = 0
     with ProgressBar(quiet=not sys.stderr.isatty(), color=False, title="verifying") as bar:
-        description, problems = describe_state_machine(state_machine, _by_bytes(advance, state_machine_bytes))
+
+        def advance(more_bytes: int, _name: str) -> None:
+            nonlocal verified_bytes
+            verified_bytes = min(verified_bytes + more_bytes, total_bytes)  # a part that changed meanwhile is read twice
+            bar.update(verified_bytes, total_bytes, "bytes verified")
+
+        description, problems = describe_state_machine(state_machine, _keys_as_bytes(advance, state_machine_bytes))
         if problems:  # a restore may have replaced the file meanwhile
             description, problems = describe_state_machine(state_machine)
         return describe(directory, state_machine=(description, problems), progress=advance)
 
 
-def _by_bytes(advance: Progress, size_bytes: int) -> Callable[[int, int], None]:
-    """Return a function that converts a number of keys into bytes for the progress bar."""
-    reported = 0
+def _keys_as_bytes(advance: Progress, size_bytes: int) -> Callable[[int, int], None]:
+    """Return the progress callback for the state machine, which counts keys.
 
-    def progress(done: int, total: int) -> None:
-        nonlocal reported
-        now = size_bytes * done // max(total, 1)
-        advance(now - reported, STATE_MACHINE_DIRECTORY)
-        reported = now
+    Half of the keys count as half of `size_bytes`. `advance` gets the increase since the previous call.
+    """
+    reported_bytes = 0
+
+    def progress(verified_keys: int, total_keys: int) -> None:
+        nonlocal reported_bytes
+        verified_bytes = size_bytes * verified_keys // max(total_keys, 1)
+        advance(verified_bytes - reported_bytes, STATE_MACHINE_DIRECTORY)
+        reported_bytes = verified_bytes
 
     return progress
 

@@ -5,6 +5,13 @@ Run it on each machine while the node is stopped. On one machine it creates the 
 voter, and on the other machines it creates an empty node that only this cluster can add. Old data
 is moved aside, never removed. The new path of the old data is the only output on stdout, for
 scripts.
+
+Exactly one of three options says what the node becomes:
+
+- `--from`: the first voter, with the data of a backup.
+- `--plan`: the first voter with its own data if the recovery plan has chosen it, and otherwise an empty node.
+- `--join`: an empty node.
+
 Described in docs/disaster.md.
 """
 
@@ -95,6 +102,7 @@ def run(options: argparse.Namespace) -> int:
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
     kind = KEY_VALUE_STATE if options.state_machine is None else state_kind_named(options.state_machine)
+    # Locking also completes an earlier command that was interrupted. That may leave nothing to do.
     with locked(site, joins=options.join or "") as directory:
         identity = directory.identity
         if identity is not None and _is_done(options, plan, identity, was_interrupted=directory.was_interrupted):
@@ -104,7 +112,7 @@ def run(options: argparse.Namespace) -> int:
             say(f"completed an interrupted command first (data that it moved aside: {directory.retired or 'none'})")
         if plan is not None:
             check_plan(site, plan, identity)
-        members = None
+        members = None  # those of the cluster to join, if they can be found
         if options.join is not None:
             members = members_of(options.join, site.directory, identity, _tls_of(config))
             _check_id_is_free(site, options.join, members)
