@@ -4,6 +4,9 @@ The measurement needs only samples of the indexes, so a write pays nothing for i
 samples on its ticks. raftctl takes them from its polls if the leader reports no result. A wait counts from
 the first sample that saw the entry, so it is never overstated.
 
+For example, the log ends at entry 10 at 0 ms, and at entry 20 at 100 ms. At 250 ms, the wait is 250 ms for a
+member that has stored entry 5, 150 ms for one at entry 15, and 0 for one at entry 20.
+
 An entry waits from its append, not from its commit. Otherwise a majority that stores nothing would look
 healthy, because nothing would be committed.
 """
@@ -39,6 +42,7 @@ class EntryWaits:
 
     def sample(self, positions: Mapping[int, int], last: int, now_ms: float) -> None:
         """Record that the leader's log ends at `last`."""
+        # Forget the members that have caught up, and the samples that the others have reached.
         self._lacking = {node: self._after(node, index) for node, index in positions.items() if index < last}
         for samples in self._lacking.values():
             if not samples or _is_sample_due(samples, now_ms):
