@@ -45,20 +45,21 @@ def unknown_to(sent: str, present: str) -> list[TokenLine]:
     - It records the client as revoked.
     - It has a line for the same token or certificate, with any role, even if that line is commented out.
     - The client's line admits all certificates of an owner, and `sent` has a new line for one certificate of that
-      owner. `cert client` writes such a line to replace the general one.
+      owner. `cert client` writes such a line to replace the general one. For example,
+      `cert:5f3a9c1e.client-alice…` replaces `cert:client-alice…`, which is what `owner_of` returns for it.
     """
     admitted = clients_in(present)
     revoked = revoked_in(sent)
     uncommented = re.sub(rf"^[ \t]*(?:{REVOKED}|#+)", "", sent, flags=re.MULTILINE)
     mentioned = clients_in(uncommented)
     mentioned_credentials = {_credential(one) for one in mentioned}
-    owners_with_new_line = {owner_of(one.host) for one in mentioned if one.host and one not in admitted}
+    new_certificate_lines = [one for one in mentioned if one.host and one not in admitted]
+    replaced_general_hosts = {owner_of(one.host) for one in new_certificate_lines}
 
     def is_known(client: TokenLine) -> bool:
         is_revoked = client.id in revoked
         has_same_credential = _credential(client) in mentioned_credentials
-        # A line for all certificates of an owner has the owner's name as its host.
-        is_replaced_by_specific_line = _credential(client) in owners_with_new_line
+        is_replaced_by_specific_line = _credential(client) in replaced_general_hosts
         return is_revoked or has_same_credential or is_replaced_by_specific_line
 
     return [one for one in admitted if not is_known(one)]

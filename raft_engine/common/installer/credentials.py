@@ -56,8 +56,8 @@ class _Update(NamedTuple):
         path: Where the file is to be.
         present: The text of the file that is in use, which may have another path.
         text: The text that the file is to have.
-        old: The credentials in `present`.
-        new: The credentials in `text`.
+        old: The names of the credentials in `present`.
+        new: The names of the credentials in `text`.
     """
 
     path: Path
@@ -65,6 +65,14 @@ class _Update(NamedTuple):
     text: str
     old: set[str]
     new: set[str]
+
+    @property
+    def added(self) -> set[str]:
+        return self.new - self.old
+
+    @property
+    def dropped(self) -> set[str]:
+        return self.old - self.new
 
 
 def file_names(node: int) -> dict[str, str]:
@@ -103,11 +111,11 @@ def _certificates_in(text: str) -> dict[str, bytes]:
     return {f"certificate sha256:{hashlib.sha256(der).hexdigest()[:16]}": der for der in decoded}
 
 
-def _history_from_comments(text: str) -> set[str]:
-    """Return what the `# revoked:` comments of a tokens file add to the history."""
-    names = credentials_in(text, REVOKED)
-    ids = revoked_in(text)
-    return names | ids
+def _history_in(text: str) -> set[str]:
+    """Return what a file adds to the history: its credentials, and what its `# revoked:` comments record."""
+    revoked_names = credentials_in(text, REVOKED)
+    revoked_ids = revoked_in(text)
+    return credentials_in(text) | revoked_names | revoked_ids
 
 
 def put_credentials(request: Request, in_use: Settings, remembered: Collection[str], changes: Changes) -> CredentialHistory:
@@ -118,6 +126,7 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
         remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
     """
     report = changes.report
+    # What the new files bring is kept apart until the end. Otherwise every new credential would seem to return.
     history = set(remembered)
     added_to_history = set[str]()
     for setting, sent in intended(request, report.settings).items():
@@ -129,14 +138,14 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
             report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
             continue
 
-        history |= update.old | _history_from_comments(update.present)
-        added_to_history |= _history_from_comments(update.text) | update.new
+        history |= _history_in(update.present)
+        added_to_history |= _history_in(update.text)
         if setting == "security.tokens":
             report.revocations = sorted(_revoked_ids_in_force(history, update.present))
             report.clients = [str(client) for client in clients_in(update.text)]
         report.revoked += sorted(_returning(setting, update, history))
 
-        if changes.put(path, update.text, _difference(update.old, update.new)):
+        if changes.put(path, update.text, _difference(update)):
             report.changes_credentials = True
     return CredentialHistory(before=sorted(history), after=sorted(history | added_to_history))
 
@@ -145,7 +154,7 @@ def _returning(setting: str, update: _Update, history: set[str]) -> set[str]:
     """Return the names of all that an update would bring back after it was removed, revoked or superseded."""
     removed = _removed_earlier(update, history)
     if setting == "security.tokens":
-        return removed | _clients_admitted_again(update, _revoked_ids_in_force(history, update.present))
+        return removed | _admitted_despite_revocation(update, history) | _possibly_revoked_before_0_5(update)
     if setting == "tls.ca" and (dropped := _dropped_latest_authority(update)) is not None:
         return removed | {f"list of CAs without the newer {dropped}"}
     return removed
@@ -163,7 +172,7 @@ def _removed_earlier(update: _Update, history: set[str]) -> set[str]:
     """Return the credentials that an update adds, although the machine once had them and has removed them."""
     if not update.old:  # the present file is empty or lost, so what it lacks was not removed on purpose
         return set()
-    return (update.new - update.old) & history
+    return update.added & history
 
 
 def _check_shares_authority(update: _Update) -> None:
@@ -177,7 +186,7 @@ def _check_shares_authority(update: _Update) -> None:
 
 def _dropped_latest_authority(update: _Update) -> str | None:
     """Return the name of the machine's youngest CA if the new list of CAs lacks it, or else None."""
-    if update.old <= update.new:
+    if not update.dropped:
         return None
     latest = _latest_authority(update.present)
     return None if latest in update.new else latest
@@ -189,9 +198,9 @@ def _revoked_ids_in_force(history: set[str], present: str) -> set[str]:
     return revoked_ids - {one.id for one in clients_in(present)}
 
 
-def _difference(old: set[str], new: set[str]) -> str:
-    added = [f"add {one}" for one in sorted(new - old)]
-    removed = [f"remove {one}" for one in sorted(old - new)]
+def _difference(update: _Update) -> str:
+    added = [f"add {one}" for one in sorted(update.added)]
+    removed = [f"remove {one}" for one in sorted(update.dropped)]
     return ", ".join(added + removed)
 
 
@@ -217,18 +226,25 @@ def _may_replace(path: Path) -> bool:
     return path.exists() and SERVICE_USER in {path.owner(), path.group()}
 
 
-def _clients_admitted_again(update: _Update, revocations: set[str]) -> set[str]:
-    """Return the names of the clients that a new tokens file admits, although they were or may have been revoked."""
-    # A merge of two copies can leave both a client's line and its revocation in the file.
-    newly_revoked = revoked_in(update.text) - revoked_in(update.present)
-    revoked_ids = revocations | newly_revoked
+def _admitted_despite_revocation(update: _Update, history: set[str]) -> set[str]:
+    """Return the names of the revoked clients that a new tokens file admits."""
+    revoked_on_machine = _revoked_ids_in_force(history, update.present)
+    # A merge of two copies can leave both a client's line and its revocation in the new file.
+    revoked_by_update = revoked_in(update.text) - revoked_in(update.present)
+    revoked_ids = revoked_on_machine | revoked_by_update
     revoked_lines = [str(client) for client in clients_in(update.text) if client.id in revoked_ids]
-    names = credentials_in("\n".join(revoked_lines))
-    if update.old:
-        # Versions before 0.5 revoked a token by deleting its line. So such a line that the machine lacks is suspect.
-        lines_from_before_0_5, _, _ = update.text.partition(NEW_BELOW)
-        names |= credentials_in(lines_from_before_0_5) - update.old
-    return names
+    return credentials_in("\n".join(revoked_lines))
+
+
+def _possibly_revoked_before_0_5(update: _Update) -> set[str]:
+    """Return the names of the clients from before version 0.5 that a new tokens file has, and the machine lacks.
+
+    Those versions revoked a token by deleting its line. Their lines are above the comment `NEW_BELOW`.
+    """
+    if not update.old:  # an empty or lost file shows no deletion
+        return set()
+    lines_from_before_0_5, _, _ = update.text.partition(NEW_BELOW)
+    return credentials_in(lines_from_before_0_5) - update.old
 
 
 def _latest_authority(text: str) -> str:

@@ -1,4 +1,11 @@
-"""Gives a service its data directory, and never points a node that has data at a directory without that data."""
+"""Gives a service its data directory, and never points a node that has data at a directory without that data.
+
+Apart from the directory that `data_dir` names (the *target*), the data may be in three places:
+
+- In the directory that `data_dir` named before. The operator must copy it (`check_move`).
+- In the default directory. The operator must correct `data_dir`, or give the data up (`why_data_is_elsewhere`).
+- In a user's directory, because the node has run in the foreground. A first installation moves it (`put_data`).
+"""
 
 from __future__ import annotations
 
@@ -21,6 +28,7 @@ _DEFAULT_DIRECTORY: Final = ROOT / Path(SERVICE_DATA).relative_to("/")
 _DROP_IN: Final = UNITS / f"{SERVICE_UNIT}.d/data.conf"
 _IDENTITY: Final = "identity.json"
 _INCOMING: Final = ".incoming"
+"""The directory inside the target through which data is moved. It remains if the move is interrupted."""
 _SPACE_BYTES: Final = 200_000_000
 """The size to which the log of a small node grows."""
 
@@ -120,7 +128,7 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
 
 def _check_only_for_node(request: Request, target: Path) -> None:
     """Refuse a directory that holds other files than a node's, because the service will become the owner of all of them."""
-    if _has_data(request, target) or (target / "lock").exists():
+    if _has_data(request, target) or (target / "lock").exists():  # a node has opened the directory
         return
     if _names_in(target):
         raise InstallError(f"{target} holds other files; set data_dir to a directory that only the node uses")
@@ -177,17 +185,23 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
     target = directory_of(settings)
     if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))
-    source = _foreground_data(request)
+    source = _callers_data_directory(request)
     target_has_data = _has_data(request, target)
     changes.report.has_data = target_has_data
-    elsewhere = None if target_has_data else _data_elsewhere(request, source)
-    if elsewhere is not None:
-        may_move = is_new and elsewhere == source and _names_in(target) <= {_INCOMING}
-        if not may_move:
-            raise _cannot_move(elsewhere, target)
-        _put_move(source, target, changes, cleanup)
-    elif is_new:
-        _put_first_directory(request, source, target, changes)
+    unmoved_data = None if target_has_data else _find_foreground_data(request, source)
+    if unmoved_data is None:
+        if is_new:
+            _put_first_directory(request, source, target, changes)
+        return
+
+    belongs_to_caller = unmoved_data == source
+    if not (is_new and belongs_to_caller and _is_empty_except_incoming(target)):
+        raise _cannot_move(unmoved_data, target)
+    _put_move(source, target, changes, cleanup)
+
+
+def _is_empty_except_incoming(target: Path) -> bool:
+    return _names_in(target) <= {_INCOMING}
 
 
 def _put_move(source: Path, target: Path, changes: Changes, cleanup: ExitStack) -> None:
@@ -217,14 +231,14 @@ def _folder_name(request: Request) -> str:
     return f"{request.cluster.lower()}-{request.node}"
 
 
-def _foreground_data(request: Request) -> Path:
+def _callers_data_directory(request: Request) -> Path:
     """Return where the node's data is if the caller has run the node in the foreground."""
     caller = os.environ.get("SUDO_USER", "")  # without sudo, a bare `~` is the home of the present user
     home = ROOT / os.path.expanduser(f"~{caller}").lstrip("/")  # noqa: PTH111 (never raises)
     return Path(request.directory or home / _folder_name(request), "data").resolve()
 
 
-def _data_elsewhere(request: Request, source: Path) -> Path | None:
+def _find_foreground_data(request: Request, source: Path) -> Path | None:
     """Return a directory in which the node has run in the foreground: `source`, or else one in some user's home."""
     candidates = (source, *ROOT.glob(f"home/*/{_folder_name(request)}/data"))
     return next((directory for directory in candidates if _has_data(request, directory)), None)

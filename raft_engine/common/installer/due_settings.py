@@ -10,6 +10,12 @@ Four sets of settings are involved:
 The machine's record keeps two more sets for the next installation. `Record.sent` is the baseline: a setting in
 node.toml that differs from it counts as an edit on the machine. `Record.pending` keeps the requested settings for
 as long as some of them wait for the restart.
+
+For example, a request raises `a` from 1 to 2, which needs a restart. On the machine, `b` was edited from 5 to 6:
+
+         present  requested  wanted  written  Record.sent  Record.pending
+    a    1        2          2       1        1            2
+    b    6        5          6       6        5            5
 """
 
 from __future__ import annotations
@@ -54,9 +60,11 @@ def plan_settings(
     is_unreadable = has_file and not present
     why_refused = "it is not TOML" if is_unreadable else _why_refused(request, wanted, software)
     if why_refused:
-        _check_requested(request, requested, software)
-        # So the edits on the machine are at fault. Its file stays as it is, but the credentials are still installed.
-        # The later steps read their settings from the report, and need even those that an edit has deleted.
+        # Either the request or an edit on the machine is at fault. Try the request without the edits.
+        if why := _why_refused(request, requested, software):
+            raise InstallError(f"the node would not start with these files ({why}); correct them")
+        # An edit is at fault. node.toml stays as it is, but the later steps still install the credentials.
+        # They read `report.settings`, so fill in from the request any setting that an edit has deleted.
         report.settings = requested | wanted
         report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_refused}); correct that file")
         return present, record
@@ -91,16 +99,11 @@ def _why_refused(request: Request, settings: Settings, software: Software) -> st
     return why_invalid(settings, intended(request, settings), software.built)
 
 
-def _check_requested(request: Request, requested: Settings, software: Software) -> None:
-    """Refuse the request if the node would not start with its settings, even without the machine's edits."""
-    if why := _why_refused(request, requested, software):
-        raise InstallError(f"the node would not start with these files ({why}); correct them")
-
-
 def _report_replaced_settings(request: Request, record: Record, present: Settings, wanted: Settings, report: Report) -> None:
     differences = replaced_settings(request, record, present, wanted)
     report.differences += differences
     report.replaces += map(str, differences)
+    # A value that still waited for the restart is not in node.toml, so the file's change does not list it.
     report.changes += [str(one) for one in differences if one.is_pending]
 
 
@@ -157,14 +160,14 @@ def _plan_node_toml(request: Request, present: Settings, wanted: Settings, servi
 def _without_restart(request: Request, present: Settings, wanted: Settings) -> Settings:
     """Return the present settings with the new [tls] and [security].
 
-    A running node reloads these two sections. But if the present software does not accept them beside the present
-    settings, or cannot check them, they wait for the restart too. Only `tls.refuse` is then installed, so that a
-    refused certificate is locked out at once.
+    A running node reloads these two sections, so its present software must accept them beside the present settings.
+    If that check fails, they wait for the restart too. Only `tls.refuse` is then installed, so that a refused
+    certificate is locked out at once.
     """
     reloaded = {name: wanted.get(name) for name in differing(present, wanted) if name.startswith(RELOADED)}
     with_reloaded = overlaid(present, reloaded)
     environment = current_environment()
-    if not reloaded or not environment:
+    if not reloaded or not environment:  # nothing to check, or no software that could object
         return with_reloaded
     if not why_invalid(with_reloaded, intended(request, with_reloaded), environment):
         return with_reloaded

@@ -7,6 +7,9 @@ Until then, it survives a crash or a reboot with what it has.
 
 The *record* (record.py) is a file in which the installer notes what it has installed on the machine. The functions
 named `put_…` change nothing themselves, but add to `Changes`, which `install` carries out once all checks have passed.
+
+An *invocation* is systemd's id of one start of the service. A change that needs a restart stores the current one in
+`Record.outdated`. So a node whose invocation differs from that has been restarted since the change.
 """
 
 from __future__ import annotations
@@ -119,7 +122,7 @@ def _current_record(request: Request, service: Service) -> Record:
         check_node(request, known_settings.get("cluster"), known_settings.get("node_id"), SETTINGS_FILE)
     record = _with_interrupted_writes(record, present)
     # Once the node works after a restart with the latest change, there is nothing left to roll back.
-    was_restarted = service.invocation != record.outdated  # `outdated` is the id of the process before that change
+    was_restarted = service.invocation != record.outdated
     works_after_restart = request.is_up and service.is_running and was_restarted
     if works_after_restart or not request.keeps_previous:
         return replace(record, previous=None)
@@ -140,45 +143,52 @@ def _with_interrupted_writes(record: Record, present: Settings) -> Record:
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
     """Return the report and the ordered changes for a request.
 
-    No change is made yet, except that new software is built. The changes create the user, save an unfinished record,
-    install the files and the software, save the final record, and then start the service and set the timers.
+    No change is made yet, except that new software is built. The changes will run in this order:
 
-    Each step that receives `changes` also fills in its part of `changes.report`, which later steps read:
-    `plan_settings` sets `settings` and `at_restart`, both it and `put_credentials` add to `revoked`, and `put_data`
-    sets `has_data`. These steps may also add to `problems`.
+    1. Create the service's user, who owns the record.
+    2. Save an unfinished record, from which the next installation can tell that this one was killed.
+    3. Install the settings, the credentials, the data directory and the software.
+    4. Reload systemd and the node, and save the final record.
+    5. Start the service, and set the timers.
+
+    Both records describe step 3. So step 2 is planned after it, and inserted at its place.
     """
     changes = Changes()
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
-    _put_user(changes)
-    unfinished_at = len(changes.actions)  # the earliest place at which the record can be saved
 
+    # Step 1.
+    _put_user(changes)
+    unfinished_at = len(changes.actions)  # the place for step 2
+
+    # Step 3. These calls also fill in `report`, whose `settings`, `revoked`, `has_data` and `problems` are read below.
     new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
-    credentials_before, credentials_after = put_credentials(request, present, record.credentials, changes)
+    credentials = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.revoked]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
-
     may_run = _may_run(request, report)
     report.starts = may_run and service.is_to_start(request)
     software_differs = current_environment() != software.wanted.resolve()
     will_switch = _put_software(request, record, software, changes, software_differs=software_differs)
 
+    # Steps 2 and 4.
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
-    record_with_restart = _with_restart_if_due(
-        request, record_with_settings, service, present, changed_values, gets_other_software=will_switch and software_differs
-    )
-    final_record = replace(record_with_restart, credentials=credentials_after, is_complete=True)
-    report.needs_restart = _needs_restart(
-        service, report, outdated_invocation=final_record.outdated, software_differs=software_differs
-    )
-
-    unfinished_record = _unfinished_record(record, final_record, changed_values, credentials_before)
+    restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
+    gets_other_software = will_switch and software_differs
+    final_record = replace(record_with_settings, credentials=credentials.after, is_complete=True)
+    if restart_settings or gets_other_software:
+        final_record = _awaiting_restart(request, final_record, service, present, restart_settings)
+    unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
     _put_records(unfinished_record, final_record, service, changes, unfinished_at)
+
+    # Step 5.
     _put_service(request, final_record, service, changes, may_run=may_run)
     put_timers(request, changes)
+
+    report.needs_restart = _needs_restart(service, final_record, report, software_differs=software_differs)
     return changes
 
 
@@ -187,33 +197,18 @@ def _may_run(request: Request, report: Report) -> bool:
     return not report.problems and (request.is_member or not report.has_data)
 
 
-def _with_restart_if_due(
-    request: Request,
-    record: Record,
-    service: Service,
-    present: Settings,
-    changed_values: Settings,
-    *,
-    gets_other_software: bool,
+def _awaiting_restart(
+    request: Request, record: Record, service: Service, present: Settings, restart_settings: list[str]
 ) -> Record:
-    """Return the record, unchanged unless the software or a setting changes that takes effect only at a restart.
-
-    The record then marks the running process as outdated, and says what a rollback would put back.
-    """
-    restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
-    if not restart_settings and not gets_other_software:
-        return record
+    """Return the record that marks the running process as outdated, and says what a rollback would put back."""
     if not request.keeps_previous or not present:
         return replace(record, outdated=service.invocation, previous=None)
     return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings))
 
 
-def _needs_restart(service: Service, report: Report, *, outdated_invocation: str, software_differs: bool) -> bool:
-    """Return whether the node is running with other software or settings than the intended ones.
-
-    `outdated_invocation` is systemd's id of the process that ran when either was last changed.
-    """
-    started_before_change = service.invocation == outdated_invocation
+def _needs_restart(service: Service, record: Record, report: Report, *, software_differs: bool) -> bool:
+    """Return whether the node is running with other software or settings than the intended ones."""
+    started_before_change = service.invocation == record.outdated
     return service.is_running and (software_differs or bool(report.at_restart) or started_before_change)
 
 
@@ -249,6 +244,7 @@ def _put_user(changes: Changes) -> None:
 def _put_software(request: Request, record: Record, software: Software, changes: Changes, *, software_differs: bool) -> bool:
     """Add the switch to the intended software, unless it must wait for the node's restart. Return whether it was added."""
     report = changes.report
+    # A switch to the present software only updates its units and links, so it need not wait.
     may_switch_now = not software_differs or request.switches or report.starts
     will_switch = may_switch_now and not report.problems
     if software_differs:
@@ -261,15 +257,11 @@ def _put_software(request: Request, record: Record, software: Software, changes:
 def _put_records(unfinished: Record, final: Record, service: Service, changes: Changes, unfinished_at: int) -> None:
     """Add the writes of the record before and after the changes, and the reloads of systemd and the node.
 
-    `unfinished` is saved as early as possible, so the next installation can tell that this one was killed, and which
-    values it was writing. `final` is saved last, when the node has been told of the changes.
-
-    Each operator has a copy of the cluster's directory, and `Record.origins` says which copies had each setting. If
-    nothing else changes, the record is saved without a reload or a line in the report.
+    A copy of the cluster's directory may send settings that the machine has already. Then only `Record.origins`
+    changes, which says which copies have sent each value. That needs no reload, and no line in the report.
 
     Args:
-        unfinished_at: The position among the actions at which `unfinished` is saved. The record belongs to the
-            service's user, so this is just after the action that creates that user.
+        unfinished_at: The position among the actions at which `unfinished` is saved.
     """
     stored = load_record()  # as it is in the file, without the corrections of `_current_record`
     origins_differ = final.origins != stored.origins

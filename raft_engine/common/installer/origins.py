@@ -32,25 +32,32 @@ def replaced_settings(request: Request, record: Record, present: Settings, inten
         present: The settings in the machine's file.
         intended: The settings that are to take their place.
     """
-
-    def difference(name: str, old: object) -> Difference:
-        """Return the replacement of `old`, which is foreign if the sender's copy has never applied that value."""
-        plain = of_setting(name, old, intended.get(name))
-        origin = _origin_of(record, name, old)
-        if origin is None:
-            return replace(plain, is_foreign=old is not None)  # None is the default, which needs no origin
-        if request.copy in origin.copies:
-            return plain
-        return replace(plain, is_foreign=True, applied_by=origin.by, applied_at=origin.at)
-
-    in_file = [difference(name, present.get(name)) for name in differing(present, intended)]
-    waiting = _waiting_for_restart(record)
-    withdrawn = [difference(name, value) for name, value in waiting.items() if value != intended.get(name)]
+    in_file = [
+        _replacement(request, record, name, old=present.get(name), new=intended.get(name))
+        for name in differing(present, intended)
+    ]
+    withdrawn = [
+        _replacement(request, record, name, old=waiting_value, new=intended.get(name))
+        for name, waiting_value in _waiting_for_restart(record).items()
+        if waiting_value != intended.get(name)
+    ]
     return in_file + [replace(one, is_pending=True) for one in withdrawn]
+
+
+def _replacement(request: Request, record: Record, name: str, *, old: object, new: object) -> Difference:
+    """Return the change of one setting, marked as foreign if the sender's copy has never applied the `old` value."""
+    difference = of_setting(name, old, new)
+    origin = _origin_of(record, name, old)
+    if origin is None:
+        return replace(difference, is_foreign=old is not None)  # None is the default, which needs no origin
+    if request.copy in origin.copies:
+        return difference
+    return replace(difference, is_foreign=True, applied_by=origin.by, applied_at=origin.at)
 
 
 def _waiting_for_restart(record: Record) -> dict[str, object]:
     """Return the values that are not installed until the node's restart. None stands for a setting's default."""
+    # While any value waits, `pending` has all settings of the last request, even those that are installed.
     if not record.pending:
         return {}
     installed = record.sent

@@ -1,6 +1,9 @@
 """Restores the previous settings and software of a node that fails after a change, as far as its data allows that.
 
 Credentials, [tls] and [security] are never put back, because that could admit a client that was locked out.
+
+Before a change, `previous_of` collects what to restore, and the machine's record keeps that as `Record.previous`.
+`roll_back` later stops the node, restores as much of it as is safe, and starts the node again.
 """
 
 from __future__ import annotations
@@ -61,7 +64,8 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
         report.failure = last_error(since, invocation_before_change)
         return report
     if previous is None:
-        # The file may still have `previous`: the caller drops it if, for example, the node works after its restart.
+        # There is nothing to restore. `install` may have dropped `previous` only in memory, for example because the
+        # node works after its restart. So bring the record's file up to date.
         record.save()
         return report
     runs_as_before = service.is_running and service.invocation == invocation_before_change

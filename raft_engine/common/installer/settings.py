@@ -88,10 +88,11 @@ def _edits_on_machine(present: Settings, sent: Settings, last_sent: Settings) ->
     """Return the value of each setting that was edited on the machine, with None for one that was removed there."""
     if not present:
         return {}
-    baseline = last_sent
-    if not last_sent:
-        # Every difference from `sent` counts as an edit. The `TUNING` settings are left out of that comparison, so
-        # that one which the machine lacks does not count as removed there.
+    if last_sent:
+        baseline = last_sent
+    else:
+        # The machine was set up by hand, so every difference from `sent` counts as an edit. But a `TUNING` setting
+        # that the machine lacks must not count as removed there, so the baseline lacks it too.
         baseline = {name: value for name, value in sent.items() if not name.startswith(TUNING)}
     return {name: present.get(name) for name in differing(present, baseline)}
 

@@ -85,7 +85,7 @@ def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     try:
         software = _installed(request, working) or _new(request, changes, cleanup)
     except InstallError as error:
-        if present is None or not breakage:
+        if present is None or not breakage:  # only a failure to replace broken software is tolerated
             raise
         report.problems.append(f"the software in {present} does not start ({breakage}); {error}")
         software = Software(present, present, starts=False)
