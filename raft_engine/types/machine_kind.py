@@ -31,7 +31,9 @@ class MachineKind(enum.Enum):
     ON_DISK = (APPLICATION, (STORE,))
     """An application with files of its own, which may have any name."""
     IN_MEMORY = (APPLICATION, (STORE, DATABASE))
+    """An application without files, so a database beside the log cannot be its own."""
     REPLICATED = (APPLICATION, (STORE, DATABASE, STORE_FORMAT))
+    """A replicated class, which has no files and never writes commands in the store's format."""
 
     def __init__(self, mark: str, refuses: tuple[str, ...]) -> None:
         self.mark = mark

@@ -1,4 +1,8 @@
-"""The cases for the start of a node with its stores."""
+"""The cases for the start of a node with its stores.
+
+The numbers in the cases read as `log_id(term, index)`, `blanks(first_index, last_index)` and
+`membership_entry(term, index, *voters)`. `stored(term, index, *voters)` is the membership of such an entry.
+"""
 
 from __future__ import annotations
 

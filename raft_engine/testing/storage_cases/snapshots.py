@@ -1,4 +1,8 @@
-"""The cases for a `SnapshotStorage`."""
+"""The cases for a `SnapshotStorage`.
+
+The numbers in the cases read as `log_id(term, index)` and, for a membership, `stored(term, index, *voters)`.
+`receive` returns how many bytes the store has of the snapshot, and whether the snapshot is complete.
+"""
 
 from __future__ import annotations
 
