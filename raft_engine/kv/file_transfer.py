@@ -60,9 +60,10 @@ _WORTH_WAITING_SHARE: Final = 0.5
 """The share of the state that the sender's check must have read for the transfer to wait for that check."""
 _WAIT_S: Final = 0.05
 _PAGE_SIZE_AT: Final = slice(16, 18)
+"""Where the header of a database file has the size of its pages."""
 _PAGE_BYTES_MIN: Final = 512
 _LOCK_PAGE_AT: Final = 1024**3
-"""SQLite never writes the page at this offset."""
+"""The offset of the *lock page*. SQLite never writes that page, so it has no checksum."""
 _COUNT_INTACT: Final = """
     WITH RECURSIVE pages(at) AS (
         SELECT 0 WHERE :whole_bytes > 0
@@ -87,8 +88,10 @@ logger = logging.getLogger("raft_engine.kv")
 
 @dataclass(eq=False, repr=False)
 class HeldDatabase:
-    """A `HeldState` with the database file as it was when `view` was taken. Several threads may use
-    the object.
+    """The database file as it was when `view` was taken, for one transfer. It implements the protocol `HeldState`.
+
+    The transfer calls `size`, then `read` for each part, and then `close`. Meanwhile, the store's writing thread
+    may call `switch_to_copy`. Several threads may use the object.
 
     The sender's check is a part of computing a digest. One pass over `for_digest` verifies the rows and
     hashes them. If that view's `checks_structure` is still set at the end of the pass, the structure is verified
@@ -112,6 +115,7 @@ class HeldDatabase:
 
     def __post_init__(self) -> None:
         self._digest: Digest | None = None
+        """The handle of the pass over `for_digest`, or None until that pass has begun."""
         self._is_check_awaited = False
         """Whether the end of the file is held back until the sender's check is over. Once set, it stays set."""
         self._lock = threading.RLock()
@@ -165,14 +169,43 @@ class HeldDatabase:
     def _count_to_send(self, offset: int, count: int) -> int:
         """Return how many of the `count` bytes at `offset` to send. This may wait a moment for the sender's check.
 
-        While the transfer waits for that check, the last part of the file is sent one byte at a time. This holds the
-        end back, but lets the receiver see progress. The last byte is always sent, which bounds the wait.
+        Only the last part of the file is ever held back. When the transfer reaches it, there are three cases:
+
+        - The check is over. The part is sent.
+        - The check has not begun, or is not worth waiting for. The part is sent, and the receiver checks the file.
+        - The check is awaited. Until it is over, each call waits `_WAIT_S` and sends one byte, so that the
+          receiver sees progress. The last byte is sent in any case, which bounds the wait.
         """
-        reaches_end = offset + count >= self._size
-        if not reaches_end or self._await_check_or_give_up():
+        is_last_part = offset + count >= self._size
+        if not is_last_part:
             return count
+        digest = self._digest
+        if digest is not None and digest.is_over:
+            return count
+
+        if self._is_check_worth_waiting_for():
+            self._is_check_awaited = True
+        if digest is None or not self._is_check_awaited:
+            self.for_digest.checks_structure = False  # the sender completes only the digest
+            return count
+
+        is_check_over = digest.value in wait([digest.value], _WAIT_S).done
         is_last_byte = offset + 1 >= self._size
-        return count if is_last_byte else 1
+        return count if is_check_over or is_last_byte else 1
+
+    def _is_check_worth_waiting_for(self) -> bool:
+        """Return whether the sender's check will end sooner than a check by the receiver would.
+
+        The receiver would start from the beginning. So waiting pays if the sender has at most half of the work
+        left, and does it at more than half speed.
+        """
+        view = self.for_digest
+        if not view.checks_structure:  # the check is left to the receiver already
+            return False
+        if view.share_read < _WORTH_WAITING_SHARE:
+            return False
+        pause_s_per_working_s = DEMAND.factor  # the check pauses between its steps while clients are served
+        return pause_s_per_working_s < 1
 
     def _digest_begins_at(self) -> int:
         """Return after how many sent bytes the digest begins. The sender does not check a small file during the
@@ -192,31 +225,6 @@ class HeldDatabase:
             raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
         return data
 
-    def _await_check_or_give_up(self) -> bool:
-        """Wait a moment for the sender's check, or give it up. Return whether there is nothing more to wait for."""
-        digest = self._digest
-        if digest is not None and digest.is_over:
-            return True
-        if self._is_check_worth_waiting_for():
-            self._is_check_awaited = True
-        if digest is not None and self._is_check_awaited:
-            return digest.value in wait([digest.value], _WAIT_S).done
-        self._leave_check_to_receiver()
-        return True
-
-    def _leave_check_to_receiver(self) -> None:
-        """Let the sender complete only the digest. The file then does not count as checked."""
-        self.for_digest.checks_structure = False
-
-    def _is_check_worth_waiting_for(self) -> bool:
-        """Return whether the sender's check will end sooner than a check by the receiver would.
-
-        While clients are served, the check pauses after each step for `DEMAND.factor` times the step's duration. The
-        receiver would start from the beginning, so waiting pays if the check is half done and works more than it pauses.
-        """
-        view = self.for_digest
-        return view.checks_structure and view.share_read >= _WORTH_WAITING_SHARE and DEMAND.factor < 1
-
     def close_rejected(self) -> None:
         """Close the file, which the receiver has found damaged, and let the store look for that damage."""
         self.close()
@@ -234,7 +242,7 @@ class HeldDatabase:
     def close(self) -> None:
         with self._lock:
             self.view.close()
-            if self._digest is None:
+            if self._digest is None:  # a pass that has begun goes on, and closes its view itself
                 self.for_digest.close()
             copy = self._copy
             self._copy = None
@@ -257,6 +265,7 @@ class HeldDatabase:
             self.close()
 
     def _copy_bytes(self, _path: Path, descriptor: int) -> None:
+        """Copy the file byte for byte, so that the copy matches the parts that are sent already."""
         for offset in paced(range(0, self._size, WRITE_BEHIND_BYTES)):
             if not self.view.is_open:
                 return
@@ -288,7 +297,7 @@ class HeldDatabase:
                         self._copy = descriptor
                         is_copy_in_use = True  # `close` owns the descriptor from here on
                         self.view.close()
-                        self.begin_digest()
+                        self.begin_digest()  # `for_digest` prevents checkpoints too, until its pass ends
             finally:
                 if not is_copy_in_use:
                     files.close(descriptor)
@@ -333,7 +342,7 @@ class ArrivingPages:
             "data": data,
             "page_bytes": self._page_bytes,
             "whole_bytes": whole_bytes,
-            "lock_page_at": _LOCK_PAGE_AT - self._verified_bytes,
+            "lock_page_at": _LOCK_PAGE_AT - self._verified_bytes,  # counted from the beginning of `data`
         }
         with closing(apsw.Connection(":memory:")) as connection:
             intact_pages = connection.execute(_COUNT_INTACT, parameters).get
