@@ -142,6 +142,7 @@ class _Attempt:
         self.copied: Future[None] = Future()
         self._files = files
         self._waiting: deque[Mapping[bytes, Item | None]] = deque()
+        """The layers that `source` has committed, and that `_catch_up` has not repeated yet. Oldest first."""
         self._next_key: bytes | None = b""
         """The keys before this key have been copied. None means that all keys have been copied."""
         self._is_following = False
@@ -149,6 +150,7 @@ class _Attempt:
         self._is_closed = False
         with ExitStack() as opened:
             self._view = opened.enter_context(closing(source.pinned()))
+            """Serves only the check of the structure. Each block is copied from the newest state instead."""
             self._descriptor = files.open(self.path, create=True)
             opened.callback(files.close, self._descriptor)
             self._builder = opened.enter_context(closing(Builder(self.path)))
@@ -199,7 +201,7 @@ class _Attempt:
     def close(self) -> None:
         """End the thread and close the new file, which the caller renames or removes."""
         self._is_closed = True
-        self._view.close()
+        self._view.close()  # interrupts the check of the structure
         self._thread.join()
         self._opened.close()
 
@@ -246,6 +248,9 @@ class _Attempt:
     def _catch_up(self) -> None:
         """Repeat the waiting changes to the keys that are already copied. The other keys will
         include their changes when they are read.
+
+        A block may be newer than a waiting change, so a key can get an older value for a moment. Its newer
+        change is passed on too, and the changes are repeated in order, so the last one wins.
         """
         next_key = self._next_key
         while self._waiting:

@@ -15,6 +15,9 @@ A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into th
 `Pinned`) is a long read transaction, such as that of a backup. While a view is open, the frames of later
 commits cannot be moved. They are then *held*, and `write_ahead_log.py` verifies them.
 
+A *remembered* result is that of a command with an idempotency key. These results are numbered, and the *window*
+is the range of the numbers that are still kept.
+
 Source: sqlite.org/wal.html, pragma.html#pragma_synchronous; docs/internals/design.md.
 """
 
@@ -114,6 +117,7 @@ _COUNT_MATCHES: Final = (
     f"SELECT count(*) FROM (VALUES {', '.join(['(?, ?)'] * _COMPARED_PER_STATEMENT)}) "  # noqa: S608 (placeholders only)
     "CROSS JOIN items ON key = column1 AND revision = column2"
 )
+"""Counts how many of the given pairs of key (`column1`) and revision (`column2`) are stored."""
 _SELECT_REMEMBERED: Final = "SELECT number, key, fingerprint, result, crc FROM remembered"
 
 
@@ -139,6 +143,9 @@ class Database:
     """An open database, with a connection for the writing thread, and readers that any thread may use.
 
     Attributes:
+        meta: The applied log id and the counts, as of the last commit.
+        wal: The write-ahead log. `wal.held.size` is 0 unless frames are held.
+        vfs: The file layer (VFS) through which a `Reader` reads while frames are held.
         list_reader: The reader for listings of keys, which must not delay the reads of single keys.
         looked_up: The cache of `listing.counts_after`. The lock of `list_reader` protects it.
         free_pages: By how many pages the file can shrink.
@@ -159,7 +166,8 @@ class Database:
         self.path = path
         self._cluster_id = cluster_id
         self._files = files or Files()
-        self._reading_file = threading.Lock()
+        self._descriptor_lock = threading.Lock()
+        """Keeps `_descriptor` open while another thread uses it. `close` sets the descriptor to -1."""
         self.looked_up = LookedUp(applied=None, keys=set(), sizes=[])
         with _translating("opening the state machine", path), ExitStack() as on_failure:
             # SQLite gives its other files the mode of this file. Closing any descriptor of the file
@@ -172,6 +180,8 @@ class Database:
             require_cluster(self.meta, cluster_id(), path)
             require_own_log(writer, self._files, self._descriptor, path)
             _configure_wal(writer)
+
+            # On opening, SQLite keeps the write-ahead log only up to its first invalid frame.
             kept_frames = _count_frames(writer)
             self._tag = tag_for_commits(writer, self._files, has_frames=kept_frames > 0)
             """The random number that ties the write-ahead log to this file (`wal_owner.py`)."""
@@ -179,10 +189,10 @@ class Database:
             self._checkpointed_bytes = 0
             """The size of the file after the last checkpoint, rounded up to whole pages."""
             self.wal = on_failure.enter_context(closing(WriteAheadLog(path, self._page_bytes, self._files)))
-            # On opening, SQLite keeps the write-ahead log only up to its first invalid frame. A commit
-            # that follows the kept frames is lost.
-            if self.wal.has_commit_after(kept_frames):
+            has_dropped_commits = self.wal.has_commit_after(kept_frames)
+            if has_dropped_commits:
                 self._check_recovered()
+
             self.free_pages = _free_pages(writer)
             self.vfs = VerifyingVfs(self._descriptor, self.wal, has_checksums=self.meta.format != UNCHECKED_FORMAT)
             on_failure.callback(self.vfs.unregister)
@@ -200,7 +210,8 @@ class Database:
         with closing(self.pinned()) as pinned:
             pinned.check_structure()
             for _verified in chain(pinned.blocks(), pinned.remembered()):
-                pass
+                pass  # reading a row verifies it
+        # A revision is the index of an entry. So a row beyond the applied entry comes from a dropped commit.
         if self._writer.execute("SELECT 1 FROM items WHERE revision > ? LIMIT 1", (self.meta.applied.index,)).get:
             message = "the write-ahead log has lost commits that were only partly copied to the database file"
             raise damaged_database(message, self.path)
@@ -220,7 +231,7 @@ class Database:
         self._writer.close()
         self.vfs.unregister()
         self.wal.close()
-        with self._reading_file:
+        with self._descriptor_lock:
             descriptor = self._descriptor
             self._descriptor = -1
         self._files.close(descriptor)
@@ -257,7 +268,9 @@ class Database:
             writer.execute("BEGIN IMMEDIATE")
             meta = self._write_rows(changes, remembered, applied, window)
             write_tags(writer, self._tag, self._files, self._descriptor)
-            self.wal.verify(self.wal.held)  # the statements have read held frames without a check
+            # SQLite verifies neither held frames nor a page that is cut short. The statements above may have read
+            # either, so both are checked before their result is committed.
+            self.wal.verify(self.wal.held)
             self.check_last_page()
             writer.execute("COMMIT")
             self.free_pages = _free_pages(writer)
@@ -330,7 +343,11 @@ class Database:
         return False
 
     def _checkpoint(self, mode: str) -> bool:
-        """Run a checkpoint that waits for no view, and return whether it has moved every frame."""
+        """Run a checkpoint that waits for no view, and return whether it has moved every frame.
+
+        Args:
+            mode: "PASSIVE" only moves the frames. "TRUNCATE" also cuts the write-ahead log to zero bytes.
+        """
         if self.meta.format != UNCHECKED_FORMAT:
             require_checksums(self._writer, self.path)
         with self._reader.lock:
@@ -339,7 +356,7 @@ class Database:
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
         self._checkpointed_bytes = math.ceil(self.file_size() / self._page_bytes) * self._page_bytes
-        is_complete = bool(frames >= 0 and moved == frames)
+        is_complete = bool(frames >= 0 and moved == frames)  # both are -1 if the checkpoint could not run
         if is_complete:
             self.wal.release()
         elif frames > 0:
@@ -378,6 +395,9 @@ class Database:
         SQLite fills the rest of such a page with zeros, and the checksum VFS does not verify a short
         read. In the index, those zeros would hide keys.
 
+        A file that a checkpoint is extending may also end within a page for a moment. So the file counts as
+        cut only if it is also smaller than after the last checkpoint.
+
         Raises:
             Damaged: The file was cut.
             OSError: The file's size cannot be read.
@@ -401,7 +421,7 @@ class Database:
         try:
             with reader.lock:
                 row = reader.connection().execute(_SELECT_ITEM, (key,)).get
-                if row is None:
+                if row is None:  # no row's CRC can prove an absence, so look for damage that hides a key
                     self.check_last_page()
                     if len(key) >= _LONG_KEY_BYTES:
                         self._check_neighbours(key)
@@ -418,7 +438,7 @@ class Database:
         Args:
             wanted: A flat list: the first key, its revision, the second key, its revision, and so on.
         """
-        step = 2 * _COMPARED_PER_STATEMENT
+        step = 2 * _COMPARED_PER_STATEMENT  # each key takes two fields
         with suppress(*ERRORS, OSError, RaftError), self._reader.lock:
             connection = self._reader.connection()
             for start in range(0, len(wanted), step):
@@ -448,7 +468,7 @@ class Database:
         Raises:
             OSError: A system call failed.
         """
-        with self._reading_file:
+        with self._descriptor_lock:
             return self._files.size(self._descriptor) if self._descriptor >= 0 else 0
 
     def used_bytes(self) -> int:
@@ -463,7 +483,7 @@ class Database:
             OSError: The read failed.
             StorageError: The database is closed.
         """
-        with self._reading_file:
+        with self._descriptor_lock:
             if self._descriptor < 0:
                 raise StorageError("the database is closed", path=str(self.path))
             return self._files.pread(self._descriptor, count, offset)
@@ -502,6 +522,7 @@ class Reader:
     def __init__(self, database: Database, cache_kib: int = 1024) -> None:
         self.lock = threading.Lock()
         self._database = database
+        # `SPARES` lends its reserved file descriptors, in case the process has none left.
         with SPARES.lent(), ExitStack() as on_failure:
             self._plain = on_failure.enter_context(closing(connect(database.path, cache_kib)))
             self._verifying = on_failure.enter_context(closing(connect(database.path, cache_kib, database.vfs.name)))
@@ -563,8 +584,10 @@ class Pinned:
     def __init__(self, path: Path, uri: str | None = None, *, wal: WriteAheadLog | None = None, verify: bool = True) -> None:
         self._path = path
         self._verify_frames: Callable[[], None] = (lambda: None) if wal is None else partial(wal.verify, wal.held)
+        """Verifies the frames that were held when the view began. The view reads no later frames."""
         self._lock = threading.RLock()
         self._why_closed = ""
+        """The reason given to `close`, or "". It is set without the lock, so that a long read sees it and stops."""
         self.read_count = 0
         """The number of keys that `blocks` has yielded."""
         with SPARES.lent(), _translating("opening a view of the state machine", path):
@@ -602,10 +625,12 @@ class Pinned:
     def check_structure(self) -> None:
         """Verify every table and index, and the list of free pages, at the pace that clients allow.
 
-        A scan of the rows does not read every page, but a later write relies on all pages. Only
+        A scan of the rows (`blocks`) does not read every page, but a later write relies on all pages. Only
         the content of a free page is left out, because SQLite overwrites it without reading it.
-        Comparing the keys of the index with their rows is left to that scan, because the comparison
-        would take three times as long here.
+
+        `integrity_check` also compares each index with its table, and takes three times as long as `quick_check`.
+        A scan makes the same comparison for `items`. So a file with page checksums gets the slow check only for
+        the table `remembered`. The argument 1 ends a check at its first finding.
         """
         has_checksums = self.meta.format != UNCHECKED_FORMAT
         checks = ["quick_check(1)", "integrity_check(remembered)"] if has_checksums else ["integrity_check(1)"]
@@ -625,14 +650,14 @@ class Pinned:
                 self._raise_finding(finding)
 
     def _raise_finding(self, finding: str) -> NoReturn:
-        """Raise the error for a finding of SQLite's check."""
-        # The check also reports a page that it could not read as a finding. The text may then contain
-        # SQLite's error code. If it does not, only the thread's `errno` shows that the disk has failed,
-        # and `is_failed_read` looks at that for any `CorruptError`.
-        code = re.search(r"error code=(\d+)", finding)
-        if code or is_failed_read(apsw.CorruptError()):
-            error = apsw.exception_for(int(code[1]) if code else apsw.SQLITE_IOERR_READ)
-            raise_translated(error, "checking the state machine", self._path)
+        """Raise the error for a finding of SQLite's check, which reports even an unreadable page only as text."""
+        doing = "checking the state machine"
+        if code := re.search(r"error code=(\d+)", finding):
+            raise_translated(apsw.exception_for(int(code[1])), doing, self._path)
+        # Without a code, only the thread's `errno` shows a failed read. Given any `CorruptError`,
+        # `is_failed_read` tests that `errno`.
+        if is_failed_read(apsw.CorruptError()):
+            raise_translated(apsw.exception_for(apsw.SQLITE_IOERR_READ), doing, self._path)
         message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
         raise damaged_database(message, self._path)
 
@@ -649,19 +674,19 @@ class Pinned:
             raise damaged_database(f"the database has {count} of {self.meta.key_count} keys", self._path)
 
     def remembered(self) -> Iterator[Remembered]:
-        """Yield the stored results in order."""
-        expected = self.meta.window_from
+        """Yield the stored results in order, and check that their numbers fill the window without a gap."""
+        next_number = self.meta.window_from
         with self._reading("reading the state machine"):
             cursor: Iterator[Any] = self.connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
         batches = iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), [])  # ends at the first empty batch
         for row in chain.from_iterable(self._steps(batches)):
             numbered = checked_remembered(row, self._path)
-            if numbered.number != expected:
+            if numbered.number != next_number:
                 break
-            expected += 1
+            next_number += 1
             yield numbered.known
-        if expected != self.meta.window_to:
-            raise damaged_database(f"idempotency key {expected} is missing", self._path)
+        if next_number != self.meta.window_to:
+            raise damaged_database(f"idempotency key {next_number} is missing", self._path)
 
     def close(self, why: str = "it is closed") -> None:
         """End the transaction when the reader has finished its current step. The reader's next step

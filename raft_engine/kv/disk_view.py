@@ -32,7 +32,11 @@ class DiskView:
         self.checks_structure = checks_structure
         self.last_applied = last_applied
         self._pinned: Future[Pinned] = Future()
+        """The read transaction. The future is pending until `open` or `fail`, and is cancelled if the view is
+        closed before that.
+        """
         self._finalizer = weakref.finalize(self, _release, self._pinned)
+        """Releases the view once: in `close`, or when the view is garbage-collected."""
         self._finalizer.atexit = False
 
     @property
@@ -56,6 +60,7 @@ class DiskView:
 
     @property
     def is_open(self) -> bool:
+        """Whether the view has not been closed. It may still be waiting for `open`."""
         return self._finalizer.alive
 
     def blocks(self) -> Iterator[Block]:

@@ -5,6 +5,9 @@ row counts as intact if its own checksum matches. The table and its index are ea
 ends. Where the table cannot be walked, the index leads to the rows behind the damage, and gives the
 names of the keys that are lost.
 
+Suppose that rows 40 and 70 of 100 cannot be read. The walks from both ends copy rows 1 to 39 and 71 to 100.
+The index then leads to some row between the two, and the walks from there copy rows 41 to 69.
+
 A flipped bit in the header of a page can cost several keys. The missing keys are called *gaps*. A backup
 lists at most 512 KiB of their names (`backup_format.LEFT_OUT_BYTES_MAX`), and a key whose name is damaged
 is only counted. The log entries that follow the database's state are applied afterwards, so a later write

@@ -8,6 +8,9 @@ tag that the file itself has at that moment (`application_id`). The file can onl
 these two, however much of the log has been moved into it. The tag is drawn anew whenever the file is
 opened with an empty log, because a rejoin gives a node an exact copy of the leader's file.
 
+For example, a file with the tag A is opened and draws the tag B. The next commit records B and A. The file
+has A until a checkpoint moves page 1 into it, and B afterwards. Any other tag means another file.
+
 Releases before 0.4.0 leave both numbers at zero.
 
 Source: sqlite.org/fileformat2.html, section 1.3; docs/internals/design.md.
@@ -43,6 +46,7 @@ def require_own_log(connection: apsw.Connection, files: Files, descriptor: int, 
     Raises:
         Damaged: The commits were made on another file.
     """
+    # `_tag_of_file` reads the file alone, whereas the pragmas see page 1 as the log's last commit has left it.
     if _tag_of_file(files, descriptor) not in {connection.pragma("user_version"), connection.pragma("application_id")}:
         raise damaged_database("the write-ahead log belongs to another database file", f"{path}-wal")
 

@@ -58,11 +58,16 @@ class WriteAheadLog:
         self._files = files
         self._frame_bytes = _FRAME_HEADER_BYTES + page_bytes
         self._page_crcs = array("L")
+        """The CRC of the page in each held frame, by the frame's number."""
         self._lock = threading.Lock()
         self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on the log file
 
     def hold(self, frames: int) -> None:
-        """Record the CRCs of the first `frames` frames, as far as they are not known yet."""
+        """Record the CRCs of the first `frames` frames, as far as they are not known yet.
+
+        The held part always begins with the log's header. So its size is also the offset of the first new frame,
+        and its CRC is continued over the new frames.
+        """
         size, crc = self.held
         if not size:
             self.held_since = time.monotonic()
@@ -112,8 +117,8 @@ class WriteAheadLog:
         are checked.
         """
         crcs = self._page_crcs
-        frame, within = divmod(offset - HEADER_BYTES, self._frame_bytes)
-        is_page = within == _FRAME_HEADER_BYTES and within + len(page) == self._frame_bytes
+        frame, offset_in_frame = divmod(offset - HEADER_BYTES, self._frame_bytes)
+        is_page = offset_in_frame == _FRAME_HEADER_BYTES and offset_in_frame + len(page) == self._frame_bytes
         if not (is_page and 0 <= frame < len(crcs)):
             return True
         return crc32(page) == crcs[frame]
