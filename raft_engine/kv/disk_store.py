@@ -26,6 +26,9 @@ For a transfer, the database file is *held*: it is checkpointed, and a view keep
 verified, hashed and sent. A *reserved* file is held ahead of time, at a mark, so that a later transfer finds
 it verified already (`reserved_file.py`).
 
+A read of one key normally runs on the event loop too, because its pages are in the kernel's cache. Once a read
+has had to wait for the disk, `is_slow` tells callers to use a thread, until `QUICK_READS` reads in a row were fast.
+
 `_gate` is the store's lock, which the writing thread shares. `state_files.py` describes the directory.
 """
 
@@ -164,6 +167,7 @@ class DiskStore(KeyValueStore, SendsFile):
         self._quick_reads = 0
         """The number of reads from the database since one of them last had to wait for the disk."""
         self._per_thread = threading.local()
+        """Keeps `blocks_read` for each thread, as of that thread's last call of `_has_waited_for_disk`."""
         self._previous_batch_write_s = 0.0
         """How long the writing thread will need for the last applied batch."""
         self.changes_max = changes_that_fit(self._state_files.free_bytes())
@@ -209,6 +213,9 @@ class DiskStore(KeyValueStore, SendsFile):
 
         The engine calls this method on the event loop, or in a thread if `may_take_long` is true. The two
         conditions of that method are tested again here, one by one and without the cost of a further call.
+
+        If the writing thread has fallen behind, the batch first waits as long as that thread needs to write the
+        previous batch. Entries are then applied about as fast as they are written.
         """
         writer = self._writer
         is_disk_slow = self.is_slow
@@ -244,7 +251,7 @@ class DiskStore(KeyValueStore, SendsFile):
         return result
 
     def _fail_batch(self, error: BaseException) -> None:
-        """Let the writing thread fail when it reaches the newest layer."""
+        """Let the writing thread fail when it reaches the newest layer, which may hold a half-applied entry."""
         failure = error if isinstance(error, RaftError) else Panicked(f"applying entries: {error!r}")
         self._writer.now.layers[0].failure = failure
         self._freeze_and_wake(self.last_applied)
@@ -270,14 +277,18 @@ class DiskStore(KeyValueStore, SendsFile):
         self._replace_by(building)
 
     def _replace_by(self, path: Path) -> None:
-        """Continue with a complete and durable database, even if damage has stopped the writing thread."""
+        """Continue with a complete and durable database, even if damage has stopped the writing thread.
+
+        The waiting layers are first written to the old database, because views may be waiting for them. Damage
+        in the old database is ignored, because the new one repairs it. Any other failure is raised.
+        """
         with self._state_files.replacing:
-            with suppress(Damaged):  # new data repairs damage, but any other failure is raised
+            with suppress(Damaged):
                 self._writer.check_sound()
             replacement = self._state_files.put_in_place(path)
             with self._gate:
                 with suppress(Damaged):
-                    self._writer.flush()  # also pins the waiting views
+                    self._writer.flush()
                 replaced = self._writer.now.database
                 has_failed = self._writer.failure is not None
                 self._writer.continue_from(replacement)
@@ -401,6 +412,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         if self._writer.failure is None:
             return self.digest_view()
+        # No thread is left to pin the view. Nothing is committed any more either, so it can be pinned here.
         self._writer.now.database.check_in_place()
         view = DiskView(self._writer.durable, self.known_damage, checks_structure=True)
         view.open(self._writer.now.database)
@@ -445,6 +457,7 @@ class DiskStore(KeyValueStore, SendsFile):
     # --- reading ----------------------------------------------------------------------------------
 
     def get(self, key: bytes) -> Item | None:
+        # In a layer and in the cache, None means that the key does not exist. `NOT_CACHED` means: look further.
         while True:  # repeated only if a restore replaces the database during the read
             contents = self._writer.now
             for layer in contents.layers:
@@ -458,7 +471,7 @@ class DiskStore(KeyValueStore, SendsFile):
             try:
                 stored = contents.database.get(key)
             except Closed:
-                self._check_replaced(contents.database)
+                self._raise_unless_replaced(contents.database)
             except RaftError as error:
                 self.known_damage.record_error(error)
                 raise
@@ -515,14 +528,15 @@ class DiskStore(KeyValueStore, SendsFile):
     def _read_span(self, prefix: bytes, after: bytes, read: Callable[[Span], T]) -> T:
         """Call `read` with the stored keys that begin with `prefix` and follow `after`, and their waiting changes.
 
-        The changes are collected before the database is read. If the writing thread commits later entries
-        in between, the older changes could hide the newer values in the database. The read then starts
-        over, as it does if a restore replaces the database.
+        The changes are collected first and override the database, so they must not be older than it. Suppose
+        that they have k=1 from entry 10, and the writing thread then commits k=2 from entry 11. The read would
+        show k=1 beside the other keys of entry 11. So the read starts over if the database is ahead of the
+        changes, as it does if a restore replaces the database.
         """
-        start = max(prefix, after + b"\0")
+        start = max(prefix, after + b"\0")  # appending a zero byte gives the smallest key that follows `after`
         while True:
             self._writer.check_open()
-            applied = self.last_applied  # read before the layers, so that they contain at least the entries up to here
+            changes_upto = self.last_applied  # read before the layers, so that they reach at least this entry
             contents = self._writer.now
             changes = _waiting_changes(contents, start, prefix)
             try:
@@ -530,10 +544,10 @@ class DiskStore(KeyValueStore, SendsFile):
                     self.known_damage.recording(),
                     open_span(contents.database, start, prefix, changes) as (stored_upto, span),
                 ):
-                    if stored_upto <= applied:
+                    if stored_upto <= changes_upto:
                         return read(span)
             except Closed:
-                self._check_replaced(contents.database)
+                self._raise_unless_replaced(contents.database)
 
     @property
     def key_count(self) -> int:
@@ -551,7 +565,7 @@ class DiskStore(KeyValueStore, SendsFile):
         problems. The count starts over in the same cases as `_read_span`.
         """
         while True:
-            applied = self.last_applied  # read before the layers, as in `_read_span`
+            changes_upto = self.last_applied  # read before the layers, as in `_read_span`
             contents = self._writer.now
             change_count = sum(len(layer.items) for layer in contents.layers)
             if change_count == 0 or change_count > COUNTED_ITEMS_MAX or self._writer.is_closed:
@@ -560,12 +574,12 @@ class DiskStore(KeyValueStore, SendsFile):
             try:
                 stored_upto, key_count, data_bytes = counts_after(contents.database, changes)
             except Closed:
-                self._check_replaced(contents.database)
+                self._raise_unless_replaced(contents.database)
                 continue
             except RaftError as error:
                 self.known_damage.record_error(error)
                 return _stored_counts(contents.database)
-            if stored_upto <= applied:
+            if stored_upto <= changes_upto:
                 return _Counts(key_count, data_bytes)
 
     @property
@@ -576,7 +590,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def view_count(self) -> int:
         return self._views.count()
 
-    def _check_replaced(self, database: Database) -> None:
+    def _raise_unless_replaced(self, database: Database) -> None:
         """Check that a restored database has replaced this closed database.
 
         Raises:
@@ -599,7 +613,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         contents = self._writer.now
         conditions = _split_conditions(operations, contents)
-        queried_count = len(conditions.for_query) // 2
+        queried_count = len(conditions.for_query) // 2  # a key and a revision for each
         has_page_checksums = self.verifies_absence  # the query reads no values, so it relies on these checksums
         if not has_page_checksums or queried_count < _QUERIED_CONDITIONS_MIN:
             return operations
@@ -647,7 +661,7 @@ class DiskStore(KeyValueStore, SendsFile):
         except OSError as error:
             raise storage_failed(error, "saving the intact keys", copy) from error
         finally:
-            self._state_files.remove(copy)  # the view keeps its file
+            self._state_files.remove(copy)  # the view has the file open, and so can still read it
 
     def spool_directory(self) -> Path | None:
         return self._directory if self._views.is_too_much_held_back(self._writer.now.database) else None

@@ -15,7 +15,11 @@ So such a store multiplies the 2 s and these sizes by a factor, its *scale* (`_s
 
 A commit passes through the write-ahead log, and so needs free space even if it only deletes keys. On
 a nearly full disk the layers are therefore smaller. The pages that a deletion frees are returned to
-the file system afterwards, in small commits.
+the file system afterwards, in small commits (a *vacuum*).
+
+After each commit, a *checkpoint* moves the write-ahead log into the database file. A long read transaction
+prevents that, and `database.wal.held` is then the part of the log that has to stay. The store's own long reads,
+for snapshots and digests, are called *views*.
 """
 
 from __future__ import annotations
@@ -181,7 +185,7 @@ class LayerWriter:
         self.is_idle = False
         self.write_s_per_byte = 0.0
         self.held_by_others_s = 0.0
-        self.continue_from(database)
+        self.continue_from(database)  # sets `now`, `durable`, `failure`, `_frozen_bytes` and `_scale`
         self._thread = self._start_thread()
 
     # --- calls that need no lock ------------------------------------------------------------------
@@ -258,11 +262,11 @@ class LayerWriter:
             on_failure(failure)
 
     def wait_for_room(self, delay_s: float) -> None:
-        """Return when more entries may be applied.
+        """Return when more entries may be applied, which depends on the size of the waiting layers.
 
-        Args:
-            delay_s: How long to wait for a thread that has fallen behind. Beyond `WAITING_BYTES_MAX`, the
-                wait has no time limit.
+        - Up to `SLOWING_BYTES`: at once.
+        - Up to `WAITING_BYTES_MAX`: after `delay_s`, or earlier if the thread catches up.
+        - Beyond that: only after the thread has written enough, however long that takes.
 
         Raises:
             StorageFailed, Damaged: Writing has failed.
@@ -337,7 +341,7 @@ class LayerWriter:
         with self._gate:
             while not self._has_frozen_layer():
                 if self._is_written():
-                    self._changed.notify_all()
+                    self._changed.notify_all()  # `flush` waits for this state
                     if self.is_closed:
                         return None
                     self._wait_idle()
@@ -370,6 +374,8 @@ class LayerWriter:
         """Let the newest layer collect changes for one period of `write_after_s`, unless it is due earlier.
 
         A large store collects for up to `_scale` periods, as long as each period fills half a layer.
+        With a scale of 3, for example, the layer ends after 2 s if it has at most 3 MiB, after 4 s if it has at
+        most 6 MiB, and otherwise after 6 s.
         """
         begun = time.monotonic()
         layer = self.now.layers[0]
@@ -402,32 +408,35 @@ class LayerWriter:
             raise layer.failure
         begun = time.monotonic()
         free_pages_before = database.free_pages
-        if self._state_files.is_parent_in_place():  # the loss of a whole data directory has its own error and advice
-            database.check_in_place()
-            self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+        self._check_files_and_measure_space(database)
         vacuum_pages = self._pages_to_vacuum()
         self._write_and_checkpoint(database, layer, applied, vacuum_pages)
+
         self._views.limit(database, is_disk_nearly_full=self._is_disk_nearly_full())
         _serve_waiters(layer, database)
         self._advance_conversion(layer, database)
         self._record_speed(layer, begun)
-        # A vacuum is useless in two cases. During a deletion, the pages that it moves may be the next to
-        # be freed. And an open view keeps its commits in the write-ahead log, so that the file cannot shrink.
-        is_deleting = database.free_pages > free_pages_before
-        has_new_views = bool(layer.views)
-        if vacuum_pages and not is_deleting and not has_new_views:
+        if vacuum_pages and _is_vacuum_useful(layer, freed_pages=database.free_pages - free_pages_before):
             self._vacuum(database, applied, layer.window, vacuum_pages)
         self._drop_written(layer, applied, database)
 
+    def _check_files_and_measure_space(self, database: Database) -> None:
+        """Check that the database's files still exist, and set the store's `changes_max` from the free space."""
+        if not self._state_files.is_parent_in_place():
+            return  # the whole data directory is gone, which the node reports with its own error and advice
+        database.check_in_place()
+        self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+
     def _is_disk_nearly_full(self) -> bool:
-        """Return whether less than the reserve was free when `changes_max` was computed from the free space."""
-        estimated_free_bytes = self._store.changes_max * SPACE_PER_CHANGE_BYTES
+        """Return whether less than the reserve was free before this commit."""
+        estimated_free_bytes = self._store.changes_max * SPACE_PER_CHANGE_BYTES  # the inverse of `changes_that_fit`
         return estimated_free_bytes < BULK_RESERVE_BYTES
 
     def _pages_to_vacuum(self) -> int:
         """Return how many pages one commit may move in order to shrink the file.
 
-        Moving a page needs as much space as changing a key. If only `CHANGES_MIN` changes fit, no page is moved.
+        Moving a page needs as much space as changing a key. `changes_max` is at least `CHANGES_MIN` even on a
+        full disk, so only the part above that minimum is spent on moving pages.
         """
         return min(VACUUM_PAGES, self._store.changes_max - CHANGES_MIN)
 
@@ -460,9 +469,13 @@ class LayerWriter:
         self._time_outside_reader(database, begun, had_own_views=has_views)
 
     def _time_outside_reader(self, database: Database, begun: float, *, had_own_views: bool) -> None:
-        """Update `held_by_others_s` after the write that started at `begun`."""
-        is_checkpoint_complete = database.wal.held.size == 0
-        if is_checkpoint_complete or had_own_views:
+        """Update `held_by_others_s` after the write that started at `begun`.
+
+        SQLite does not say which reader has prevented a checkpoint. So an outside reader is blamed only if the
+        store had no view of its own.
+        """
+        is_blocked_from_outside = database.wal.held.size > 0 and not had_own_views
+        if not is_blocked_from_outside:
             self._last_unblocked_at = time.monotonic()  # this is after `begun`, so the result is at most 0
         self.held_by_others_s = begun - self._last_unblocked_at
 
@@ -528,6 +541,13 @@ def _serve_waiters(layer: Layer, database: Database) -> None:
         result.set_result(job(database))
     for reference in layer.views:
         open_view(reference, database)
+
+
+def _is_vacuum_useful(written: Layer, *, freed_pages: int) -> bool:
+    """Return whether to shrink the file right after the commit of a layer, which has freed this many pages."""
+    if freed_pages > 0:
+        return False  # a deletion is under way, and may free the very pages that a vacuum would move
+    return not written.views  # a new view prevents checkpoints, so the file could not shrink
 
 
 def _scale_for(key_count: int) -> int:

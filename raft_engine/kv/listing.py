@@ -26,6 +26,7 @@ from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
 _BEYOND_KEYS: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+"""Sorts after every possible key."""
 _LONG_PAGE_ROWS: Final = 2 * BLOCK_ROWS_MAX
 """The smallest page that is read in blocks. For a shorter page, much of a block might be read in vain."""
 _ARRAY_32: Final = b"\xdd"
@@ -110,6 +111,14 @@ class Span(msgspec.Struct, frozen=True):
     def keys(self, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `rows`, but read only the keys, from the index. Keys in the index have no CRC.
         Deletions may shorten the page.
+
+        The first `limit` stored keys fix the range of the page, and the changes within that range are then
+        applied. With a limit of 2 and the stored keys a, c and e, the range ends at c:
+
+            change          page    continue after
+            c is deleted    a       c
+            b is added      a, b    b
+            d is added      a, c    c
         """
         stored = self._stored_keys(limit + 1)  # the extra key shows whether the database has more
         has_more_stored = len(stored) > limit
@@ -160,6 +169,9 @@ def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[tu
 def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[tuple[int, int]]) -> tuple[int, int]:
     """Return by how many keys and bytes `changes` enlarge the database, which may already contain some of them.
 
+    Every stored row of a changed key is subtracted, and every new row is added. So a change that is stored
+    already counts as zero.
+
     Args:
         stored_sizes: Pairs of a number of keys and their bytes, from `_stored_sizes` for the changed keys.
     """
@@ -196,8 +208,8 @@ def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tu
     with database.list_reader.transaction() as connection:
         meta = read_meta(connection, database.path)
         cached = _reusable_lookup(database.looked_up, meta.applied, changes)
-        new_keys = list(changes.keys() - cached.keys)
-        stored_sizes = cached.sizes + _stored_sizes(connection, new_keys)
+        not_looked_up = list(changes.keys() - cached.keys)
+        stored_sizes = cached.sizes + _stored_sizes(connection, not_looked_up)
         database.looked_up = LookedUp(meta.applied, set(changes), stored_sizes)
     added_keys, added_bytes = _growth(changes, stored_sizes)
     return meta.applied, meta.key_count + added_keys, meta.data_bytes + added_bytes
