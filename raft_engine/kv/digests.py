@@ -5,14 +5,17 @@ A blank entry with the data `digest` is called a mark. When a node applies that 
 nodes continue. A view uses memory for later changes, so the digest of a view is either computed soon
 or abandoned, and only the latest marks are kept.
 
-Requested digests are computed first, in the order of the requests. If no digest is requested, the
-digest of the newest mark is computed. A node that catches up over old marks would otherwise read
-all keys for each old mark, before it reached the mark that a caller waits for. An older mark waits
-for a request, possibly with its digest half computed. After a while the mark is dropped, and a
-later request is told that it was dropped.
+One thread computes one digest at a time. After each block of data it chooses again (`_most_urgent`):
 
-A node that is about to be wiped is rarely asked for its digest, so it can *postpone* the next mark. Even
-as the newest mark, that one is computed only after a request, or after `UNASKED_S` without one.
+1. Requested digests come first, in the order of the requests.
+2. Otherwise the newest mark is computed. A node that is about to be wiped is rarely asked for its digest, so
+   it can *postpone* its next mark, which then waits up to `UNASKED_S` for a request.
+3. An older mark is computed only on request. A node that catches up over old marks would otherwise read all
+   keys for each of them, before it reached the mark that a caller waits for. After `UNASKED_S` such a mark
+   is dropped, and a later request is told that it was dropped.
+
+A *turn* lasts until the thread's digest is finished, or is no longer its choice. An interrupted digest keeps
+its progress for its next turn.
 """
 
 from __future__ import annotations
@@ -48,6 +51,9 @@ oldest request is dropped, and its mark counts as not requested.
 class Digest:
     """The digest of the state after `log_id`. `value` is set when the computation is finished.
 
+    A turn has two parts. `work` computes without the lock, and only notes the outcome. `settle` then passes that
+    outcome on to `value`. The digest is *over* once `value` has a result or an error, or is cancelled.
+
     Hold the lock of `Digests` when you call any method except `work`.
     """
 
@@ -62,7 +68,9 @@ class Digest:
         self.value: Future[str] = Future()
         """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned."""
         self.parts: dict[str, str] = getattr(view, "parts", {})
-        """The digest of each attribute of a replicated class. It is complete once `value` is set."""
+        """The digest of each attribute of a replicated class, which the view has filled in once `value` is set.
+        A view of the key-value store has no parts.
+        """
         self.has_started = False
         """Whether the thread has begun the computation."""
         self.is_requested = False
@@ -72,6 +80,7 @@ class Digest:
         self.created_at = time.monotonic()
         """The time from which the wait for a request is counted."""
         self._steps: Generator[None, None, str] | None = digest_steps(view)
+        """The computation. Each step hashes one block, and the generator returns the digest at its end."""
         self._outcome: str | Exception | None = None
         """The result of `work`, which runs without the lock. `settle` passes it on to `value`."""
 
@@ -117,7 +126,7 @@ class Digest:
     def cancel(self) -> None:
         """Cancel the computation."""
         if not self.is_over and self.value.cancel():
-            self.value.set_running_or_notify_cancel()  # wakes the waiting callers
+            self.value.set_running_or_notify_cancel()  # `cancel` alone does not wake `concurrent.futures.wait`
 
     @property
     def is_over(self) -> bool:
@@ -131,6 +140,7 @@ class Digests:
         self._damage = damage
         self._unasked_s = unasked_s
         self._changed = Condition()
+        """The lock of this object. It also wakes the thread."""
         self._marks: dict[LogIndex, Digest] = {}
         """Oldest first."""
         self._requested: list[Digest] = []
@@ -209,7 +219,8 @@ class Digests:
 
         A finished digest is never reused, so that every request causes the data to be read. An unfinished
         one is shared if it is for the entry `last_applied`, or if its computation has not started. So any
-        number of callers cause at most two views.
+        number of callers cause at most two views: one that is being read, and one that waits. The waiting one
+        may show an earlier entry than `last_applied`, and the digest's `log_id` names that entry.
         """
         with self._changed:
             current = self._current
@@ -284,11 +295,15 @@ class Digests:
     # --- the thread -------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        while (digest := self._next()) is not None:
-            digest.work(self._go_on)
+        while (digest := self._next_turn()) is not None:
+            digest.work(go_on=self._is_still_most_urgent)
 
-    def _next(self) -> Digest | None:
-        """Wait for the digest to compute next. Return None if nothing is left to do and the thread must end."""
+    def _next_turn(self) -> Digest | None:
+        """End the current turn, and wait for the digest to compute next.
+
+        Without such a digest, the thread stays only for the deadlines of the marks that wait for a request. If
+        none is left, return None, which ends the thread. `_wake` starts another one when there is new work.
+        """
         with self._changed:
             self._end_turn()
             while (digest := self._most_urgent()) is None:
@@ -313,7 +328,7 @@ class Digests:
         digest.settle()
         self._working = None
 
-    def _go_on(self) -> bool:
+    def _is_still_most_urgent(self) -> bool:
         """Return whether the digest that is being computed is still the most urgent one."""
         with self._changed:
             return self._most_urgent() is self._working
