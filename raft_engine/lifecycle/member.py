@@ -9,9 +9,16 @@ leader that adds the member.
 A member is *blank* until it takes part in a bootstrap or gets a log from a leader. It is *fenced* if it is
 excluded permanently, because its directory is an outdated copy or its cluster was replaced.
 
-If the first start fails, its caller decides whether the process goes on (`start_or_stay`). After a later start has
-failed, the process is running already, so the member itself reports any damage (`_start`). A member with damage
-*waits for a rebuild*: it has the alarm `cannot_start`, and plans no retry.
+A *boot* is one start of the process on the directory, and may run several engines in turn. What follows
+a failed start of an engine depends on the error:
+
+    a failure of the disk that may pass   another start after a pause (`_plan_retry`)
+    damage that a rebuild repairs         no retry: the member has the alarm `cannot_start`, and *waits for a rebuild*
+    any other error                       no retry: the failure is *final*
+
+`start_or_stay` follows this table for the first start, and raises a final failure. `_replace_engine` follows it
+for the starts that no caller waits for, and reports a final failure through `on_failure`. `start_raft` raises
+every error to its caller, and plans no retry.
 
 Source: docs/internals/design.md; docs/rejoin.md.
 """
@@ -129,6 +136,7 @@ class Member:
         self.last_metrics: RaftMetrics | None = None
         """The last metrics of a stopped engine."""
         self._error: Exception | None = None
+        """The value of `error` while no engine runs."""
         self._retry: asyncio.Task[None] | None = None
         """The next start of a failed engine. An operator's stop or wipe calls it off."""
         self.pauses = Pauses()
@@ -141,7 +149,7 @@ class Member:
         """Held while the engine is started or stopped, and while its data is moved."""
         self._connected_peers: Callable[[], set[PeerId]] = set
         """Returns the peers that the engine is connected to: an empty set before the first start."""
-        self._stopped = StoppedStatus(
+        self._stopped_status = StoppedStatus(
             lambda: TcpTransport(
                 self.identity.cluster,
                 lambda: self.identity.cluster_id,
@@ -152,6 +160,7 @@ class Member:
                 status_only=True,
             )
         )
+        """Listens at the raft address while no engine runs, and reports this node's status to other members."""
         self._responder = BootstrapResponder(
             lambda: self.data_dir.identity, self.data_dir.save_identity, self._on_start_request
         )
@@ -273,7 +282,7 @@ class Member:
         try:
             await self.start_raft()
         except RaftError as error:
-            damage = self._wait_for_rebuild_if_damaged(error) if on_damage else None
+            damage = self._set_rebuild_alarm_if_damaged(error) if on_damage else None
             can_be_put_right = self._waits_for_rebuild or may_pass(error)
             if not can_be_put_right:
                 raise
@@ -293,7 +302,7 @@ class Member:
         self.last_metrics = RaftMetrics(
             self.me, ServerState.SHUTDOWN, stored.vote.term, stored.vote, recovery=stored.recovery
         )
-        await self._stopped.open()
+        await self._stopped_status.open()
 
     async def hand_over(self) -> None:
         """If this node leads, try for one election timeout to make another voter the leader.
@@ -324,11 +333,15 @@ class Member:
             self._end_retries()
             if self.raft is not None:
                 await self._stop("the engine was stopped")
-                await self._stopped.open()
+                await self._stopped_status.open()
 
     async def wipe(self, recover_until: LogId, reason: str) -> str:
         """Move log, snapshots and state machine to a directory and return its name. The vote is
         kept.
+
+        Args:
+            recover_until: The *barrier*: an entry beyond all that this node has acknowledged. The node is
+                recovering until its new log reaches that entry.
 
         Raises:
             WouldLose: The barrier is older than the stop of the engine.
@@ -426,7 +439,7 @@ class Member:
         async with self._lock:
             self._end_retries()
             await self._stop("the node was shut down")
-            await self._stopped.close()
+            await self._stopped_status.close()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await in_thread(self.close_directory)
 
@@ -445,28 +458,29 @@ class Member:
         """Start the engine unless it runs. The caller holds the lock."""
         if self.raft is not None:
             return
-        was_serving_status = await self._stopped.close()  # the engine needs the raft address
+        was_serving_status = await self._stopped_status.close()  # the engine needs the raft address
         self._rebuild_alarm = None
         try:
             await self._start_engine()
         except RaftError as error:
             if was_serving_status:
-                await self._stopped.open()
+                await self._stopped_status.open()
             if not may_pass(error):
                 self._end_retries()
-            if self._is_first_start:  # the caller decides whether the process keeps running; see `start_or_stay`
-                raise
-            damage = self._wait_for_rebuild_if_damaged(error)
+            if self._is_first_start:
+                raise  # `start_or_stay` decides whether damage ends the process
+            # After a later start the process goes on in any case, so it reports damage by an alarm.
+            damage = self._set_rebuild_alarm_if_damaged(error)
             if damage is None:
                 raise
             raise damage from error
 
     @property
     def _is_first_start(self) -> bool:
-        """Whether the process has never gone on without an engine. Both `_stop` and `stay_stopped` leave metrics behind."""
+        """Whether no engine has ended in this process yet, and `stay_stopped` was not called. Both set `last_metrics`."""
         return self.last_metrics is None
 
-    def _wait_for_rebuild_if_damaged(self, error: RaftError) -> Damaged | None:
+    def _set_rebuild_alarm_if_damaged(self, error: RaftError) -> Damaged | None:
         """Set the alarm `cannot_start` if `error` is damage that only a rebuild of the node repairs.
 
         Returns:
@@ -575,7 +589,8 @@ class Member:
         try:
             self.data_dir.open_stores()
         except Damaged:
-            self.data_dir.check_vote()  # a wrong vote makes an intact log look foreign
+            # A wrong vote makes an intact log look foreign. If that is the cause, raise the vote's error instead.
+            self.data_dir.check_vote()
             raise
         with on_error(self.data_dir.close_stores):
             self.data_dir.check_vote()
@@ -593,16 +608,18 @@ class Member:
             return
         await raft.shutdown(reason)
         self.last_metrics = raft.metrics()
-        self._error = self.error
+        self._error = self.error  # the property reads the engine's error only while `self.raft` is set
         self.raft = None
 
     async def _watch(self, raft: Raft) -> None:
         """Wait for the end of an engine, and deal with its failure if it has failed."""
         await raft.wait_over()
         await self._stop_if_failed(raft)
-        if raft.fatal is not None and raft.is_rolled_back:  # it ran on an older copy of its data
+        if raft.fatal is None:
+            return
+        if raft.is_rolled_back:  # it ran on an older copy of its data
             await self._copy.fence(raft, raft.fatal)
-        if raft.fatal is not None and self.raft is None:  # no new engine has taken the place of the failed one
+        if self.raft is None:  # no new engine has taken the place of the failed one
             self.on_failure()
 
     async def _stop_if_failed(self, raft: Raft) -> None:
@@ -613,7 +630,7 @@ class Member:
             await self._stop(raft.fatal)
             if self._is_closing:
                 return
-            await self._stopped.open()
+            await self._stopped_status.open()
             self._plan_retry()
 
     async def _watch_directory(self, raft: Raft) -> None:
@@ -641,6 +658,7 @@ class Member:
         self._tasks.start(self._replace_engine(halted, "its data can be read again"))
 
     def _plan_retry(self) -> None:
+        """Plan one start after a pause, if `_error` may pass. If that start fails, `_note_failed_start` plans the next."""
         if may_pass(self._error):
             self._retry = self._tasks.start(self._retry_after(self.pauses.next_s()))
 
@@ -650,7 +668,10 @@ class Member:
         await self._replace_engine(None, "its disk may work again")
 
     def _end_retries(self) -> None:
-        """Call off the planned start. The caller holds the lock, so no start is interrupted."""
+        """Call off the planned start. The caller holds the lock, so no start is interrupted.
+
+        A retry gets here too, through its own `_start`, and must not cancel itself.
+        """
         if self._retry is not None and self._retry is not asyncio.current_task():
             self._retry.cancel()
 
@@ -666,7 +687,7 @@ class Member:
             try:
                 await self._start()
             except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
-                await self._stopped.open()
+                await self._stopped_status.open()
                 self._note_failed_start(error)
             self._carry_over_runtime_flags()
 
@@ -680,6 +701,7 @@ class Member:
 
     def _note_failed_start(self, error: Exception) -> None:
         """Report why a start has failed, and plan the next one if the cause may pass."""
+        # An engine has ended before this start, or `stay_stopped` has run. Both set `last_metrics`.
         assert self.last_metrics is not None, "the process outlives only an engine, or `stay_stopped`"
         name_node(error, self.me.node_id)
         logger.critical("the engine cannot start: %s", error)
@@ -723,9 +745,12 @@ class Member:
     async def _answer(self, request: BootstrapRequest) -> BootstrapReply:
         """Answer a bootstrap request. A query that names its asker also gets what this node knows of the asker.
 
-        That knowledge is the field `recollection` of the reply. A node on a copied directory uses such a query to ask
-        whether it may replace the original (`request.claims`, see `copied_directory`). It treats any reply with that
-        field as a yes. So the field is included only after its claim is stored on disk.
+        That knowledge is the field `recollection` of the reply. There are three cases:
+
+        - The request names no asker, as in the forming of a cluster. The reply adds this node's kind of state machine.
+        - The asker runs on a copied directory, and *claims* the place of the original (`copied_directory`). It takes
+          a recollection for a yes, so it gets one only after its claim is stored on disk.
+        - Any other asker gets the recollection at once.
         """
         if not isinstance(request, BootstrapQuery) or request.asker is None:
             return msgspec.structs.replace(self._responder.answer(request), machine_kind=self.kind.announced)
@@ -746,6 +771,7 @@ class Member:
     # -- joining -----------------------------------------------------------------------------------
 
     def _on_hello(self, peer: PeerId, cluster_id: str) -> None:
+        """Note the handshake of a peer. A node without a cluster id keeps the peer's id for `_join`."""
         self._copy.contacted(peer)
         if cluster_id and not self.identity.cluster_id:
             self._cluster_ids[peer.node_id] = cluster_id
@@ -802,6 +828,7 @@ class Member:
         await self.first.settled.wait()
 
     async def _ask(self, address: str, request: BootstrapRequest) -> BootstrapReply:
+        """Send a bootstrap request. The reply of a node with another kind of state machine becomes a refusal."""
         if address == self.address.raft:
             return self._responder.answer(request)
         reply = await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self.tls)
