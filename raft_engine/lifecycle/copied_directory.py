@@ -18,6 +18,11 @@ So the node detects that its directory is a copy (`storage/identity`), and its p
     the cluster was replaced  the node is fenced in the same way
 
 A *boot* is one start of a node on its directory. A *fenced* node is one that is excluded permanently.
+A voter's answer is a `Recollection`. The answers of one round give a `Verdict`, which has one of three fields:
+
+    `outdated`     why the node must be fenced
+    `waits_for`    what is still missing, so the node asks again
+    `hard_state`   the vote and the entry to recover up to, with which the node may participate
 
 Source: docs/internals/design.md.
 """
@@ -60,15 +65,22 @@ DISPLACED_HINT: Final = (
 
 
 class CopiedDirectory:
-    """Excludes one member while its directory may lack votes or entries that it acknowledged."""
+    """Excludes one member while its directory may lack votes or entries that it acknowledged.
+
+    Args:
+        boots: The transport's record of the peers' boots, and of the peers that refuse this node.
+    """
 
     def __init__(self, data_dir: DataDir, boots: Boots, ask: Ask) -> None:
         self._data_dir = data_dir
         self._boots = boots
+        # The transport asks these two questions in handshakes. A muted node tells no peer to fence itself, and
+        # an unconfirmed copy does not outdate its original yet.
         boots.is_muted = lambda: bool(self.excluded)
         boots.is_unconfirmed = lambda: data_dir.identity.copied is not Copied.NO
         self._ask = ask
         self._waits_for = ""
+        """The last `Verdict.waits_for` that was logged. The alarm shows it too."""
         self._contacted_by: set[PeerId] = set()
         self._contacted = asyncio.Event()
 
@@ -99,7 +111,7 @@ class CopiedDirectory:
         why_older = _reason_of_lowest_peer(refused_by) if refused_by else identity.fenced
         if why_older:
             return [_older_copy_alarm(node_id, why_older)]
-        displaced_by = self._boots.displaced_by
+        displaced_by = self._boots.displaced_by  # the peers that have found another process at this node's address
         if displaced_by:
             return [Alarm("displaced", _reason_of_lowest_peer(displaced_by), DISPLACED_HINT.format(node=node_id), node_id)]
         if identity.copied is not Copied.NO and self._waits_for:
@@ -125,6 +137,7 @@ class CopiedDirectory:
     def recollect(self, asker: PeerId, metrics: RaftMetrics) -> Recollection:
         """Return what this node knows about the cluster, for a voter that runs on a copied directory."""
         identity = self._data_dir.identity
+        # A recovering node may have acknowledged entries up to `recovery.until`, although its log lacks them.
         return Recollection(
             vote=metrics.vote,
             last=metrics.last_log if metrics.recovery is None else max(metrics.last_log, metrics.recovery.until),
@@ -171,7 +184,7 @@ class CopiedDirectory:
 
         The first round only asks. If its answers would let the node participate, `_claim_place` makes the second.
         """
-        own_boot = self._data_dir.identity.boots[0]
+        own_boot = self._data_dir.identity.boots[0]  # the newest comes first
         metrics = raft.metrics()
         answers = await self._answers(metrics, also_ask=set(), claimed_boot=None)
         if not self._knows_other_voters(metrics, answers):
@@ -207,7 +220,7 @@ class CopiedDirectory:
     def _knows_other_voters(self, metrics: RaftMetrics, answers: Mapping[PeerId, Recollection]) -> bool:
         """Return whether this node's configurations, or those in the answers, name a voter to ask."""
         configurations = self.configurations(metrics)
-        # An answer may name a newer configuration that replaces this node's, so neither set need contain the other.
+        # Both are needed: a newer configuration in an answer may add voters, but may also remove all that this node knows.
         own_voters = voters_to_ask(self.me, configurations, {})
         reported_voters = voters_to_ask(self.me, configurations, answers)
         return bool(own_voters or reported_voters)
@@ -222,8 +235,10 @@ class CopiedDirectory:
     ) -> dict[PeerId, Recollection]:
         """Ask the voters and the peers in `also_ask` once each, and return their answers.
 
-        An answer may name further voters, who are then asked too. The peers of `_met_peers` serve as
-        guides: they are asked to find voters, and their own answers are left out unless they count anyway.
+        An answer may name further voters, so the asking goes on until no new voter turns up.
+
+        A wiped node also asks *guides* (`_met_peers`), only to learn who the voters are. A guide's answer is
+        returned only if the guide turns out to be a voter, or is in `also_ask`.
 
         Args:
             claimed_boot: The boot that each question claims, if any.
@@ -231,15 +246,18 @@ class CopiedDirectory:
         configurations = self.configurations(metrics)
         guide_addresses = self._met_peers(metrics)
         addresses = guide_addresses | _addresses(configurations)  # a configuration's address takes precedence
-        counted_peers = voters_to_ask(self.me, configurations, {}) | also_ask
-        answers: dict[PeerId, Recollection] = {}
+        wanted = voters_to_ask(self.me, configurations, {}) | also_ask
+        to_ask = wanted | set(guide_addresses)
         asked: set[PeerId] = set()
-        while not_yet_asked := sorted(counted_peers.union(guide_addresses) - asked):
-            asked.update(not_yet_asked)
-            answers |= await self._ask_each(not_yet_asked, addresses, claimed_boot)
+        answers: dict[PeerId, Recollection] = {}
+        while to_ask:
+            answers |= await self._ask_each(sorted(to_ask), addresses, claimed_boot)
+            asked |= to_ask
             _add_missing_addresses(addresses, answers)
-            counted_peers |= voters_to_ask(self.me, configurations, answers)
-        return {peer: answer for peer, answer in answers.items() if peer in counted_peers}
+            named_voters = voters_to_ask(self.me, configurations, answers)
+            wanted |= named_voters
+            to_ask = named_voters - asked
+        return {peer: answer for peer, answer in answers.items() if peer in wanted}
 
     async def _ask_each(
         self, peers: list[PeerId], addresses: Mapping[PeerId, str], claimed_boot: Boot | None

@@ -2,6 +2,9 @@
 
 With this record, the node recognises a peer that runs on an older copy of its data directory
 (`transport/rollback_detection`).
+
+A peer on a copy that is not confirmed yet has two starts in the record. `known` has the start of the copy, and
+`took_part` has the last start of the original, which is still accepted. Removing the second one refuses the original.
 """
 
 from __future__ import annotations
