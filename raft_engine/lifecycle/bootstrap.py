@@ -129,7 +129,8 @@ class BootstrapResponder:
 
     def _reply(self, error: str = "") -> BootstrapReply:
         identity = self.identity()
-        # The stored state counts here: a node that got its log from a leader may never have prepared.
+        # Only a node that has prepared knows the first configuration. The stored field shows that, whereas the
+        # function `bootstrap_state` also says STARTED for a node that only got its log from a leader.
         has_prepared = identity.bootstrap_state is not BootstrapState.BLANK
         return BootstrapReply(
             node_id=identity.node_id,
@@ -273,6 +274,9 @@ def _unfinished_attempt(
 ) -> tuple[str, Membership]:
     """Return the cluster id and the first configuration of the earlier attempt that left some members not blank.
 
+    That attempt can be completed if all those members have the same cluster id, some member has not started
+    yet, and its first configuration lists exactly the present members.
+
     Raises:
         InitializeError: That attempt is finished, or cannot be completed with these members.
     """
@@ -297,6 +301,7 @@ def _lists_exactly(
 ) -> bool:
     """Return whether `membership` lists exactly these members with their current incarnations."""
     incarnations = {node_id: reply.incarnation for node_id, reply in replies.items()}
+    # `configs` has one map of voters to incarnations, or two in a joint configuration.
     return membership is not None and membership.configs == (incarnations,) and membership.nodes == dict(members)
 
 

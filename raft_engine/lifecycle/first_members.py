@@ -40,8 +40,7 @@ LATER_S = 2.0
 class FirstMembers:
     """Forms the cluster from its initial members. Call `begin` once.
 
-    `settled` is set when the cluster is formed, or is found to have started without this node.
-    `alarm` says why the node waits.
+    `alarm` says why the node waits. The callbacks come from the `Member` that owns this object.
 
     Attributes:
         answer: What this node answers to requests of other nodes.
@@ -102,12 +101,17 @@ class FirstMembers:
         return self._is_expected
 
     async def _until_started(self, members: dict[NodeId, NodeAddress]) -> None:
-        logged = ""
+        """Repeat this node's part in forming the cluster, until the node belongs to a started cluster.
+
+        The member with the lowest id tries to form the cluster. The others get its requests through their
+        transport, so here they only check whether the cluster has started without them.
+        """
+        logged_obstacle = ""
         while bootstrap_state(self._identity) is not BootstrapState.STARTED:
             if self._identity.node_id == min(members):
                 obstacle = await self._initiate(members)
-                if obstacle is not None and str(obstacle) != logged:
-                    logged = str(obstacle)
+                if obstacle is not None and str(obstacle) != logged_obstacle:
+                    logged_obstacle = str(obstacle)
                     logger.info("waiting for the other initial members: %s", obstacle)
             else:
                 await self._check_whether_left_out(members)
@@ -150,11 +154,12 @@ class FirstMembers:
     def _is_new_to(self, started: Mapping[NodeId, BootstrapReply]) -> bool:
         """Return whether these replies show that their cluster was formed without any node of this node's id."""
         first_memberships = [reply.membership for reply in started.values() if reply.membership is not None]
-        return bool(first_memberships) and not any(
-            membership.names(self._identity.node_id) for membership in first_memberships
-        )
+        if not first_memberships:  # a node that joined later does not report the first configuration
+            return False
+        return not any(membership.names(self._identity.node_id) for membership in first_memberships)
 
     def data_elsewhere(self, *, is_member: bool = False) -> str:
+        """Return a sentence that says where the data of this empty node seems to be, or ""."""
         return data_elsewhere(self.data_dir.path, self._identity.cluster, self._identity.node_id, is_member=is_member)
 
     def _wait_to_be_admitted(self, why: str, *, is_new: bool = False) -> None:

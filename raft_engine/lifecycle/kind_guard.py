@@ -108,12 +108,14 @@ class KindGuard:
         This protects an empty node whose leader reports no kind, as in releases before 0.5. Any other
         node skips the entry, so one bad write cannot stop a cluster.
 
+        Suppose that an empty store joins an application's cluster. It has marked its log `store`, but then receives
+        the application's entries. `check_kind` trusts that mark, so the mark is removed before the check.
+
         Raises:
             WrongDirectory: The log has no data of the store.
         """
         path = self._data_dir.path
         if self._may_be_in_wrong_cluster and format_of_data(path) == APPLICATION:
-            # The store marked the log when it was empty. That mark would hide the application's data from `check_kind`.
             write_mark(path, _NO_MARK)
             check_kind(path, MachineKind.KEY_VALUE)  # raises the refusal that every later start gets too
         self._may_be_in_wrong_cluster = False
@@ -218,7 +220,7 @@ def format_of_data(path: Path) -> str:
             return _format_of_snapshot(chunks)
         has_database = _has_database(path)
         commands_format = _format_of_commands(path)
-        if has_database and commands_format != STORE_FORMAT:
+        if has_database and commands_format != STORE_FORMAT:  # other commands may be ones that the store has skipped
             return DATABASE
         return commands_format
     return ""
