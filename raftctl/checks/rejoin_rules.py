@@ -2,6 +2,10 @@
 
 There are two procedures. A node that has its data directory is wiped and keeps its vote (`rejoin_rules`). A *blank*
 node has an empty directory, and so has lost its vote. It is admitted with a new incarnation (`blank_rules`).
+
+An *incarnation* is the id of one data directory, and the membership names the incarnations that it expects. A node
+that runs on an *older copy* of its directory may have forgotten a vote too. So that directory is *retired*, which
+means that it is set aside, and the node is then admitted like a blank one.
 """
 
 from __future__ import annotations
@@ -110,6 +114,7 @@ def _identity(observed: Observation, target: int) -> Finding:
     if status.directory_gone:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
         return finding("identity", False, text, _SAME_NODE, hint=for_missing_directory(observed, target))
+    # `is_new_incarnation` holds for any incarnation that the membership does not name. One with data is an earlier one.
     is_earlier_incarnation = observed.is_new_incarnation(status) and must_retire(observed, status)
     if lacks_acknowledged_entries(observed, status) or is_earlier_incarnation:
         text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
@@ -193,9 +198,10 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     threshold = f"a quorum without node {target}"
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
-    # A plan can announce that writes stop in two cases: with fewer than three voters, and with an even number, for
-    # which `_holders_without_target` accepts one voter less than a quorum. With any other number, the voters have
-    # changed since the plan, and its consent has lapsed.
+    # An operator can have agreed to a pause in writes only where a plan may contain one:
+    # - With one or two voters, the others are never a quorum.
+    # - With an even number, `_holders_without_target` accepts one voter less than a quorum, such as 2 of 4.
+    # So if a pause was planned, but there are 3, 5 or 7 voters, the voters have changed and the consent has lapsed.
     voter_count = len(observed.membership.voters)
     plan_can_stop_writes = voter_count < 3 or voter_count % 2 == 0
     has_consent = planned and plan_can_stop_writes
@@ -269,7 +275,10 @@ def blank_rules(
 def _blank_target(
     observed: Observation, target: int, *, starts_node: bool, sets_copy_aside: bool, loss_is_confirmed: bool
 ) -> Finding:
-    """Check that the node's data directory is new and empty, or is an older copy that the run sets aside."""
+    """Check that the node's data directory is new and empty, or is an older copy that the run sets aside.
+
+    The three flags are `starts`, `retires` and `is_asked` of `blank_rules`.
+    """
     status = observed.status(target)
     if status is None:
         return _silent_blank_target(observed, target, starts_node=starts_node)
@@ -278,7 +287,7 @@ def _blank_target(
     measured = _directory_text(observed, status)
     if observed.is_new_incarnation(status):
         return _admissible(observed, status, measured, loss_is_confirmed=loss_is_confirmed)
-    return _keeps_its_data(observed, status, measured)
+    return _refuse_as_not_empty(observed, status, measured)
 
 
 def _directory_text(observed: Observation, status: NodeStatus) -> str:
@@ -292,7 +301,8 @@ def _older_copy_target(
     """Check a node whose directory must be set aside before the node can be admitted."""
     target = status.node_id
     directory = _directory_text(observed, status)
-    # The leader cannot be replicating to an incarnation that is not a member, so a second process has the target's id.
+    # The leader does not replicate to an incarnation that is not a member. If it still replicates to the target's id,
+    # with whatever lag, then a second process runs under that id.
     if observed.is_new_incarnation(status) and observed.has_caught_up(target, lag_max=math.inf):
         measured = f"{directory}; the leader replicates to another process as node {target}"
         return _refused_target(measured, "stop the process that has the old data directory")
@@ -300,11 +310,11 @@ def _older_copy_target(
     if not has_quorum_without(observed, target):
         return _refused_target(measured, for_older_copy(observed, target))
     if not sets_copy_aside:
-        return _keeps_its_data(observed, status, measured)
+        return _refuse_as_not_empty(observed, status, measured)
     return _admissible(observed, status, f"{measured}, and is moved aside first", loss_is_confirmed=loss_is_confirmed)
 
 
-def _keeps_its_data(observed: Observation, status: NodeStatus, measured: str) -> Finding:
+def _refuse_as_not_empty(observed: Observation, status: NodeStatus, measured: str) -> Finding:
     """Return the refusal of a node whose directory would not be empty when it is admitted."""
     target = status.node_id
     if target not in observed.membership.voters:

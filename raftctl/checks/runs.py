@@ -1,4 +1,14 @@
-"""Tells the planned effects of a runbook from faults, so that `doctor` advises no fix for a step in progress."""
+"""Tells the planned effects of a runbook from faults, so that `doctor` advises no fix for a step in progress.
+
+A *run* is one execution of a runbook, and there are two records of it:
+
+- The cluster's lock (`facts.run`) is visible from every machine. If the run's process is killed, the run still
+  counts as `running` until the lock expires.
+- The journal is only on the machine that began the run. `facts.unfinished_runs` has the interrupted runs of this
+  machine by id, each with the advice for finishing it.
+
+Without the journal, an interrupted run is *taken over*: the command that the lock names is run again.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +80,10 @@ def _name_length(words: Sequence[str]) -> int | None:
 
 
 def _arguments_and_options(words: Sequence[str]) -> tuple[list[object], dict[str, object]]:
-    """Split the words after a command's name. An option takes the next word, and is a flag if it has no value."""
+    """Split the words after a command's name. An option takes the next word, and is a flag if it has no value.
+
+    For example, `3 --blank --driver local` gives `[3]` and `{"blank": True, "driver": "local"}`.
+    """
     arguments: list[object] = []
     values_by_option: dict[str, list[str]] = {}
     for previous, word in itertools.pairwise(["", *words]):
@@ -85,6 +98,7 @@ def _arguments_and_options(words: Sequence[str]) -> tuple[list[object], dict[str
 
 
 def _option_value(given: list[str]) -> object:
+    """Return True for a flag, the value of an option that was given once, or the list of a repeated option's values."""
     if not given:
         return True
     return given[0] if len(given) == 1 else given

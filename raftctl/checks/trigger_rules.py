@@ -1,6 +1,9 @@
 """The rules before a single change: transfer, election, purge, permission to revert.
 
 The module also words what a start or restart means for a drained node.
+
+A *drained* node has its elections switched off. A *fenced* node has returned with less data than it had acknowledged,
+and counts for no quorum. The *permission to revert* lets a node return in that state once.
 """
 
 from __future__ import annotations
@@ -447,9 +450,12 @@ def _target_not_leader(observed: Observation, to: int) -> Finding:
 
 def _quorum_without(observed: Observation, to: int) -> list[Finding]:
     """Warn if emptying a voter would end the quorum, because only a quorum of the other voters can admit it again."""
+    if observed.leader is None or to not in observed.membership.voters:
+        return []
+    # A voter that answers the leader is up, even if raftctl cannot reach it. `count` takes `joining` voters to be up.
     heard_by_leader = [node for node in observed.membership.voters if observed.answers_only_leader(node)]
-    other_voters = count(observed, without=[to], joining=heard_by_leader)  # `joining` voters are assumed to be up
-    if observed.leader is None or to not in observed.membership.voters or other_voters.up >= other_voters.needed:
+    other_voters = count(observed, without=[to], joining=heard_by_leader)
+    if other_voters.up >= other_voters.needed:
         return []
     measured = f"do not empty node {to}: that would end the quorum, and an empty node cannot rejoin without one"
     return [warning("quorum-without-target", measured, f"{other_voters.needed} other voters up, not {other_voters.up}")]
