@@ -1,4 +1,8 @@
-"""The Typer application. It imports each command of `command_table` only when the command is called."""
+"""The Typer application. It imports each command of `command_table` only when the command is called.
+
+The *path* of a command is its words without `raftctl`, such as `member add`, and its name is the last of them.
+The program itself has an empty path.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,8 @@ class LazyGroup(Group):
         """
         if self._default and self._lacks_subcommand(ctx, args) and not ctx.resilient_parsing:
             args = [self._default, *args]
-        if any(NODE_OPTION in one.opts for one in self.params):
+        takes_node = any(NODE_OPTION in one.opts for one in self.params)
+        if takes_node:
             rest = self._words_after_options(ctx, args)
             if rest and not self._means_command(our_spelling(rest[0])):
                 leading_options = args[: -len(rest)]

@@ -39,15 +39,19 @@ def _rejoin_bash_words() -> None:
 
 
 def _joined(words: Sequence[str]) -> list[str]:
-    """Return the words as they were typed. The value in `--option=value` stays a word of its own, because
-    bash replaces only the value.
+    """Return the words as they were typed, by gluing each mark (`:` or `=`) to both of its neighbours.
+
+        http : //host : 9101    becomes    http://host:9101
+        --context = prod        becomes    --context prod
+
+    An option's value stays a word of its own, because bash replaces only the value.
     """
     whole = [words[0]]
     follows_mark = False
     for word in words[1:]:
         is_mark = bool(word) and not word.strip(":=")
         if word == "=" and whole[-1].startswith("--"):
-            whole.append("")
+            whole.append("")  # begins the value, to which the next word is glued
         elif follows_mark or is_mark:
             whole[-1] += word
         else:

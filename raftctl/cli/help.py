@@ -4,6 +4,13 @@ The help of a command shows only the command's own options, so that it fits on a
 are on a page of their own (`raftctl help options`).
 
 The *path* of a command is its words without `raftctl`, such as `member add`. The program itself has an empty path.
+A *panel* is a heading under which commands or options are listed. `Listed` says how a command appears there: with
+its summary, only by name, only on etcd, or never.
+
+The help follows the cluster's engine. For etcd, it omits what does not work there, and takes other texts from the
+command's *variant*, which is the `Works` entry in its row of `COMMANDS`.
+
+The methods of `Command` and `Group` override hooks that Typer calls.
 """
 
 from __future__ import annotations
@@ -194,7 +201,8 @@ def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[
     path = _path(ctx)
     unavailable = _of_other_engine(command, path, is_etcd=_cluster_is_etcd(ctx))
     available = [item for item in items if item.value not in unavailable]
-    if incomplete in {"-", "--"} and path:
+    asks_for_all_options = incomplete in {"-", "--"}
+    if asks_for_all_options and path:
         return _prefer_own_options(command, available)
     return _prefer_listed_commands(path, available)
 
@@ -303,9 +311,9 @@ def _write_etcd_text(ctx: Any, formatter: Any) -> bool:
 
 
 def _as_typed(piece: str) -> str:
-    """Return an argument as people write it: `NODE` for `{NODE}`, `[NAME]` for `[[NAME]]`."""
+    """Return a piece of Typer's usage line as people write it: `NODE` for `{NODE}`, `[NAME]` for `[[NAME]]`."""
     # Typer adds `...` to a repeatable argument, even if its metavar already has it.
-    has_own_dots = "..." in piece[:-3]
+    has_own_dots = "..." in piece[: -len("...")]
     bare = piece.removesuffix("...") if has_own_dots else piece
     while _has_extra_brackets(bare):
         bare = bare[1:-1]
@@ -366,18 +374,23 @@ def _write_footer(ctx: Any, formatter: Any) -> None:
     path = _path(ctx)
     example = example_of(path, on_etcd=help_describes_etcd(ctx))
     lines = [f"Example: {example}"] if example else []
-    if path:
-        # `explain COMMAND` has a copy of the row of COMMAND, so its `uses` are those of the command that it explains.
-        if example and not path.startswith("explain "):
-            lines += _further_uses(path)
-        lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
-    else:
-        lines.append("More: raftctl help COMMAND | commands | options | exit-codes | json | cli")
-        if help_describes_etcd(ctx):
-            lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
+    if not path:
+        _write_footer_of_program(ctx, formatter, lines)
+        return
+    # `explain COMMAND` has a copy of the row of COMMAND, so its `uses` would describe COMMAND, and not `explain`.
+    if example and not path.startswith("explain "):
+        lines += _further_uses(path)
+    lines.append("Common options (-c, -e, -o, --yes, --dry-run, …): raftctl help options")
+    formatter.write_paragraph()
+    formatter.write("".join(f"{line}\n" for line in lines))
+
+
+def _write_footer_of_program(ctx: Any, formatter: Any, example_lines: Sequence[str]) -> None:
+    lines = [*example_lines, "More: raftctl help COMMAND | commands | options | exit-codes | json | cli"]
+    if help_describes_etcd(ctx):
+        lines.append("These are the commands for etcd. All others: raftctl --engine raft help")
     # The program's own help fills the screen, so only a footer of one line leaves room for an empty line.
-    has_room_for_empty_line = bool(path) or len(lines) == 1
-    if has_room_for_empty_line:
+    if len(lines) == 1:
         formatter.write_paragraph()
     formatter.write("".join(f"{line}\n" for line in lines))
 

@@ -26,8 +26,10 @@ from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 
 _NO_SUCH: Final = re.compile(r"No such (?:command '|option: )([^'\s]*)")
+"""Matches Typer's message about an unknown command or option, and captures the unknown word."""
 _JSON_WORDS: Final = frozenset({"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"})
 _GUESS: Final = re.compile(r" (Did you mean|\(Possible options:).*")
+"""Matches the suggestion that Typer appends to a message."""
 
 
 def main(arguments: Sequence[str]) -> NoReturn:
@@ -96,7 +98,11 @@ def _dispatch(current: Invocation, arguments: Sequence[str]) -> int:
 
 
 def _usage_error(current: Invocation, error: typer.TyperException, arguments: Sequence[str]) -> int:
-    """Print what is wrong with the command line, in the output format that the command line asks for."""
+    """Print what is wrong with the command line, in the output format that the command line asks for.
+
+    The command is known in two ways. `parsed_command` is as far as Typer got before the error, and is known only if
+    the error has a context. `guessed_command` comes from a search of the whole line.
+    """
     context = getattr(error, "ctx", None)
     message = error.format_message().replace("Value error, ", "")  # a prefix of the validator
     wants_json = not _JSON_WORDS.isdisjoint(arguments)
