@@ -1,6 +1,13 @@
 """Makes gRPC calls to etcd, with TLS, login and time limits, and turns etcd's errors into `CtlError`.
 
 This is the only module that imports grpcio.
+
+If a user is given, a login exchanges the password for a token, which all members accept. A login needs a leader, but
+raftctl must also work without one. So a login that gives no token does not stop a call, unless the password is wrong:
+
+1. The call is sent with the token if there is one, and otherwise without (`_optional_token`).
+2. If etcd denies the call for lack of a valid token, it is repeated once, after a login (`_needed_token`).
+3. If it is denied again because there is still no token, the login's error is reported (`_root_cause`).
 """
 
 from __future__ import annotations
@@ -117,12 +124,12 @@ class Channels:
         self.deadline = deadline
         self._changes = changes
         self._verbose = verbose
-        self._open: dict[str, Any] = {}
+        self._channel_by_url: dict[str, Any] = {}
         self._no_token_at: dict[str, _NoToken] = {}
         """Why the last login at each URL gave no token. A member that hangs or is cut off says nothing about the others."""
 
     def close(self) -> None:
-        for channel in self._open.values():
+        for channel in self._channel_by_url.values():
             channel.close()
 
     def log_out(self) -> None:
@@ -151,7 +158,7 @@ class Channels:
         """
         with self._changes.track("POST", f"{url} {method}") as answered:
             reply = self._call(url, method, request, within_s, is_change=True)
-            answered(200)
+            answered(200)  # the tracker thinks in HTTP, so a gRPC change counts as a successful POST
             return reply
 
     def stream(self, url: str, method: str, *, within_s: float) -> Iterator[bytes]:
@@ -273,7 +280,7 @@ class Channels:
         Raises:
             CtlError: etcd refuses the password, or `--timeout` has expired.
         """
-        for candidate in dict.fromkeys((url, *self._open)):
+        for candidate in dict.fromkeys((url, *self._channel_by_url)):
             call = self._channel(candidate).unary_unary("/etcdserverpb.Auth/Authenticate")
             limit_s = self._limit_s(candidate, login.within_s)
             try:
@@ -305,7 +312,7 @@ class Channels:
         return _NoToken(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
 
     def _channel(self, url: str) -> Any:
-        if url not in self._open:
+        if url not in self._channel_by_url:
             host, port = host_and_port(url) or (url, PORT)
             target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
             options = (
@@ -315,13 +322,13 @@ class Channels:
                 ("grpc.max_reconnect_backoff_ms", 1000),  # by default a member that was down is not seen for up to 2 minutes
             )
             if url.startswith("https:"):
-                self._open[url] = self._grpc.secure_channel(target, self._credentials, options)
+                self._channel_by_url[url] = self._grpc.secure_channel(target, self._credentials, options)
             elif self._tls.always:
                 message = f"{url} does not use TLS, unlike the other endpoints"
                 raise CtlError("tls_required", message, hint="let the member advertise an https client URL")
             else:
-                self._open[url] = self._grpc.insecure_channel(target, options)
-        return self._open[url]
+                self._channel_by_url[url] = self._grpc.insecure_channel(target, options)
+        return self._channel_by_url[url]
 
     @functools.cached_property
     def _credentials(self) -> Any:
@@ -334,7 +341,11 @@ class Channels:
         return self._grpc.ssl_channel_credentials(authorities, key, certificate)
 
     def _error(self, error: Any, url: str, within_s: float, *, is_change: bool) -> CtlError:
-        """Translate an error of grpcio."""
+        """Translate an error of grpcio.
+
+        The error comes either from etcd, whose message `_BY_TEXT` looks up, or from gRPC itself. Wherever a change
+        may have arrived without being refused, `_no_reply` reports its outcome as unknown.
+        """
         status = error.code().name
         details = str(error.details() or status)
         last_error = printable(details).rpartition("last error: ")[2]

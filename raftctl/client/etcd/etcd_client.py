@@ -2,6 +2,9 @@
 
 A command that has no counterpart on etcd is refused before it uses this client, according to the command's
 row in `command_table.py`.
+
+A *node* is raftctl's number for a member, while etcd's own messages use the member's id. A *revision* is etcd's count
+of the changes to its keys, and is not a log index. In `encode({1: ...})`, the keys are protobuf field numbers.
 """
 
 from __future__ import annotations
@@ -98,8 +101,7 @@ class EtcdClient:
         self._request_timeout_s = request_timeout_s
         self._call_s = max(_CALL_S, request_timeout_s)
         self._poll_timeout_s = poll_timeout_s
-        self._seen: Observation | None = None
-        """The result of the last poll."""
+        self._last_poll: Observation | None = None
 
     def close(self) -> None:
         self._channels.close()
@@ -109,13 +111,13 @@ class EtcdClient:
 
     @property
     def cluster(self) -> str:
-        return self._seen.cluster if self._seen is not None else ""
+        return self._last_poll.cluster if self._last_poll is not None else ""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         # All members get the same timeout, so any argument but the default gives all of them the full one.
         within_s = self._poll_timeout_s if full_timeout_for == () else self._request_timeout_s
-        self._seen = self._progress.observe(lambda: self._poller.observe(within_s))
-        return self._seen
+        self._last_poll = self._progress.observe(lambda: self._poller.observe(within_s))
+        return self._last_poll
 
     def follow(self, cluster_id: str, urls: Sequence[str]) -> None:
         """Switch to the cluster that a restore has created, and make the context remember that cluster."""
@@ -160,9 +162,10 @@ class EtcdClient:
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, DigestReply | CtlError]:
         """Return etcd's own hash (CRC-32C) of each member at one revision, with the revision of its last compaction.
 
-        A member whose hash cannot be compared with the others has an error. `at` is the revision to hash, and 0 stands
-        for the lowest revision of the members. If `at` is None, the attempts alternate between two revisions, because
-        each can fail:
+        A member whose hash cannot be compared with the others has an error. The comparison is then tried again.
+
+        `at` is the revision to hash, and 0 stands for the lowest revision of the members. If `at` is None, the
+        attempts alternate between two revisions, because each can fail:
 
         - The present revision gives comparable hashes only while nothing is written. It is tried first if the
           members are *at rest*, which means that all have committed and applied the same entry. A member that skipped
@@ -170,25 +173,22 @@ class EtcdClient:
         - The lowest revision of the members works under load. But etcd cannot reliably hash the revision at which it
           last compacted: it has that hash only if it was cached before the compaction, and loses it at a restart.
         """
-        positions = self._positions(nodes)
-        prefers_present = positions.is_at_rest
-        tries = 0
-        while True:
-            revision = _revision_to_hash(at, positions, prefers_present=prefers_present)
-            hashes = self._digests_at(revision, nodes, positions, wait_s)
-            tries += 1
-            if tries == _TRIES_MAX or not any(map(_is_unavailable, hashes.values())):
-                return hashes
-            positions = self._positions(nodes)
-            prefers_present = not prefers_present
 
-    def _digests_at(
-        self, revision: int, nodes: Sequence[int], before: _Positions, wait_s: float
-    ) -> dict[int, DigestReply | CtlError]:
-        """Make one attempt to get comparable hashes. `before` has the members' positions just before the attempt."""
-        replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
-        stayed_at_rest = before.is_at_rest and self._positions(nodes).resting_at == before.resting_at
-        return _comparable(replies, is_at_rest=stayed_at_rest)
+        def attempt(before: _Positions, *, prefers_present: bool) -> dict[int, DigestReply | CtlError]:
+            revision = _revision_to_hash(at, before, prefers_present=prefers_present)
+            replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
+            stayed_at_rest = before.is_at_rest and self._positions(nodes).resting_at == before.resting_at
+            return _comparable(replies, is_at_rest=stayed_at_rest)
+
+        first_positions = self._positions(nodes)
+        prefers_present = first_positions.is_at_rest
+        hashes = attempt(first_positions, prefers_present=prefers_present)
+        for _retry in range(_TRIES_MAX - 1):
+            if not any(map(_is_unavailable, hashes.values())):
+                break
+            prefers_present = not prefers_present
+            hashes = attempt(self._positions(nodes), prefers_present=prefers_present)
+        return hashes
 
     def _digest(self, node: int, *, revision: int, wait_s: float) -> DigestReply:
         reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
@@ -198,7 +198,8 @@ class EtcdClient:
     def _positions(self, nodes: Sequence[int]) -> _Positions:
         statuses = [one for one in ask_each(self._status, nodes).values() if isinstance(one, Status)]
         indexes = {one.applied for one in statuses} | {one.committed for one in statuses}
-        resting_at = indexes.pop() if len(statuses) == len(nodes) and len(indexes) == 1 else None
+        have_all_answered = len(statuses) == len(nodes)
+        resting_at = indexes.pop() if have_all_answered and len(indexes) == 1 else None
         return _Positions(resting_at, lowest_revision=min((one.header.revision for one in statuses), default=0))
 
     def hashes(self, observed: Observation, wait_s: float) -> tuple[dict[int, str], str]:
@@ -283,7 +284,7 @@ class EtcdClient:
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
         """Remove a member. If the member leads, transfer leadership first."""
         request = encode({1: self._poller.members[node].id})
-        self._leader_as_planned(expect)
+        self._leader_as_planned(expect)  # raises if the members have changed
         leader = self._move_leadership_off(node)
         self._change("Cluster/MemberRemove", request, wait_s)
         return _agreed("remove_member", leader)
@@ -339,7 +340,7 @@ class EtcdClient:
     # -- keys: the lock of runbooks ----------------------------------------------------------------
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
-        if consistency == "stale" and (member := (self._seen or self.observe()).view) is not None:
+        if consistency == "stale" and (member := (self._last_poll or self.observe()).view) is not None:
             reply = self._ask(member.node_id, "KV/Range", messages.range_request(key, serializable=True))
         else:
             reply = self._read_from_leader("KV/Range", messages.range_request(key))
@@ -373,6 +374,7 @@ class EtcdClient:
 
     def is_compacted(self, node: int, revision: int) -> bool:
         """Return whether a member is known to have no history before this revision."""
+        # Read any key as it was one revision earlier. The revision 0 would mean the present one.
         request = messages.range_request(b"\0", revision=max(1, revision - 1), serializable=True)
         reply = or_error(self._ask, node, "KV/Range", request)
         # etcd's refusal of a compacted revision has this code, whichever request it answers.
@@ -390,7 +392,7 @@ class EtcdClient:
         except CtlError as error:
             if not error.outcome_unknown:
                 raise
-            is_changed = True
+            is_changed = True  # if the repetition finds nothing to delete, the first request is taken to have done it
             self._compact_again(upto)
         if not is_changed:
             return _done("compact", leader, f"the history before revision {upto} is deleted already", changed=False)
@@ -442,7 +444,7 @@ class EtcdClient:
             CtlError: `not_observed` if the transfer is not observed in time.
         """
         leader = self._leader()
-        observed = self._seen or self.observe()
+        observed = self._last_poll or self.observe()
         others = observed.up_without(node)
         if leader.node_id != node or not others:
             return leader
@@ -527,7 +529,7 @@ class EtcdClient:
         Raises:
             CtlError: `no_leader` if no member leads.
         """
-        observed = self._seen or self.observe()
+        observed = self._last_poll or self.observe()
         leader = observed.leader or self.observe(full_timeout_for=ALL_NODES).leader
         if leader is None:
             raise CtlError("no_leader", "etcd has no leader", hint=see("doctor"))
@@ -609,6 +611,7 @@ def _is_unavailable(reply: DigestReply | CtlError) -> bool:
 
 
 def _basis_of(reply: DigestReply) -> _Basis:
+    """Return the basis of a hash. On etcd, a reply's `index` is a revision, and its `digest` reads `HASH-COMPACTED_AT`."""
     _hash, _, compacted_at = reply.digest.partition("-")
     return _Basis(reply.index, compacted_at)
 
@@ -623,8 +626,9 @@ def _comparable(replies: Mapping[int, DigestReply | CtlError], *, is_at_rest: bo
     common = statistics.mode(basis_by_node.values())
     for node, basis in basis_by_node.items():
         if is_at_rest and basis.revision != common.revision:
-            # The same entries but another revision mean different data. With the common index, the caller
-            # compares this hash with the others, and finds the mismatch.
+            # At rest, all members have applied the same entries, so another revision is itself a sign of different
+            # data. An error would hide that. The caller compares only replies with the same `index`, so this reply
+            # gets the common one, and its hash then shows as a mismatch.
             comparable[node] = msgspec.structs.replace(hashes[node], index=common.revision)
         elif basis != common:
             described = f"revision {basis.revision}, compacted at {basis.compacted_at}"

@@ -39,11 +39,11 @@ class Identity:
         self._is_named = bool(named)
         recalled = recall(context) if context is not None else None
         is_usable = recalled is not None and (named is None or named == recalled.id)
-        self._known = recalled if is_usable else None
-        """The last record of a cluster. After `follow` it is of an earlier `id`, and `known` ignores it."""
-        self.id = named or (self._known.id if self._known is not None else "")
-        self.urls: tuple[str, ...] = tuple(self._known.nodes) if self._known is not None else ()
-        self._remember_at = 0.0
+        self._last_record = recalled if is_usable else None
+        """The last record of a cluster. If a restore has changed `id` since, the property `known` ignores this record."""
+        self.id = named or (self._last_record.id if self._last_record is not None else "")
+        self.urls: tuple[str, ...] = tuple(self._last_record.nodes) if self._last_record is not None else ()
+        self._next_save_at = 0.0
         self.is_in_use = False
         """Whether this process, or the run that it continues, has worked with the cluster."""
 
@@ -61,7 +61,9 @@ class Identity:
     @property
     def known(self) -> KnownCluster:
         """What was last seen of the cluster. The value has no members if the cluster was never seen."""
-        return self._known if self._known is not None and self._known.id == self.id else KnownCluster(self.id, "", {})
+        if self._last_record is None or self._last_record.id != self.id:
+            return KnownCluster(self.id, "", {})
+        return self._last_record
 
     def learn(
         self,
@@ -96,17 +98,17 @@ class Identity:
         # These are the present URLs, and also the earlier ones while the cluster has gone back.
         self.urls = tuple({**nodes, **known.nodes})
         self.is_in_use = True
-        self._known = known
+        self._last_record = known
         self._save_if_due(known, before)
         return known.revision if known.went_back else 0
 
     def _save_if_due(self, known: KnownCluster, before: KnownCluster) -> None:
         """Remember the cluster for its context: at intervals while only the revision changes, and otherwise at once."""
         has_other_changes = known != msgspec.structs.replace(before, revision=known.revision)
-        is_due = time.monotonic() >= self._remember_at or has_other_changes
+        is_due = time.monotonic() >= self._next_save_at or has_other_changes
         if self._context is not None and is_due:
             remember(self._context, known)
-            self._remember_at = time.monotonic() + _REMEMBER_EVERY_S
+            self._next_save_at = time.monotonic() + _REMEMBER_EVERY_S
 
     def resume(self, cluster_id: str, urls: Iterable[str]) -> None:
         """Add the members from the journal of a run, unless the command is for a different cluster."""
@@ -143,12 +145,13 @@ def _has_gone_back(before: KnownCluster, peers: Mapping[int, tuple[str, ...]], r
     """
     if revision < before.revision:
         return is_latest or before.went_back
-    returned = [urls for urls in before.peers.values() if urls in peers.values()]
-    has_its_voters = 2 * len(returned) > len(before.peers)
+    earlier_voters_present = [urls for urls in before.peers.values() if urls in peers.values()]
+    has_its_voters = 2 * len(earlier_voters_present) > len(before.peers)
     return before.went_back and not has_its_voters
 
 
 def _reached_by_majority(voters: Collection[int], revisions: Mapping[int, int]) -> int:
+    """Return the highest revision that a majority of the voters has reached: 7 for the revisions 9, 7 and 4."""
     if not voters:
         return 0
     highest_first = sorted((revisions.get(voter, 0) for voter in voters), reverse=True)

@@ -25,20 +25,20 @@ class Numbering:
         kept. Once the member has started, it usually gets the same number again. It may get another one if the
         members have changed meanwhile, or if several unnamed members have started in another order.
         """
-        members = sorted(members, key=_named_first)
         new: dict[str, int] = {}
         numbers: dict[int, int] = {}
-        last = max(self._known.values(), default=0)
-        for member in members:
-            number = self._known.get(member.name) if member.name else None
-            is_taken = number in numbers.values()  # two members may have the same name
-            if number is None or is_taken:
-                last += 1
-                number = last
-                if member.name and member.name not in self._known:
-                    self._known[member.name] = number
-                    new[member.name] = number
-            numbers[member.id] = number
+        for member in sorted(members, key=_named_first):
+            next_free = max([*self._known.values(), *numbers.values()], default=0) + 1
+            if not member.name:
+                numbers[member.id] = next_free
+            elif member.name not in self._known:
+                numbers[member.id] = next_free
+                self._known[member.name] = next_free
+                new[member.name] = next_free
+            else:
+                number_of_name = self._known[member.name]
+                is_taken = number_of_name in numbers.values()  # two members may have the same name
+                numbers[member.id] = next_free if is_taken else number_of_name
         if new:
             self._keep(new)
         return numbers

@@ -4,6 +4,17 @@ etcd's leader reports nothing about its followers. So a follower's lag is the le
 the follower's own applied index.
 
 A member has two keys. Its *id* is etcd's own, and its *number* is the node number that `Numbering` gives it.
+
+A poll asks the endpoints, takes the newest member list from their replies, and asks the remaining members. The
+observation has a *row* (`NodeReport`) for each member, whether it answers or not. Three kinds of reply become errors:
+
+- A *foreign* reply has the id of another cluster.
+- A *split-off* member has started empty, and leads a cluster of its own. It has the expected ids all the same,
+  because etcd derives them from the initial configuration.
+- An *unlisted* member is not in the member list.
+
+`Identity` remembers the members and the revision of earlier polls. A cluster has *gone back* if its revision has
+fallen below the remembered one, as after a loss of data.
 """
 
 from __future__ import annotations
@@ -97,6 +108,26 @@ class _Answers:
         return [url for url in urls if host_and_port(url) not in asked]
 
 
+class _View(msgspec.Struct, frozen=True):
+    """What all statuses of a poll have in common.
+
+    Attributes:
+        numbers: The node number of each member id.
+        answering: The ids of the members that answer.
+        alarm_source: The member whose status also carries the alarms of members that do not answer.
+    """
+
+    numbers: dict[int, int]
+    membership: models.Membership
+    replication: dict[int, models.Replication]
+    answering: frozenset[int]
+    alarm_source: int | None
+
+    def row(self, member: Member, url: str, **fields: Any) -> NodeReport:
+        node = self.numbers[member.id]
+        return NodeReport(node_id=node, management=url, raft=self.membership.nodes[node].raft, name=member.name, **fields)
+
+
 @dataclass
 class Poller:
     """Polls the members, and remembers where each member answered.
@@ -110,6 +141,7 @@ class Poller:
     cluster: str
     identity: Identity
     needs_quota: bool = False
+    """Whether to fetch the quota from the metrics of members that do not report it in their status (before etcd 3.6)."""
     urls: dict[int, str] = field(default_factory=dict)
     """The URL at which each member answered, by member number."""
     members: dict[int, Member] = field(default_factory=dict)
@@ -154,27 +186,27 @@ class Poller:
 
     def _observation(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
         """Remember what a finished poll has found, and return it as an observation. `listed` is the newest member list."""
-        # A member that started empty may have formed a cluster of its own, which has the same ids.
         split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and len(listed) > 1}
         replies = [reply for reply in answers.own if reply.member_id not in split_off]
-        reply_of = _best_replies(replies)
+        reply_by_id = _best_replies(replies)
 
         number_of_id = self.numbering.of(listed)
-        self._store_members_and_urls(listed, number_of_id, reply_of)
+        self._store_members_and_urls(listed, number_of_id, reply_by_id)
+        # A member is shown with its first client URL, which should be the one that has just answered.
         members = [self._with_stored_url_first(member) for member in listed]
 
         view = _view(replies, members, number_of_id)
-        rows = self._rows(answers, members, view, reply_of=reply_of, split_off=split_off)
+        rows = self._rows(answers, members, view, reply_by_id=reply_by_id, split_off=split_off)
         went_back_from = self._update_identity(members, [reply.status for reply in replies])
         return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
 
     def _store_members_and_urls(
-        self, listed: Sequence[Member], number_of_id: Mapping[int, int], reply_of: Mapping[int, Reply]
+        self, listed: Sequence[Member], number_of_id: Mapping[int, int], reply_by_id: Mapping[int, Reply]
     ) -> None:
-        """Update `members` and `urls`. `reply_of` is by member id."""
+        """Update `members` and `urls`."""
         self.members = {number_of_id[member.id]: member for member in listed}
         self.urls |= {
-            number_of_id[member_id]: reply.url for member_id, reply in reply_of.items() if member_id in number_of_id
+            number_of_id[member_id]: reply.url for member_id, reply in reply_by_id.items() if member_id in number_of_id
         }
 
     def _with_stored_url_first(self, member: Member) -> Member:
@@ -187,24 +219,24 @@ class Poller:
         members: Sequence[Member],
         view: _View,
         *,
-        reply_of: Mapping[int, Reply],
+        reply_by_id: Mapping[int, Reply],
         split_off: Mapping[int, Reply],
     ) -> list[NodeReport]:
         """Return a row for each member, and then the rows of other clusters, unlisted members and failed endpoints.
 
-        By member id, `split_off` has the replies of members that have formed a cluster of their own, and `reply_of`
+        By member id, `split_off` has the replies of members that have formed a cluster of their own, and `reply_by_id`
         has those of the others.
         """
         rows = []
         for member in sorted(members, key=lambda member: view.numbers[member.id]):
             if member.id in split_off:
                 rows.append(_split_off_row(split_off[member.id], member, view))
-            elif member.id in reply_of:
-                rows.append(self._answering_row(reply_of[member.id], member, view))
+            elif member.id in reply_by_id:
+                rows.append(self._answering_row(reply_by_id[member.id], member, view))
             else:
                 rows.append(_silent_row(answers.failed, member, view))
-        rows += self._foreign_rows(answers, members, answering=reply_of.keys())
-        rows += [_unlisted_row(reply) for member_id, reply in reply_of.items() if member_id not in view.numbers]
+        rows += self._foreign_rows(answers, members, answering=reply_by_id.keys())
+        rows += [_unlisted_row(reply) for member_id, reply in reply_by_id.items() if member_id not in view.numbers]
         rows += self._failed_endpoints(answers.failed, members)
         return rows
 
@@ -212,6 +244,7 @@ class Poller:
         """Return a row for each member of another cluster that answers at an endpoint, or in place of a member."""
         urls_of_silent = [url for member in members if member.id not in answering for url in member.client_urls]
         expected_urls = {*self.endpoints, *urls_of_silent}
+        # If some members do answer for the expected cluster, the endpoints are not simply those of a wrong cluster.
         hint = _RESTORED_APART if answering else self.identity.hint
         misplaced = [reply for reply in answers.foreign if reply.url in expected_urls]
         return [_foreign_row(reply, answers.expected_cluster_id, hint) for reply in misplaced]
@@ -311,6 +344,7 @@ class Poller:
         cluster_id = f"{reported.header.cluster:x}"
 
         def entry(index: int) -> models.LogId:
+            # etcd reports only the index of an entry, so the member's present term and leader stand in for the entry's.
             return models.LogId(reported.term, leader or 0, index)
 
         return models.NodeStatus(
@@ -338,26 +372,6 @@ class Poller:
                 downgrade_to=reported.downgrade_to or None,
             ),
         )
-
-
-class _View(msgspec.Struct, frozen=True):
-    """What all statuses of a poll have in common.
-
-    Attributes:
-        numbers: The node number of each member id.
-        answering: The ids of the members that answer.
-        alarm_source: The member whose status also carries the alarms of members that do not answer.
-    """
-
-    numbers: dict[int, int]
-    membership: models.Membership
-    replication: dict[int, models.Replication]
-    answering: frozenset[int]
-    alarm_source: int | None
-
-    def row(self, member: Member, url: str, **fields: Any) -> NodeReport:
-        node = self.numbers[member.id]
-        return NodeReport(node_id=node, management=url, raft=self.membership.nodes[node].raft, name=member.name, **fields)
 
 
 def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int, int]) -> _View:

@@ -92,16 +92,16 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
         last_key = page.items[-1].key if page.items else b""
         if not page.has_more or not last_key:
             return tally.largest_first()
-        start = last_key + b"\0"
+        start = last_key + b"\0"  # the smallest key after `last_key`
         limit = _next_limit(limit, len(reply))
 
-        if time.monotonic() >= estimates_until:
+        if time.monotonic() >= estimates_until:  # phase 3
             rest = PrefixUsage("", _count(ask, start, _NO_END), None, exact=False)
             return [*tally.largest_first(), rest]
-        if time.monotonic() < exact_until:
+        if time.monotonic() < exact_until:  # phase 1
             continue
 
-        # The time for exact sizes is over, so count the rest of the last prefix, and skip it.
+        # Phase 2: count the rest of the last prefix, and skip it.
         prefix = _prefix_of(last_key)
         end = _after(prefix)
         if unread := _count(ask, start, end):
@@ -109,7 +109,7 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
             if end == _NO_END:  # no key sorts after this prefix
                 return tally.largest_first()
             start = end
-            limit = _PAGE_KEYS_MIN
+            limit = _PAGE_KEYS_MIN  # the values of the next prefix may be much larger
 
 
 def _count(ask: Callable[[bytes], bytes], start: bytes, end: bytes) -> int:
@@ -129,6 +129,6 @@ def _prefix_of(key: bytes) -> bytes:
 
 
 def _after(prefix: bytes) -> bytes:
-    """Return the first key that sorts after all keys with this prefix."""
-    stem = prefix.rstrip(b"\xff")
+    """Return the first key that sorts after all keys with this prefix: `ac` for `ab`."""
+    stem = prefix.rstrip(b"\xff")  # the highest byte cannot be incremented
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else _NO_END
