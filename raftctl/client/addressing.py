@@ -55,6 +55,7 @@ def send_to_node(
         is_from_node = answering == str(node) and not is_refused
         if is_from_node:
             return reply
+        # Another node has answered. A read can always be repeated, but a change only if that node has refused it.
         if method != "GET" and reply.status < 300:  # only a node before 0.3 carries out a request that names another
             message = f"{method} {url} was meant for node {node}, but node {answering} has carried it out"
             raise CtlError("needs_attention", message, hint=Advice(see("status"), f"then {_HINT}"))
@@ -75,7 +76,8 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
         try:
             yield from http.pieces(url, headers=named, silent_s=silent_s)
         except CtlError as error:
-            if not isinstance(error.__cause__, StatusError) or error.__cause__.status != 409:
+            is_refused_by_other_node = isinstance(error.__cause__, StatusError) and error.__cause__.status == 409
+            if not is_refused_by_other_node:
                 raise
         else:
             return
@@ -90,7 +92,7 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
     Raises:
         CtlError: `other_node` if the address leads to several nodes.
     """
-    search = Search(http, f"{url}/v1/status", 1, first_node=node, is_balancer=is_balancer)
+    search = Search(http, f"{url}/v1/status", nodes=1, first_node=node, is_balancer=is_balancer)
     if search.finds_second_node():
         message = f"{url} leads to several nodes, and a node older than 0.3 might carry out the change that is meant for node {node}"
         raise CtlError("other_node", message, unchanged=True, hint=_HINT)
@@ -110,9 +112,10 @@ class Search:
         self.tries = 0
         self._http = http
         self._url = url
-        self._nodes = nodes
-        self._first = str(first_node)
-        self._met: set[str] = set()
+        self._expected_nodes = nodes
+        self._first_id = str(first_node)
+        self._ids_met: set[str] = set()
+        """The ids of the nodes that have answered, as their header `x-raft-node` gives them."""
         self._deadline = Deadline(max(http.full_timeout_s, 0.001))
 
     def finds_second_node(self) -> bool:
@@ -131,12 +134,12 @@ class Search:
             reply = self._http.send("GET", self._url, headers={"connection": "close"}, within_s=self._http.poll_timeout_s)
         except CtlError as error:
             return error
-        self._met |= {self._first, reply.headers.get("x-raft-node", self._first)}
-        self.is_balancer |= len(self._met) > 1
+        self._ids_met |= {self._first_id, reply.headers.get("x-raft-node", self._first_id)}
+        self.is_balancer |= len(self._ids_met) > 1
         return reply
 
     def _tries_max(self) -> int:
         if not self.is_balancer:
             return _SAME_NODE_MAX
-        nodes = max(self._nodes, len(self._met))
+        nodes = max(self._expected_nodes, len(self._ids_met))
         return max(_TRIES_PER_NODE * nodes, _SAME_NODE_MAX)

@@ -2,6 +2,16 @@
 
 A node that answers 421 names the leader. The client follows that redirect once, and only to an address from
 the configured endpoints or their membership, so that no request and no token goes to a foreign host.
+
+A request takes one of three routes:
+
+- `_call` sends it to one given node, and `_get_each` to several.
+- `_call_leader` sends it to the leader of the last poll.
+- `_send_with_one_retry` is for keys, and needs no poll first. It tries the endpoints until one can serve the request.
+  To choose among them it sends *probes*, which are quick requests for `/livez`.
+
+`Discovery` knows the URLs, which of them are *silent* (do not answer), and which lead to *strangers* (nodes of
+another cluster).
 Source: docs/http-api.md.
 """
 
@@ -305,6 +315,7 @@ class HttpClusterClient:
         headers = {"range": f"bytes={begin}-{begin + count - 1}"}
         reply = send_to_node(self._http, node, "GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
         require_success(reply, url)
+        # The header reads `bytes FIRST-LAST/SIZE`, where SIZE is that of the whole backup.
         size = reply.headers.get("content-range", "").rpartition("/")[2]
         if size == "*":  # the node is still making the backup, so it has an estimate and no checksum
             size = reply.headers.get("x-raft-estimated-size", "0")
@@ -385,11 +396,13 @@ class HttpClusterClient:
 
         The first try can miss the node in three ways:
 
-        - The nodes have begun a new cluster. The second try is for that cluster.
-        - A balancer chose another node. The second try names the leader.
-        - The node was too slow for its probe. The second try gives it the full timeout.
+            cause                              how the first try ends                 the second try
+            a balancer chose another node      a refusal, or `unreachable`            names the leader
+            the nodes began a new cluster      an error, after meeting a stranger     is for the new cluster
+            a node was too slow for its probe  `unreachable`, with a new silent URL   gives it the full timeout
 
-        In the first two cases, a poll between the tries finds the cluster or the leader.
+        Only a poll can confirm the first two causes. That poll also updates the leader and the cluster in
+        `Discovery`, which is why the same call can succeed the second time.
 
         The second try is safe, because no node has carried out the request: each node has either refused it
         or was not reached.
@@ -402,8 +415,8 @@ class HttpClusterClient:
             if self._is_final_reply(reply):
                 return reply
         except CtlError as error:
-            is_prepared = self._prepare_second_try(error, cluster_id, silent_before)
-            if not is_prepared:
+            is_worth_second_try = self._poll_and_judge_error(error, cluster_id, silent_before)
+            if not is_worth_second_try:
                 raise
         return self._send_to_first_able_node(method, path, body, headers)
 
@@ -415,8 +428,8 @@ class HttpClusterClient:
         may_be_behind_balancer = self._nodes.poll_for_balancer()
         return not may_be_behind_balancer
 
-    def _prepare_second_try(self, error: CtlError, cluster_id: str, silent_before: set[str]) -> bool:
-        """Poll the nodes if that may help a request that no node has served. Return whether it may succeed now.
+    def _poll_and_judge_error(self, error: CtlError, cluster_id: str, silent_before: set[str]) -> bool:
+        """Poll the nodes if that may help a request that no node has served. Return whether to try again.
 
         Args:
             cluster_id: The cluster that the first try was for.
@@ -429,6 +442,7 @@ class HttpClusterClient:
         if has_met_other_cluster:
             nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
             return nodes.identity.id != cluster_id
+        # A URL that fell silent during the first try may have had only the short timeout; see `_probe`.
         may_be_slow = nodes.may_wait and bool(nodes.history.unanswered - silent_before)
         may_be_behind_balancer = nodes.poll_for_balancer()  # this also finds the leader for the second try
         return may_be_behind_balancer or may_be_slow
@@ -444,6 +458,9 @@ class HttpClusterClient:
 
         A request that needs the leader goes to the last known leader first. If that node no longer leads, it
         refuses like any other node. All other reads stay with the endpoints that the operator chose.
+
+        If no node serves the request, the most informative refusal is returned. An error is raised instead if no
+        node has even refused it.
         """
         urls = self._candidates(needs_leader=_needs_leader(method, path))
         selector = EndpointSelector(urls, self._nodes.history, self._probe)
@@ -488,13 +505,14 @@ class HttpClusterClient:
         nodes = self._nodes
         urls = [url for url in dict.fromkeys([*nodes.history.order, *nodes.urls.values()]) if url not in nodes.strangers]
         if needs_leader:
-            urls.sort(key=lambda url: url != nodes.history.leader)
+            urls.sort(key=lambda url: url != nodes.history.leader)  # False sorts first, and the others keep their order
         return urls
 
     def _send_and_record(
         self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
     ) -> Reply:
         """Send a request, and record whether the URL was silent and whether it leads, for the choice of the next URL."""
+        # At a balancer, the request names the leader, and is repeated until it reaches that node.
         leader = self._nodes.leader_behind(url)
         send = self._http.send if leader is None else partial(send_to_node, self._http, leader)
         try:

@@ -87,14 +87,13 @@ class ClusterIdentity:
             statuses: The status at each URL.
             is_sure: Whether the statuses are reliable enough to remember the cluster beyond this process.
         """
-        formed = formed_and_valid(statuses)
+        formed = formed_and_valid(statuses)  # a blank node has no cluster id, and so has no say
         if not formed or self.is_final:
             return
         is_id_reported = any(status.cluster_id == self.id for status in formed.values())
         if not is_id_reported:
-            may_choose = not self.id or self._is_successor(formed)
-            if not may_choose:
-                return
+            if self.id and not self._is_successor(formed):
+                return  # the endpoints lead to an unrelated cluster
             self._choose_by_majority(formed)
         if not self._is_divided:
             of_this_cluster = {url: status for url, status in formed.items() if status.cluster_id == self.id}
@@ -127,11 +126,11 @@ class ClusterIdentity:
             return False
         if all(known.id in status.continues for status in statuses.values()):
             return True
-        former_ids = {host_and_port(url): node for url, node in known.nodes.items()}
-        at_former_addresses = {url: status for url, status in statuses.items() if host_and_port(url) in former_ids}
+        former_node_at = {host_and_port(url): node for url, node in known.nodes.items()}
+        at_former_addresses = {url: status for url, status in statuses.items() if host_and_port(url) in former_node_at}
         if not at_former_addresses:
             return False
-        return all(status.node_id == former_ids[host_and_port(url)] for url, status in at_former_addresses.items())
+        return all(status.node_id == former_node_at[host_and_port(url)] for url, status in at_former_addresses.items())
 
     def _remember(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool) -> None:
         """Remember the cluster with all its members, because any member may be the only one to survive."""
@@ -148,6 +147,7 @@ class ClusterIdentity:
         if earlier is not None and earlier.id == self.id:
             return msgspec.structs.replace(earlier, name=newest.cluster, nodes=earlier.nodes | ids_by_url)
         # A successor that began empty, and not from a backup or a recovery, lacks the old cluster's data.
+        # The term shows which it is, because a cluster that is made from another's data begins with a very high term.
         lost_id = earlier.id if earlier is not None and not has_predecessor(newest.term) else ""
         return KnownCluster(id=self.id, name=newest.cluster, nodes=ids_by_url, lost=lost_id)
 

@@ -5,13 +5,16 @@ members and then ask each member, fails when it matters: that endpoint may be de
 another cluster; it may be a balancer in front of members that cannot be reached directly; and one
 unresponsive node would hold up every command for a whole timeout.
 
-So `Discovery.observe` polls in rounds:
+A member's *home* is its own management URL, as the membership lists it. A *stranger* is a node of another
+cluster. A URL is *silent* if its request ended as `unreachable`.
+
+`Discovery.observe` polls in rounds:
 
 1. All endpoints are asked in parallel, with a short timeout. Each reply may name members, which are asked at
-   once (`_ask_each`). If nothing answers, this machine may itself be slow, so the round is repeated with the
-   full timeout.
+   once (`_ask_endpoints_and_members`). If nothing answers, this machine may itself be slow, so the round is
+   repeated with the full timeout.
 2. Replies of another cluster become errors, and members that only such a reply named are dropped
-   (`_of_one_cluster`). If that changes the expected cluster, the poll starts again.
+   (`_settle_cluster`). If that changes the expected cluster, the poll starts again.
 3. If no member answers at its own URL, the endpoints may be balancers. Each endpoint is asked repeatedly
    until it has led to every member (`_add_answers_behind_balancers`).
 4. If the leader that the other nodes name does not answer, those nodes are asked again, because an election
@@ -21,9 +24,6 @@ So `Discovery.observe` polls in rounds:
 
 The result has one row for each member, whether it answered or not. Later requests use the URLs of the
 last poll, and follow a redirect only to an address that an endpoint or a membership has named.
-
-A member's *home* is its own management URL, as the membership lists it. A *stranger* is a node of another
-cluster. A URL is *silent* if its request ended as `unreachable`.
 """
 
 from __future__ import annotations
@@ -84,13 +84,14 @@ class Discovery:
         self._trusted_addresses = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
         """The hosts and ports of the endpoints and the members. A redirect is followed only to these."""
         self.urls: dict[int, str] = {}
+        """The URL that leads to each node, by node id."""
         self._home_by_id: dict[int, str] = {}
         """The members' own URLs. `urls` may instead list a node under an endpoint that led to the node."""
-        self._is_at: dict[tuple[int, str], bool] = {}
-        """Whether a node has answered at a URL, for each pair that was tried."""
+        self._answers_at_home: dict[tuple[int, str], bool] = {}
+        """Whether a node has answered at its home, for each pair of node id and home that was tried."""
         self.balancers: set[str] = set()
         """Endpoints at which several nodes have answered."""
-        self._closed: dict[str, CtlError] = {}
+        self._errors_of_bypassed_homes: dict[str, CtlError] = {}
         """The error of each status URL at a silent home whose member answers through a balancer.
 
         `get` returns this error without sending a request.
@@ -113,7 +114,7 @@ class Discovery:
         answers = self._ask_until_any_answers(is_thorough=full_timeout_for is ALL_NODES)
 
         earlier_id = self.identity.id
-        answers = self._of_one_cluster(answers)
+        answers = self._settle_cluster(answers)
         if self._may_have_polled_other_cluster(earlier_id):
             return self.observe(full_timeout_for=full_timeout_for)
 
@@ -125,18 +126,20 @@ class Discovery:
     def _ask_until_any_answers(self, *, is_thorough: bool) -> dict[str, Answer]:
         """Poll with the short timeout, and then with the full one if no node answers. A thorough poll skips the first."""
         if is_thorough:
-            return self._ask_each(self._http.full_timeout_s)
-        answers = self._ask_each(self._http.poll_timeout_s)
+            return self._ask_endpoints_and_members(self._http.full_timeout_s)
+        answers = self._ask_endpoints_and_members(self._http.poll_timeout_s)
         if self.may_wait and all(map(_is_silent, answers.values())):
-            return self._ask_each(self._http.full_timeout_s)
+            return self._ask_endpoints_and_members(self._http.full_timeout_s)
         return answers
 
     def _may_have_polled_other_cluster(self, earlier_id: str) -> bool:
         """Return whether round 1 may have asked the members of another cluster than the one that is now expected."""
         if self.identity.id == earlier_id:
             return False
-        is_first_contact_with_one_cluster = not earlier_id and not self.strangers
-        return not is_first_contact_with_one_cluster
+        if earlier_id:
+            return True  # another cluster has taken the place of the one that round 1 expected
+        # Round 1 had no id to go by. That matters only if the replies came from several clusters.
+        return bool(self.strangers)
 
     def _locate_members(self, answers: dict[str, Answer]) -> _Poll:
         """Search behind balancers (round 3), which adds to `answers`. Then work out which members are missing."""
@@ -162,7 +165,7 @@ class Discovery:
         direct = [url for url, answer in poll.answers.items() if not _is_silent(answer) and url not in poll.balancer_by_home]
         again = self._ask_all(direct, self._http.poll_timeout_s)
         renewed = {url: answer for url, answer in again.items() if not _are_of_different_nodes(poll.answers[url], answer)}
-        poll.answers = self._of_one_cluster(poll.answers | renewed)
+        poll.answers = self._settle_cluster(poll.answers | renewed)
 
     def _wait_for_slow_nodes(self, poll: _Poll, full_timeout_for: Container[int]) -> None:
         """Ask the leader and the nodes in `full_timeout_for` with the full timeout, if they are silent (round 5)."""
@@ -173,18 +176,21 @@ class Discovery:
         if full_timeout_for is ALL_NODES:  # the endpoints have had the full timeout in round 1
             silent = [url for url in silent if url not in self.endpoints]
         # A URL without a known node id counts as node 0, which `ALL_NODES` includes.
-        slow = [url for url in silent if url == leader_url or poll.missing_id_by_home.get(url, 0) in full_timeout_for]
+        wanted_by_caller = {url for url in silent if poll.missing_id_by_home.get(url, 0) in full_timeout_for}
+        slow = [url for url in silent if url == leader_url or url in wanted_by_caller]
         poll.answers |= self._ask_all(slow, self._http.full_timeout_s)
 
     def _conclude(self, poll: _Poll) -> Observation:
         """Return the result of a poll, and keep what later requests need of it."""
-        answers = self._of_one_cluster(poll.answers)  # a slow node may have turned out to be a stranger
+        answers = self._settle_cluster(poll.answers)  # a slow node may have turned out to be a stranger
         reports = _reports(answers, poll.missing_id_by_home, poll.members, poll.balancer_by_home)
         observed = Observation(nodes=tuple(reports), balancers=tuple(sorted(self.balancers)))
         self._remember(observed)
         for url, answer in answers.items():
             status, _raw = answer
-            if not isinstance(status, NoTimeLeftError) and url not in poll.balancer_by_home:
+            was_asked_directly = url not in poll.balancer_by_home
+            had_time_to_answer = not isinstance(status, NoTimeLeftError)
+            if was_asked_directly and had_time_to_answer:
                 self.history.note(url, is_silent=_is_silent(answer))
         return observed
 
@@ -196,36 +202,46 @@ class Discovery:
         """
         statuses = _statuses(answers)
         if not statuses:
-            self._closed.clear()
+            self._errors_of_bypassed_homes.clear()  # no balancer answers either, so the next poll tries the homes again
             return {}
         id_by_home = _ids_by_url(_members(answers.values()))
         if any(url in id_by_home for url in statuses):
             return {}
 
-        answering_ids = _answering_ids(answers.values())
-        silent = {url for url, answer in answers.items() if _is_silent(answer)}
-        missing_home_by_id = {
-            node: home for home, node in id_by_home.items() if node not in answering_ids and home in silent
-        }
         balancer_by_home: dict[str, str] = {}
         for endpoint, first in statuses.items():
-            search = Search(
-                self._http,
-                endpoint + _STATUS,
-                len(id_by_home),
-                first_node=first.node_id,
-                is_balancer=endpoint in self.balancers,
-            )
-            for node, answer in self._find_members(search, endpoint, first, wanted=missing_home_by_id).items():
-                home = missing_home_by_id.pop(node)
-                self._closed[home + _STATUS] = _error_of(answers[home])
-                answers[home] = answer
+            for home in self._search_for_missing_members(endpoint, first, id_by_home, answers):
                 balancer_by_home[home] = endpoint
-            if search.is_balancer:
-                self.balancers.add(endpoint)
-                for home in missing_home_by_id.values():
-                    answers[home] = _not_found_behind(endpoint, search.tries, answers[home])
         return balancer_by_home
+
+    def _search_for_missing_members(
+        self, endpoint: str, first: NodeStatus, id_by_home: Mapping[str, int], answers: dict[str, Answer]
+    ) -> list[str]:
+        """Search behind one endpoint, whose first answer is `first`. Return the homes of the members that were found.
+
+        A member is missing if its home is silent, and it has answered nowhere else. In `answers`, the answer of a
+        member that is found replaces the error of its home.
+        """
+        answering_ids = _answering_ids(answers.values())
+        silent = {url for url, answer in answers.items() if _is_silent(answer)}
+        home_of_missing = {node: home for home, node in id_by_home.items() if node not in answering_ids and home in silent}
+
+        search = self._search_behind(endpoint, first, expected_nodes=len(id_by_home))
+        found = self._find_members(search, endpoint, first, wanted=home_of_missing.keys())
+        if search.is_balancer:
+            self.balancers.add(endpoint)
+
+        for node, home in home_of_missing.items():
+            if node in found:
+                self._errors_of_bypassed_homes[home + _STATUS] = _error_of(answers[home])
+                answers[home] = found[node]
+            elif search.is_balancer:
+                answers[home] = _not_found_behind(endpoint, search.tries, answers[home])
+        return [home_of_missing[node] for node in found]
+
+    def _search_behind(self, endpoint: str, first: NodeStatus, *, expected_nodes: int) -> Search:
+        is_balancer = endpoint in self.balancers
+        return Search(self._http, endpoint + _STATUS, expected_nodes, first_node=first.node_id, is_balancer=is_balancer)
 
     def _find_members(self, search: Search, endpoint: str, first: NodeStatus, wanted: Iterable[int]) -> dict[int, Answer]:
         """Return the answer of each wanted member that the endpoint leads to. `first` is the endpoint's first answer."""
@@ -260,9 +276,7 @@ class Discovery:
         not end the search, even if it names a leader.
         """
         # The number of nodes behind the endpoint is unknown. `Search` allows more tries as it meets more nodes.
-        search = Search(
-            self._http, endpoint + _STATUS, nodes=1, first_node=first.node_id, is_balancer=endpoint in self.balancers
-        )
+        search = self._search_behind(endpoint, first, expected_nodes=1)
         best = first
         while not _knows_leader(best) and (reply := search.next()) is not None:
             answer = self._answer(reply, endpoint)
@@ -293,23 +307,26 @@ class Discovery:
         if has_no_balancer or not self.history.answered or not self._http.has_time:
             return False
         self.observe()
-        return bool(self._home_by_id) and any(url not in self._home_by_id.values() for url in self.history.answered)
+        homes = set(self._home_by_id.values())
+        if not homes:
+            return False
+        return any(url not in homes for url in self.history.answered)
 
     def leader_behind(self, url: str) -> int | None:
         """Return the leader, if `url` is a balancer."""
         return self._leader if url in self.balancers else None
 
-    def _of_one_cluster(self, answers: Mapping[str, Answer]) -> dict[str, Answer]:
-        """Return the answers, with an error for each node of another cluster, and without the members of that cluster.
+    def _settle_cluster(self, answers: Mapping[str, Answer]) -> dict[str, Answer]:
+        """Decide which cluster is expected, record the `strangers`, and return the answers with those rejected.
 
-        This also updates the identity of the expected cluster, and `strangers`.
+        A stranger at an endpoint or at a member's home gets an error, because a node of the expected cluster should
+        be there. Any other stranger is left out.
         """
         self._learn(_statuses(answers))
         judged = _reject_foreign(answers, self.identity.meant)
         self.strangers = {
             url: why for url, (why, _raw) in judged.items() if isinstance(why, CtlError) and why.code == "other_cluster"
         }
-        # A stranger keeps its row only at a URL where a node of the expected cluster should be.
         own_answers = [answer for url, answer in answers.items() if url not in self.strangers]
         expected_urls = {*self.endpoints, *_ids_by_url(_members(own_answers))}
         return {url: answer for url, answer in judged.items() if url not in self.strangers or url in expected_urls}
@@ -385,7 +402,7 @@ class Discovery:
             place for address in members.values() if (place := host_and_port(address.management)) is not None
         }
 
-    def _ask_each(self, within_s: float) -> dict[str, Answer]:
+    def _ask_endpoints_and_members(self, within_s: float) -> dict[str, Answer]:
         """Ask the endpoints, and each member as soon as a reply names it. Return the answers, the endpoints' first.
 
         A member that answered at an endpoint with another name is not awaited at its own address. A node is
@@ -399,6 +416,7 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         answers: dict[str, Answer] = {}
+        # Each reply may bring a newer membership, so `awaited` is worked out anew and can also shrink. `asked` only grows.
         awaited = self.endpoints
         while any(url not in answers for url in awaited):
             if (arrival := asking.next()) is None:
@@ -451,7 +469,7 @@ class Discovery:
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
         """Send a GET request, unless the URL is known to be reachable only through a balancer. Return any error."""
-        return self._closed.get(url) or or_error(self._http.send, "GET", url, within_s=within_s)
+        return self._errors_of_bypassed_homes.get(url) or or_error(self._http.send, "GET", url, within_s=within_s)
 
     def _answer(self, reply: Reply | CtlError, url: str) -> Answer:
         """Return the status in a reply, and the raw document.
@@ -529,7 +547,7 @@ class Discovery:
             )
         self._leader = leader.id
         self.urls[leader.id] = url.rstrip("/")
-        return self._own_url(leader.id, self.urls[leader.id])
+        return self._prefer_home(leader.id, self.urls[leader.id])
 
     def _is_trusted(self, url: str | None) -> bool:
         return url is not None and host_and_port(url) in self._trusted_addresses
@@ -541,7 +559,7 @@ class Discovery:
         if url is None:
             known = ", ".join(map(str, sorted(self.urls))) or "none answered"
             raise CtlError("node_not_found", f"there is no node {node}; known nodes: {known}", hint=see("nodes"))
-        return self._own_url(node, url)
+        return self._prefer_home(node, url)
 
     def url_to_change(self, node: int) -> str:
         """Return the URL of a node, as `url_of` does, for a change that no other node may carry out."""
@@ -550,17 +568,17 @@ class Discovery:
             check_is_safe(self._http, node, url, is_balancer=url in self.balancers)
         return url
 
-    def _own_url(self, node: int, url: str) -> str:
+    def _prefer_home(self, node: int, url: str) -> str:
         """Return the member's own URL if the node answers there, else `url`, which may be a
         balancer.
         """
         home = self._home_by_id.get(node)
         if not home or home == url:
             return url
-        if (node, home) not in self._is_at:
+        if (node, home) not in self._answers_at_home:
             status, _raw = self._ask_all([home], self._http.poll_timeout_s)[home]
-            self._is_at[node, home] = self._is_status_of(node, status)
-        return home if self._is_at[node, home] else url
+            self._answers_at_home[node, home] = self._is_status_of(node, status)
+        return home if self._answers_at_home[node, home] else url
 
     def _is_status_of(self, node: int, status: NodeStatus | CtlError) -> bool:
         """Return whether a status comes from `node` of the expected cluster, or of any cluster if none is expected."""
@@ -663,23 +681,26 @@ def _reports(
         missing_id_by_home: The id of each member that has not answered, by its home.
         balancer_by_home: The balancer through which the answer of a URL came.
     """
-    rows: dict[int, NodeReport] = {}
-    without_id: list[NodeReport] = []
-    for url, (answer, raw) in answers.items():
-        node_id = missing_id_by_home.get(url) if isinstance(answer, CtlError) else answer.node_id
+
+    def row_of(url: str, answer: Answer) -> NodeReport:
+        status, raw = answer
+        node_id = missing_id_by_home.get(url) if isinstance(status, CtlError) else status.node_id
         raft = members[node_id].raft if node_id is not None and node_id in members else ""
-        if isinstance(answer, CtlError):
-            error = NodeError(_code(answer), answer.message, answer.hint, str(answer.measured.get("cause", "")))
-            report = NodeReport(node_id=node_id, management=url, raft=raft, error=error)
-        else:
-            report = NodeReport(
-                node_id=node_id, management=balancer_by_home.get(url, url), raft=raft, status=answer, raw=raw
-            )
-        if node_id is None:
-            without_id.append(report)
-        elif node_id not in rows or rows[node_id].status is None:  # the first row with a status stays
-            rows[node_id] = report
-    return [rows[node_id] for node_id in sorted(rows)] + without_id
+        if isinstance(status, CtlError):
+            error = NodeError(_code(status), status.message, status.hint, str(status.measured.get("cause", "")))
+            return NodeReport(node_id=node_id, management=url, raft=raft, error=error)
+        return NodeReport(node_id=node_id, management=balancer_by_home.get(url, url), raft=raft, status=status, raw=raw)
+
+    # Several URLs may lead to one node. Its first row with a status stays.
+    by_id: dict[int, NodeReport] = {}
+    without_id: list[NodeReport] = []
+    for url, answer in answers.items():
+        row = row_of(url, answer)
+        if row.node_id is None:
+            without_id.append(row)
+        elif row.node_id not in by_id or by_id[row.node_id].status is None:
+            by_id[row.node_id] = row
+    return [by_id[node_id] for node_id in sorted(by_id)] + without_id
 
 
 def _code(error: CtlError) -> str:

@@ -55,9 +55,13 @@ class EndpointHistory:
 class EndpointSelector:
     """Yields the endpoints for one request, each once.
 
-    The first endpoint is probed alone. If it does not answer in a moment, all endpoints are probed in
-    parallel. Endpoints that have answered before are not probed, nor is a single endpoint, as there is no
-    choice.
+    An endpoint is *ready* if it has answered, whether a probe or an earlier request. There are two phases:
+
+    1. During its *head start*, only the first endpoint is probed and can be chosen. The head start ends after
+       `ALONE_S`, or at a sign of trouble.
+    2. Then all endpoints are probed in parallel, and any that is ready is chosen.
+
+    An endpoint that is ready is not probed, nor is a single endpoint, as there is no choice.
 
     Args:
         probe: Returns why a node does not answer; called on other threads.
@@ -76,6 +80,7 @@ class EndpointSelector:
 
     def next(self) -> str | None:
         """Return the next endpoint, or None if every endpoint was tried or does not answer."""
+        # Each turn takes an endpoint, or awaits one probe. Its result makes an endpoint ready, or drops it as silent.
         while self._untried:
             if (chosen := self._take_ready()) is not None:
                 return chosen
@@ -86,7 +91,7 @@ class EndpointSelector:
             if self._head_start_is_over:
                 self._start_probes(self._untried)
                 if not self._await_probe(None):
-                    return None
+                    return None  # no probe is left to wait for
             else:
                 self._start_probes([first])
                 if not self._await_probe(ALONE_S):
@@ -117,6 +122,7 @@ class EndpointSelector:
         """
         if self._has_choice and self._lacks_probe_result(url):
             self._start_probes([url])
+        # Wait for this endpoint's probe, which `next` may have started. Without a probe, it is assumed to answer.
         while url in self._probed and self._lacks_probe_result(url):
             has_result = self._await_probe(None)  # the result may be that of another endpoint
             if not has_result:
@@ -133,7 +139,7 @@ class EndpointSelector:
         self._probes.add(unprobed)
 
     def _await_probe(self, within_s: float | None) -> bool:
-        """Wait for the result of a probe. Return False if no result arrived within `within_s`."""
+        """Wait for the result of any probe, and record it. Return False if no result arrived within `within_s`."""
         arrival = self._probes.next(within_s)
         if arrival is None:
             return False

@@ -2,6 +2,12 @@
 
 A request that certainly never arrived is distinguished from one whose reply was lost, as the latter
 may have taken effect.
+
+Three time limits apply. The *deadline* ends the whole command. The *request timeout* limits one request. A *poll*
+only asks for a node's status or whether it runs, and usually has a shorter timeout, so that a dead node delays little.
+
+Near the deadline, the timeouts shrink to fit the time that is left, and even a healthy node may miss them. Such a
+request is *cut short*. It fails with `NoTimeLeftError`, so that the node is not reported as down.
 """
 
 from __future__ import annotations
@@ -160,6 +166,8 @@ class Http:
         limits = self._limits(url, left_s, wait_s=wait_s, within_s=within_s)
         tls = None if is_plain(url) else self._context
         begun = time.monotonic()
+        # A transport error passes these from the last to the first: it is printed for --verbose, becomes a `CtlError`,
+        # and then tells `changes` whether the outcome of the request is known.
         with (
             self.changes.track(method, url) as note_reply,
             self._translated_errors(method, url, is_cut_short=limits.is_cut_short),
@@ -207,8 +215,8 @@ class Http:
         """
         if url not in self._answered_polls or timeout_s >= self.request_timeout_s:
             return False
-        # The deadline caps a poll at half of the time left (`full_timeout_s`). A timeout below that cap is the
-        # caller's own choice.
+        # The timeout is shorter than usual, either by the caller's choice or because of the deadline. The deadline
+        # caps a poll at half of the time left (`full_timeout_s`), so it is the cause if the timeout reaches that cap.
         deadline_cap_s = left_s / 2
         return timeout_s >= deadline_cap_s
 

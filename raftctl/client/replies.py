@@ -32,7 +32,8 @@ GAVE_UP: Final = "timed_out"
 """Error code of a read that was not confirmed in time, for example on an isolated node."""
 
 # The first use of a Struct by msgspec in two threads at once crashes the interpreter (0.22), so it
-# happens here, before there is a second thread.
+# happens here, before there is a second thread. A signal during a first use crashes it too, which is
+# the reason for each `signals.deferred()` in this module.
 with signals.deferred():
     msgspec.json.Decoder(NodeStatus)
 

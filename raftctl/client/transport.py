@@ -94,6 +94,7 @@ class Transport:
         """Whether `HTTPS_PROXY` is ignored."""
         self._pools: dict[tuple[ssl.SSLContext | None, str | None], httpx.HTTPTransport] = {}
         self._lock = threading.Lock()
+        # Close the connections when this object is garbage-collected, but not when the program exits.
         weakref.finalize(self, _close_all, self._pools).atexit = False
 
     def close(self) -> None:
@@ -178,7 +179,17 @@ def _close_all(pools: Mapping[Any, httpx.HTTPTransport]) -> None:
 
 @dataclass
 class _Exchange(Generic[T]):
-    """One request. The object follows httpx's `trace` events to know whether sending has begun."""
+    """One request, shared by the caller's thread and a worker thread. `T` is the result of the worker.
+
+    The caller waits in `run`, while the worker makes the `request`. httpx calls `_trace` on the worker at each stage,
+    which shows whether sending has begun. The caller gives up at one of two times:
+
+    - After `connect_timeout_s`, if sending has not begun. This is a `NotSentError`.
+    - After `timeout_s`. This is a `NoReplyError`.
+
+    A thread cannot be killed, so the worker could still send a request that was reported as not sent. `_lock` prevents
+    that: either the worker sets `_has_sent` first, or the caller sets `is_abandoned` first and the worker stops.
+    """
 
     transport: Transport
     """Keeps the transport alive, because a transport closes its connections when it is garbage-collected."""
@@ -186,7 +197,9 @@ class _Exchange(Generic[T]):
     tls: ssl.SSLContext | None
     connect_timeout_s: float
     timeout_s: float
+    """The limit of the whole request. The worker extends it while a large reply arrives."""
     only_handshake: bool = False
+    """Whether to stop before the request is sent, because only the server's `certificate` is wanted."""
 
     def __post_init__(self) -> None:
         address = host_and_port(self.url)
@@ -223,7 +236,7 @@ class _Exchange(Generic[T]):
             self._require_sending_has_begun()
             return self._await_reply(result, begun)
         finally:
-            self.is_abandoned = True
+            self.is_abandoned = True  # a worker that still runs must stop, also after Ctrl-C
 
     def _require_sending_has_begun(self) -> None:
         """Give up a request that is still connecting. `_trace` takes the same lock, and then keeps it from being sent."""

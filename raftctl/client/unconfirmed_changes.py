@@ -32,6 +32,9 @@ _TYPED_MAX: Final = 400
 class UnconfirmedChanges:
     """The changes that one command has sent, and the texts with which the nodes' audit logs record them.
 
+    Args:
+        on_change: Called before each request other than a GET is sent.
+
     Attributes:
         check_with: The command that shows whether the changes took effect.
         reason: The value of `--reason`, for the audit logs of the nodes.
@@ -53,7 +56,7 @@ class UnconfirmedChanges:
         self.has_changed = False
         """Whether a node has accepted a change, or may have."""
         self._on_change = on_change
-        self._open: dict[str, None] = {}
+        self._unconfirmed: dict[str, None] = {}
         """Requests with an unknown outcome, in order."""
 
     @contextmanager
@@ -69,11 +72,11 @@ class UnconfirmedChanges:
         self._on_change()
         what = f"{method} {url}"
         is_change = not _BOOKKEEPING.search(url)
-        was_open = what in self._open  # an answer to a repeated request does not settle its first attempt
+        is_repetition = what in self._unconfirmed  # an answer to a repeated request does not settle its first attempt
 
         def settle() -> None:
-            if not was_open:
-                self._open.pop(what, None)
+            if not is_repetition:
+                self._unconfirmed.pop(what, None)
 
         def answered(status: int) -> None:
             may_take_effect = 200 <= status < 300 or status in _UNDECIDED_STATUSES
@@ -82,7 +85,7 @@ class UnconfirmedChanges:
             if status not in _UNDECIDED_STATUSES:
                 settle()
 
-        self._open[what] = None
+        self._unconfirmed[what] = None
         try:
             yield answered
         except CtlError as error:
@@ -99,14 +102,14 @@ class UnconfirmedChanges:
 
     def seen(self) -> None:
         """Record that all changes are known to have taken effect."""
-        self._open.clear()
+        self._unconfirmed.clear()
 
     def interrupted(self) -> CtlError:
         """Return the error to print after Ctrl-C."""
-        if not self._open:
+        if not self._unconfirmed:
             return CtlError("interrupted", "interrupted")
-        were = "was" if len(self._open) == 1 else "were"
-        message = f"interrupted; {listed(self._open)} {were} sent and may have been carried out"
+        were = "was" if len(self._unconfirmed) == 1 else "were"
+        message = f"interrupted; {listed(self._unconfirmed)} {were} sent and may have been carried out"
         return CtlError("interrupted", message, hint=Advice("check with", self.check_with))
 
 
