@@ -6,7 +6,7 @@ the restore fails. One loss causes only a warning, because 0.3.0 allows it: in a
 objects of a removed class are read as plain data.
 
 An object or function is *unbuilt* if this version has no code for it, or if its class cannot hold its data. The
-`Reader` puts a `Foreign` in its place, and lists it in `Reader.foreign`. Any attribute may hold such objects.
+`Reader` puts a `Foreign` in its place. Despite that name, any attribute may hold such objects, foreign or not.
 
 In this file, `described` is the annotation of an attribute as text, as the snapshot has it. It is empty
 for an attribute without an annotation. Names that begin with "-" are parts of the state that are no
@@ -23,7 +23,7 @@ import contextlib
 import logging
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -55,6 +55,9 @@ _CONVERSION_ERRORS: Final = NOT_VERSION_2
 _CHANGED_HINT: Final = "if its type was changed, change it back and give the new attribute another name"
 _LEFT_OUT_HINT: Final = "snapshots before 0.5.0 left it out; if it had changed, stop the clients and see the upgrade notes"
 _LOST_HINT: Final = "start this node with a version of the class that has this attribute"
+
+_Unbuilt = list[tuple[Foreign, str]]
+"""The stand-ins for the unbuilt objects and functions in one value, each with the reason why it is unbuilt."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -107,7 +110,8 @@ def restore(state: State, chunks: Iterable[bytes]) -> None:
 def _warn_of_left_out_attributes(state: State) -> None:
     """Warn of each undeclared attribute that only a helper function assigns. The snapshots of 0.3.0 and 0.4.0 lack those."""
     assigned = used_by_commands(state.machine.__class__, deep=True).assigned
-    for name in sorted(filter(state.tracker.may_be_state, assigned - state.tracker.used)):
+    not_restored = assigned - state.tracker.used  # each restored attribute counts as used
+    for name in sorted(filter(state.tracker.may_be_state, not_restored)):
         logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
 
 
@@ -155,7 +159,7 @@ def _read_version_4_or_later(state: State, chunks: Iterable[bytes], programs: Pr
     source = _AttributeReader(state, chunks, programs, renames={}, is_version_3=False)
     while (attribute := source.next_own_attribute()) is not None:
         name, described, value = attribute
-        source.decoded.values[name] = _adapted(state, name, described, value, source.reader.foreign)
+        source.decoded.values[name] = _adapted(state, name, described, value, source.unbuilt)
     return source.decoded
 
 
@@ -164,20 +168,28 @@ def _read_version_3(state: State, chunks: Iterable[bytes], programs: Programs, r
 
     A renamed class is therefore recognised only in an attribute whose annotation leads to it. Whenever that
     happens, the data is read again from the start, because earlier attributes may hold that class too.
+    So `chunks` must be a list or the like. Each pass knows more `renames`, and the last one finds no new ones.
     """
     source = _AttributeReader(state, chunks, programs, renames, is_version_3=True)
     while (attribute := source.next_own_attribute()) is not None:
-        new_renames = _new_renames(source.reader, renames, source.successor_of)
+        new_renames = source.new_renames()
         if new_renames:
             return _read_version_3(state, chunks, source.programs, renames | new_renames)
         name, described, value = attribute
-        value = _without_lost_classes(state, name, value, source.reader)
-        source.decoded.values[name] = _adapted(state, name, described, value, source.reader.foreign)
+        if _has_class_to_convert_to(state, name) and _lacks_removed_classes(source.unbuilt):
+            value = _without_removed_classes(state, name, value, source.unbuilt)
+            source.decoded.values[name] = _fitted_to_annotation(state, name, described, value)
+        else:
+            source.decoded.values[name] = _adapted(state, name, described, value, source.unbuilt)
     return source.decoded
 
 
 class _AttributeReader:
-    """One pass over the attributes in data of version 3 or later."""
+    """One pass over the attributes in data of version 3 or later.
+
+    The pass and its caller fill `decoded` together. The pass adds the programs and the foreign attributes, which
+    need no conversion. The caller takes each other attribute from `next_own_attribute`, converts it, and adds it.
+    """
 
     def __init__(
         self, state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any], *, is_version_3: bool
@@ -191,16 +203,18 @@ class _AttributeReader:
         """The programs that may have written the data. A record in the data replaces them."""
         self.decoded = _Decoded(values={}, foreign={})
         names = state.names_of_version_3 if is_version_3 else state.tracker.names
-        self.reader: Reader = Reader(names, renamed=self.successor_of, is_old=is_version_3)
-        self._items = self.reader.read(chunks)
+        # The reader calls `_successor_of` in the middle of a value, whenever it meets a class that `names` lacks.
+        self._reader: Reader = Reader(names, renamed=self._successor_of, is_old=is_version_3)
+        self._items = self._reader.read(chunks)
+
+    @property
+    def unbuilt(self) -> _Unbuilt:
+        """The unbuilt objects and functions of the attribute that was read last."""
+        return self._reader.foreign
 
     def next_own_attribute(self) -> _Attribute | None:
-        """Return the next attribute that belongs to this version of the class, or None at the end of the data.
-
-        The programs and the foreign attributes that come before it are put into `decoded`. Afterwards,
-        `reader.foreign` lists only the unbuilt objects of the returned attribute.
-        """
-        self.reader.foreign.clear()
+        """Return the next attribute that belongs to this version of the class, or None at the end of the data."""
+        self.unbuilt.clear()
         for name in self._items:  # each attribute has three items: name, annotation and value
             self._name = name
             self._described = described = next(self._items)
@@ -208,14 +222,23 @@ class _AttributeReader:
             if name == PROGRAMS:
                 self.programs = msgspec.msgpack.decode(value, type=Programs)
                 self.decoded.values[name] = self.programs
-            elif _belongs_to_class(self._state, name, described, self.programs, self.reader):
+            elif _belongs_to_class(self._state, name, described, self.programs, self.unbuilt):
                 return _Attribute(name, described, value)
             elif name not in self._state.machine.raft_local:
                 self.decoded.foreign[name] = described, value
-            self.reader.foreign.clear()
+            self.unbuilt.clear()
         return None
 
-    def successor_of(self, shape: Shape) -> Any:
+    def new_renames(self) -> dict[str, Any]:
+        """Return the newly found successors of the classes in `unbuilt`, by their old names."""
+        shapes = {stand_in.shape for stand_in, _ in self.unbuilt if isinstance(stand_in.shape, Shape)}
+        successors = {}
+        for shape in shapes:
+            if shape.name not in self._renames and (cls := self._successor_of(shape)):
+                successors[str(shape.name)] = cls
+        return successors
+
+    def _successor_of(self, shape: Shape) -> Any:
         """Return the class that replaces the class of `shape` in the attribute that is being read, if there is one."""
         if self._renames and shape.name in self._renames:
             return self._renames[shape.name]
@@ -226,22 +249,12 @@ class _AttributeReader:
         else:
             # No recorded program has the class, so only the data tells which classes its writer had.
             names_in_annotation = re.findall(r"\w+", self._described)
-            names_read = [shape_read.name or "" for shape_read in self.reader.shapes]
+            names_read = [shape_read.name or "" for shape_read in self._reader.shapes]
             new_name = state.program.successor_of_shape(shape, self._name, {*names_in_annotation, *names_read})
         return state.names.find(new_name or "")
 
 
-def _new_renames(reader: Reader, renames: dict[str, Any], successor_of: Callable[[Shape], Any]) -> dict[str, Any]:
-    """Return the successors that are now known for the classes which `reader` could not find."""
-    shapes = {unbuilt.shape for unbuilt, _ in reader.foreign if isinstance(unbuilt.shape, Shape)}
-    successors = {}
-    for shape in shapes:
-        if shape.name not in renames and (cls := successor_of(shape)):
-            successors[str(shape.name)] = cls
-    return successors
-
-
-def _belongs_to_class(state: State, name: str, described: str, programs: Programs, reader: Reader) -> bool:
+def _belongs_to_class(state: State, name: str, described: str, programs: Programs, unbuilt: _Unbuilt) -> bool:
     """Return whether the attribute that was just read belongs to this version of the class."""
     if name.startswith("-"):
         return True  # every version has the parts of the state that are no attributes
@@ -255,59 +268,55 @@ def _belongs_to_class(state: State, name: str, described: str, programs: Program
     # A new object lacks this attribute, but a helper function of a command may have created it. In
     # that case it has no annotation, no program names it, and this version knows all its classes.
     is_in_a_program = any(name in program.all_attributes for program in programs.by_id.values())
-    has_unbuilt_objects = bool(reader.foreign)
-    if described or is_in_a_program or has_unbuilt_objects:
+    if described or is_in_a_program or unbuilt:
         return False
     return tracker.may_be_state(name)
 
 
-def _without_lost_classes(state: State, name: str, value: Any, reader: Reader) -> Any:
+def _lacks_removed_classes(unbuilt: _Unbuilt) -> bool:
+    """Return whether more than functions are unbuilt, and only because this version no longer has their classes."""
+    if all(_is_function(stand_in) for stand_in, _ in unbuilt):
+        return False
+    return all(getattr(stand_in.shape, "cls", None) is None for stand_in, _ in unbuilt)
+
+
+def _without_removed_classes(state: State, name: str, value: Any, unbuilt: _Unbuilt) -> Any:
     """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
     data, which is converted to the classes that the annotation names.
-
-    In any other case the value is returned unchanged, and `_adapted` deals with what it lacks.
     """
-    if not _has_class_to_convert_to(state, name):
-        return value
-    if all(_is_function(unbuilt) for unbuilt, _ in reader.foreign):
-        return value  # nothing is missing, or only functions
-    if any(getattr(unbuilt.shape, "cls", None) is not None for unbuilt, _ in reader.foreign):
-        return value  # an object could not be built although its class exists
-    _, first_problem = reader.foreign[0]
+    _, first_problem = unbuilt[0]
     warn_once(state.machine.__class__, f"{first_problem}; {name} keeps only the data that fits its annotation")
-    reader.foreign.clear()
+    # The value is encoded and read again, because a lenient reader makes plain data of what it cannot build.
     names = state.names_of_version_3
     value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
     return _converted_through_plain_data(state, name, value) if name in state.types else value
 
 
 def _has_class_to_convert_to(state: State, name: str) -> bool:
-    """Return whether the annotation of an attribute names a storable class outside `KINDS`, or there is no annotation."""
+    """Return whether an attribute has no annotation, or one that names a storable class besides the standard types."""
     if name not in state.types:
         return True
     return any(cls not in KINDS and kind_of(cls) for cls in classes_in(state.types[name]))
 
 
-def _adapted(state: State, name: str, described: str, value: Any, missing: list[tuple[Foreign, str]]) -> Any:
+def _adapted(state: State, name: str, described: str, value: Any, unbuilt: _Unbuilt) -> Any:
     """Return the value of an attribute that another version of the class may have written.
 
-    Args:
-        missing: The objects and functions in the value that could not be built, each with the reason.
-
     Raises:
-        ValueError: An object is missing. A missing function alone is no error.
+        ValueError: An object in the value is unbuilt. An unbuilt function alone is no error.
     """
-    _refuse_missing_objects(name, missing)
-    if _lacks_only_its_factory(value, missing):
+    _refuse_unbuilt_objects(name, unbuilt)
+    # Only functions can be unbuilt from here on, typically the factories of `defaultdict`s.
+    if _lacks_only_its_factory(value, unbuilt):
         value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
-    elif missing and name in state.types:  # only functions are missing
-        return _converted_through_plain_data(state, name, value)
+    elif unbuilt and name in state.types:
+        return _converted_through_plain_data(state, name, value)  # plain data has no factories, so new ones are chosen
     return _fitted_to_annotation(state, name, described, value)
 
 
-def _refuse_missing_objects(name: str, missing: list[tuple[Foreign, str]]) -> None:
-    for unbuilt, problem in missing:
-        if not _is_function(unbuilt):
+def _refuse_unbuilt_objects(name: str, unbuilt: _Unbuilt) -> None:
+    for stand_in, problem in unbuilt:
+        if not _is_function(stand_in):
             raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
 
 
@@ -326,12 +335,12 @@ def _fitted_to_annotation(state: State, name: str, described: str, value: Any) -
     return _converted_through_plain_data(state, name, value)
 
 
-def _lacks_only_its_factory(value: Any, missing: list[tuple[Foreign, str]]) -> bool:
+def _lacks_only_its_factory(value: Any, unbuilt: _Unbuilt) -> bool:
     """Return whether a value is a `defaultdict` whose factory is the only thing that could not be built."""
-    if len(missing) != 1:
+    if len(unbuilt) != 1:
         return False
-    unbuilt, _ = missing[0]
-    return isinstance(value, defaultdict) and value.default_factory is unbuilt
+    stand_in, _ = unbuilt[0]
+    return isinstance(value, defaultdict) and value.default_factory is stand_in
 
 
 def _converted_through_plain_data(state: State, name: str, value: Any) -> Any:
@@ -358,6 +367,7 @@ def _read_version_2(state: State, plain: dict[str, Any]) -> _Decoded:
 
 
 def _converted(state: State, name: str, plain: Any) -> Any:
+    """Convert plain data to the attribute's annotation. A dict becomes the same kind of dict as the first value."""
     try:
         return like(convert(plain, state.types[name]), state.tracker.first_value(name))
     except msgspec.ValidationError as error:
@@ -382,5 +392,5 @@ def become_exact(state: State) -> None:
     state.after_command()
 
 
-def _is_function(unbuilt: Foreign) -> bool:
-    return isinstance(unbuilt.shape, str) and unbuilt.shape.endswith("()")
+def _is_function(stand_in: Foreign) -> bool:
+    return isinstance(stand_in.shape, str) and stand_in.shape.endswith("()")
