@@ -33,6 +33,7 @@ class SlowQueries:
     def __init__(self, raft: ServiceRaft) -> None:
         self._raft = raft
         self._runs: dict[bytes, asyncio.Task[Reply]] = {}
+        """The runs that a later attempt may wait for, by the encoded query, which includes the ticket."""
 
     async def reply(self, data: bytes, query: Callable[[], Reply], timeout_s: float) -> Reply:
         """Run `query` linearizably, or wait for the run that an attempt with the same `data` has begun.
@@ -56,7 +57,11 @@ class SlowQueries:
         await asyncio.wait([run], timeout=max(deadline - loop.time(), WAIT_S_MIN))
         if run.done():
             return run.result()
-        # An earlier attempt's run has its own `decision`, so such a run is recognised by its place in `_runs`.
+
+        # The time is over, and the run is in one of three states:
+        # - It began in this attempt, so its thread holds `decision`.
+        # - It began in an earlier attempt, so it is in `_runs`. This attempt's `decision` does not concern it.
+        # - It has not begun. Taking `decision` here ensures that it never will.
         began_in_this_attempt = not decision.acquire(blocking=False)
         began_earlier = self._runs.get(data) is run
         if not began_in_this_attempt and not began_earlier:

@@ -3,6 +3,9 @@ and the ages of leases.
 
 state_writing.py specifies how the state is encoded, and state_reading.py restores it.
 
+A *program* describes one member's version of the application's class: its commands, queries and attributes.
+Data is *exact* if its encoding keeps the Python types, and *plain* if it is ordinary msgpack.
+
 **Versions**
 
 Unless it says otherwise, a version here is one of this package's entries and snapshots
@@ -24,6 +27,9 @@ the negated id     the version of this package that the node knows
 CLUSTER (0)        the version of the state itself
 CALLS              3 if the cluster keeps plain calls, 4 once it has moved to exact calls
 CALLS plus an id   4 while that node asks for exact calls
+
+For example, `{7: 2, -7: 5, CLUSTER: 4}` says that node 7 knows version 2 of the application's commands and
+version 5 of this package, while the state is still at version 4.
 
 **The switch to version 3**
 
@@ -148,14 +154,18 @@ class State:
 
     @property
     def keeps_plain_calls(self) -> bool:
-        """Whether calls, queries and locks behave as they did before 0.4.0."""
+        """Whether calls, queries and locks behave as they did before 0.4.0.
+
+        state's version   calls are plain
+        5 or later        if the choice under `CALLS` says so
+        4                 never
+        3 or earlier      if any choice is stored, or a node has reported a version below 4
+        """
         if self.is_recorded:
             has_chosen_plain_calls = self.versions.get(CALLS) == PLAIN_VERSION
-            # The choice counts from version 5 on. A state at version 4 has exact calls, whatever was chosen.
             return has_chosen_plain_calls and self.version >= TRACKED
         if CALLS in self.versions:
             return True  # before version 4, the only possible choice is plain calls
-        # No choice is stored yet, so calls stay plain if a node has reported a version below 4.
         # The negative keys hold the versions of the nodes.
         reports = self.versions.copy()  # another thread may apply a report meanwhile
         return any(key < 0 and version < RECORDED for key, version in reports.items())
@@ -207,8 +217,9 @@ class State:
     def _changed_with_helpers(self, command: str, held: Collection[str]) -> set[str]:
         """Return the attributes that a command changes, itself or in the functions to which it passes `self`."""
         uses = used_by_commands(self.machine.__class__, command, deep=True)
-        assigned = uses.assigned
-        return uses.changed(self.types) | assigned.intersection(held)
+        among_declared = uses.changed(self.types)
+        among_held = uses.assigned.intersection(held)
+        return among_declared | among_held
 
     @property
     def program(self) -> Program:

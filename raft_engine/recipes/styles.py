@@ -56,6 +56,8 @@ class Recipe(Generic[Owner_co]):
 class Styled(Protocol[P, R_co]):
     """The type of a method whose calls are awaited or block."""
 
+    # In turn: the method is read from its class, from an object with awaited calls, and from any other object.
+
     @overload
     def __get__(self, owner: None, cls: type | None = None, /) -> Self: ...
     @overload

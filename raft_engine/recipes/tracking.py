@@ -10,8 +10,15 @@ of these holds:
 
 So a cache that only queries fill stays out of snapshots, and so does a scalar that commands only read.
 
+A command can change an unused attribute in three ways, and each is detected differently:
+
+    self.x = 1            `Replicated.__setattr__` calls `note_assignment`.
+    vars(self)["x"] = 1   `command` compares the objects in `vars(self)` before and after the command.
+    self.x.append(1)      The read of `self.x` calls `note_read`, which encodes the value. Afterwards,
+                          `command` encodes it again and compares.
+
 If commands use an attribute that cannot be stored, a snapshot fails unless leaving the attribute out
-loses no data.
+loses no data. A *local* attribute, which the class lists in `raft_local`, is never state.
 
 An attribute that some member's class lacks is *set aside* for a command: the command sees its first
 value, and its changes to the attribute are undone (see `Tracker.command`).
@@ -86,7 +93,9 @@ class Tracker:
         self._left_out: set[str] = set()
         """The used attributes that the latest snapshot could not store."""
         self._filled: set[str] = set()
-        """The undeclared and local collections that a command has made larger."""
+        """The undeclared and local collections that a command has made larger. Growth shows that a collection
+        holds data of commands, even if it cannot be encoded for a comparison.
+        """
         self._has_run = False
         """Whether any command has begun on this object."""
         self._warned: set[str] = set()
@@ -111,15 +120,18 @@ class Tracker:
         """The undeclared attributes that commands assign."""
         mutable_and_read = self._mutable & uses.loaded
         self.used = {*declared, *self._assigned, *mutable_and_read}
-        self._known_state = frozenset(self.used)
-        """The attributes that the annotations or the bytecode show to be state. Only a problem with one
-        of these keeps the node from starting, because 0.4.0 started despite problems with the others.
+        self._used_from_start = frozenset(self.used)
+        """`used` as it is before any command has added to it. Only a problem with one of these attributes
+        keeps the node from starting, because 0.4.0 started despite problems with the others.
         """
         self._not_yet_filled = {*self._mutable, *machine.raft_local}
         """The candidates for `_filled`, whose sizes are compared before and after each command."""
-        self._not_compared = self._vars.keys() - undeclared
-        """The attributes in which `command` looks for no assignments. These are the declared ones, which are state
-        anyway, and those that the engine or the process assigns, perhaps while a command runs.
+        self._ignored_vars = self._vars.keys() - undeclared
+        """The attributes that `command` skips when it compares `vars(self)`.
+
+        At first these are the declared attributes, which are state anyway, and those that can never be state.
+        `note_assignment` adds those that are assigned outside a command. Another thread may do that while a
+        command runs, and the comparison would blame the command.
         """
 
         self._record_first_values(undeclared)
@@ -171,7 +183,7 @@ class Tracker:
         self.unstorable[name] = error
         if (copy := copy_of(value)) is not None:
             self._first_copies[name] = copy
-        if name not in self._known_state:
+        if name not in self._used_from_start:
             return
         if isinstance(error, CannotKeep) and changes_with_use(error.value):
             raise self._cannot_keep(name, error)
@@ -192,7 +204,7 @@ class Tracker:
         except (CannotKeep, RuntimeError) as error:  # another thread that changes the value causes a `RuntimeError`
             return error
         except Exception as error:
-            if name in self._known_state:
+            if name in self._used_from_start:
                 raise
             return error  # an object that only the process uses, such as a proxy, may raise anything
 
@@ -267,7 +279,11 @@ class Tracker:
         self._warn(name, f"cannot be stored in snapshots: {error}")
 
     def _holds_data(self, name: str) -> bool:
-        """Return whether a used attribute that cannot be stored may hold data that a new object lacks."""
+        """Return whether a used attribute that cannot be stored may hold data that a new object lacks.
+
+        A lock or a logger holds none. For any other value, the question is whether it has changed since the first
+        value. There are no encodings to compare, so other evidence is used, and a doubt counts as a change.
+        """
         value = self._value(name)
         if is_stateless(value):
             return False
@@ -338,9 +354,6 @@ class Tracker:
     def command(self, aside: Collection[str]) -> Iterator[None]:
         """Observe one command, and afterwards add the attributes that it has changed to `used`.
 
-        `note_assignment` and `note_read` see most uses while the command runs. The other changes are found
-        by comparing the object before and after the command.
-
         Args:
             aside: The attributes that some member lacks. The command sees their first values, and
                 its changes to them are undone. Otherwise their values would depend on the moment
@@ -348,9 +361,10 @@ class Tracker:
         """
         self._has_run = True
         self._set_aside = aside
+        # Swap in the first values. An unused attribute is swapped only once the command assigns or reads it.
         for name in self.used.intersection(aside):
-            self._use(name)
-        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._not_compared}
+            self._use_and_swap_if_aside(name)
+        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._ignored_vars}
         sizes_before = {name: self._size(name) for name in self._not_yet_filled}
         try:
             yield
@@ -362,9 +376,10 @@ class Tracker:
                     self._not_yet_filled.remove(name)
 
             # Find the assignments through `vars(self)`, which `__setattr__` has not seen.
-            unused = self._vars.keys() - self._not_compared - self.used
+            unused = self._vars.keys() - self._ignored_vars - self.used
             changed = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
-            changed -= self._not_compared  # again, as another thread may just have assigned an attribute
+            # If another thread has made one of these assignments just now, it has added the name to `_ignored_vars`.
+            changed -= self._ignored_vars
 
             # Find the values that the command has read and then changed in place.
             changed_in_place = {
@@ -378,8 +393,8 @@ class Tracker:
             for name in filter(self.may_be_state, changed - self.used):
                 self.used.add(name)
                 if name in aside:
-                    # No earlier command has changed this attribute, so undoing this command means going back
-                    # to the first value.
+                    # The change was found only now, so the real value was not saved. But no earlier command has
+                    # changed this attribute, so the real value is the first value.
                     self._real_values[name] = self.first_value(name)
 
             # Undo the changes to the attributes that were set aside.
@@ -392,22 +407,22 @@ class Tracker:
         value = self._vars.get(name)
         return len(value) if issubclass(type(value), _COLLECTIONS) else 0
 
-    def _use(self, name: str) -> None:
+    def _use_and_swap_if_aside(self, name: str) -> None:
         """Count an attribute as state. If it is set aside, replace its value by the first value for this command."""
         self.used.add(name)
         if name in self._set_aside and name not in self.unstorable:
-            if name not in self._known_state:
+            if name not in self._used_from_start:
                 self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
             self._real_values[name] = self._value(name)
             self.assign({name: self.first_value(name)})
 
     def note_assignment(self, name: str) -> None:
         """Note that any thread is about to assign an attribute that is not in `used`."""
-        if self._machine.applying_thread != get_ident():
-            self._not_compared.add(name)
+        if self._machine.applying_thread != get_ident():  # the assignment is not part of a command
+            self._ignored_vars.add(name)
         elif self.may_be_state(name):
             self._assigned.add(name)
-            self._use(name)
+            self._use_and_swap_if_aside(name)
 
     def note_read(self, name: str) -> None:
         """Note that a command is about to read an attribute, and so may change its value in place.
@@ -425,7 +440,7 @@ class Tracker:
         self._encodings_at_read[name] = encoding
         can_be_compared = isinstance(encoding, list) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
         if name in self._set_aside or not can_be_compared:
-            self._use(name)
+            self._use_and_swap_if_aside(name)
 
 
 @functools.cache

@@ -143,6 +143,7 @@ def copy_of(value: object) -> Any:
     if contents is None:
         return None
     try:
-        return copy.deepcopy(value, dict(contents.tools))
+        already_copied = dict(contents.tools)  # in the memo of `deepcopy`, each tool passes for its own copy
+        return copy.deepcopy(value, already_copied)
     except Exception:  # noqa: BLE001 (the application's own hooks for copies may raise anything)
         return None

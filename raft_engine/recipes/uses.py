@@ -71,7 +71,9 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
     todo = [name for name in commands if only is None or name == only]
     uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set(), influential=set())
     while todo:
-        for member in unsearched.pop(todo.pop(), ()):
+        member_name = todo.pop()
+        # There are no definitions if the name was searched already, or is no member of the class.
+        for member in unsearched.pop(member_name, ()):
             functions = _receivers(member) if deep else [(member, "self")]
             for function, self_name in functions:
                 steps = [*_instructions(function)]
@@ -184,9 +186,13 @@ def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_nam
 
 
 def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
-    """Return whether the instructions from `at` on leave the value that was just loaded unchanged."""
+    """Return whether the instructions from `at` on leave the value that was just loaded unchanged.
+
+    That is known only if the value is at once tested, compared or searched, as in `if self.items`,
+    `key in self.items` or `self.items.get(key)`. Any other use may pass the value to code that changes it.
+    """
     step = steps[at]
-    if step.opname == "JUMP_FORWARD":
+    if step.opname == "JUMP_FORWARD":  # as after `a` in `a if test else b`: the value is used where the jump lands
         return _only_reads(steps, _target(steps, at))
     if (jump := _short_circuit(steps, at)) is not None:
         # The left value of `and` or `or` may become the result, which later code could change. It is safe if dropped.
@@ -209,15 +215,21 @@ def _short_circuit(steps: list[dis.Instruction], at: int) -> int | None:
 def _is_dropped_after(steps: list[dis.Instruction], jump: int) -> bool:
     """Return whether the left value of an `and` or `or` cannot become the value of the whole expression.
 
-    An example is `a` in `a and b or c`, which is only tested. `jump` is the position of the operator's jump.
+    `jump` is the position of the operator's jump. If the operator does not jump, it drops the left value. If it
+    jumps, it takes the value along, so the instruction at the target decides:
+
+    - A test or a pop drops the value.
+    - The same operator jumps again, as for `a` in `a or b or c`, so its own target decides.
+    - The other operator does not jump, as for `a` in `a and b or c`, and so drops the value.
+    - Anything else uses the value, as in `(a or b).append(x)`.
     """
     target = _target(steps, jump)
     next_jump = _short_circuit(steps, target)
     if next_jump is None:
         return steps[target].opname.startswith(("POP_TOP", *_TESTS))
     if _jumps_if_true(steps[jump]) == _jumps_if_true(steps[next_jump]):
-        return _is_dropped_after(steps, next_jump)  # as in `a or b or c`: `a` makes the next operator jump too
-    return True  # as in `a and b or c`: the `or` drops `a`, and evaluates `c`
+        return _is_dropped_after(steps, next_jump)
+    return True
 
 
 def _jumps_if_true(jump: dis.Instruction) -> bool:
@@ -241,7 +253,9 @@ def _assigns_item(steps: list[dis.Instruction], at: int) -> bool:
     """Return whether the instructions from `at` on assign an item of the collection that was just loaded.
 
     Both `[key] = x` and `[key] += x` first compute the key, which then lies directly above the collection
-    on the stack. The former then stores the item, and the latter copies the collection for a later store.
+    on the stack. The former then stores the item (`STORE_SUBSCR`), and the latter copies the collection for a
+    later store (`COPY 2`). The key may take any number of instructions, so the values above the collection are
+    counted. For `[a + b] = x`, the count goes 1, 2, 1, and then comes the store.
     """
     values_above = 0
     for step in itertools.islice(steps, at, None):

@@ -162,7 +162,11 @@ class Changes(Generic[R]):
         return await self._step()
 
     async def _step(self) -> R:
-        """Poll until the value differs from the previous one, and return it."""
+        """Poll until the value differs from the previous one, and return it.
+
+        A reply is compared twice. Equal bytes show cheaply that nothing has changed. Other bytes are decoded and
+        compared as data, because another member may encode the same value differently.
+        """
         if self._signal is not None:
             raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
         try:
@@ -174,6 +178,7 @@ class Changes(Generic[R]):
                 new_fingerprint = fingerprint(reply.value)
                 if new_fingerprint == self._fingerprint:
                     continue
+                # With asyncio, `decoding` moves a large reply to a thread, so that the event loop stays free.
                 decode = functools.partial(self._decode, reply)
                 value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
                 self._fingerprint = new_fingerprint
@@ -204,6 +209,7 @@ class Changes(Generic[R]):
         """Return the reply to one request, or None after `close`.
 
         A long poll runs in the background, because `close` could not interrupt a blocking request.
+        The caller waits for `signal` instead, which both the end of the poll and `close` set.
         """
         style = self._client.style
         known = self._fingerprint
@@ -222,7 +228,7 @@ class Changes(Generic[R]):
         try:
             await signal.wait(math.inf)
         finally:
-            if isinstance(polling, asyncio.Task):
+            if isinstance(polling, asyncio.Task):  # a thread cannot be cancelled, and ends with its poll
                 polling.cancel()
         return None if self._is_closed else outcome.result()
 
@@ -247,14 +253,14 @@ def _content_of(value: Any, *, has_order: bool) -> Hashable:
     cls: type = type(value)
     if cls in SCALARS:
         return rank(value)  # tells 1 from 1.0, and makes NaN equal to itself
-    copy_of = functools.partial(_content_of, has_order=has_order)
+    key_of = functools.partial(_content_of, has_order=has_order)
     if cls is dict:
-        items = map(copy_of, value.items())
+        items = map(key_of, value.items())
         return (cls, *items) if has_order else frozenset(items)
     kind = kind_of(cls)
     if kind is None:
         return repr(value)
     # A value may have both attributes and contents, as an instance of a subclass of `list` does.
-    attributes = frozenset(map(copy_of, fields_of(value).items()))
-    contents = map(copy_of, kind.parts(value))
+    attributes = frozenset(map(key_of, fields_of(value).items()))
+    contents = map(key_of, kind.parts(value))
     return (cls, attributes, *contents)
