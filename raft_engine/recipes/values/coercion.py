@@ -6,7 +6,9 @@ option of a union. Any other value is converted as msgspec converts plain data: 
 nothing tells the other processes which classes to expect.
 
 `KINDS` holds the standard types that the exact form knows, such as `list` and `Decimal`. An *object* is an
-instance of another class, such as a dataclass. It is converted field by field.
+instance of another class, such as a dataclass. It is converted field by field. A *misfit* is a value, or a part of
+one, that cannot be converted. Throughout, an annotation such as `dict[str, int]` is split into `cls`, here `dict`,
+and `arguments`, here `(str, int)`.
 """
 
 from __future__ import annotations
@@ -83,7 +85,9 @@ class _Walk:
         self._keeps_misfits = role is Role.RESULT
         """Whether a part that cannot be converted stays as it is. `_of_union` may turn this off for a while."""
         self._keeps_stored_types = role is Role.STORED
+        """Whether the values that `Role.STORED` lists are exempt from conversion."""
         self._builds_models = role is Role.ARGUMENT
+        """Whether a dict that is annotated as a Pydantic model is validated into that model."""
         self._objects: dict[int, Any] = {}
         """The converted form of each object, because an object may occur twice or contain itself."""
 
@@ -95,16 +99,16 @@ class _Walk:
             return value
         try:
             if type(value) is annotation and annotation not in KINDS and not self._keeps_stored_types:
-                return self._object(value)
+                return self._object(value)  # a shortcut for an object of exactly the annotated class
             if get_origin(annotation) is Annotated and is_plain(value) and _has_constraints(annotation):
                 _converted(value, annotation)  # only to raise if the value violates a constraint
-            return self._visit(value, bare(annotation))
+            return self._by_kind_of_annotation(value, bare(annotation))
         except _MISFITS:
             if self._keeps_misfits:
                 return value
             raise
 
-    def _visit(self, value: Any, annotation: Any) -> Any:
+    def _by_kind_of_annotation(self, value: Any, annotation: Any) -> Any:
         """Choose the conversion by the kind of the annotation, which has passed through `bare`."""
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
@@ -128,22 +132,25 @@ class _Walk:
         return _converted(value, annotation)
 
     def _of_union(self, value: Any, union: Any) -> Any:
-        """Return the value unchanged if it fits an option of the union, else converted to the first that accepts it.
+        """Return the value as one of the options of a union. The first of these rules that applies decides.
 
-        The options with the value's type come first, and each is tried, because a later one may need no conversion.
-        The options of other types follow, and are tried only until there is a conversion.
+        1. An option of the value's own outer type fits unchanged: `[1]` stays `[1]` for `list[float] | list[int]`.
+           So all such options are tried, even after one of them has converted the value.
+        2. An option of that type converts the value: `[1]` becomes `[1.0]` for `set[int] | list[float]`.
+        3. An option of another type takes the value: `[1]` becomes `{1}` for `str | set[int]`.
+        4. msgspec converts the value to the union as a whole, or raises the error.
         """
-        options = _in_trial_order(get_args(union), value)
+        options = _in_trial_order(get_args(union), value)  # those of the value's own type come first
         kept_misfits = self._keeps_misfits
         if kept_misfits and not _is_instance(value, bare(options[0])):
-            # No option has the value's type. A misfit that is returned unchanged would look like a fit, so it must
-            # raise instead. The next option is then tried.
+            # No option has the value's type, so rule 3 is next. For a result, `visit` returns a misfit unchanged,
+            # and `str` would seem to take `[1]`. So `visit` must raise during these trials.
             self._keeps_misfits = False
         conversions = list[Any]()
         try:
             for option in options:
                 if conversions and not _is_instance(value, bare(option)):
-                    break  # only options of other types are left
+                    break  # rule 1 can no longer apply, so the first conversion wins
                 try:
                     converted = self.visit(value, option)
                 except _MISFITS:
@@ -155,7 +162,7 @@ class _Walk:
             self._keeps_misfits = kept_misfits
         if conversions:
             return conversions[0]
-        # No option took the value, so msgspec chooses one. The second visit then starts with the type of that option.
+        # Rule 4. The new value has the type of an option, so the second visit can treat it by rules 1 and 2.
         of_chosen_option = _converted(value, union)
         return self.visit(of_chosen_option, union)
 
@@ -232,7 +239,7 @@ class _Walk:
         if id(value) in self._objects:
             return self._objects[id(value)]
         cls: Any = type(value)
-        if isinstance(value, tuple) and hasattr(cls, "_fields"):
+        if isinstance(value, tuple) and hasattr(cls, "_fields"):  # a named tuple
             hints = hints_of(cls)
             items = [*map(self.visit, value, (hints.get(name, Any) for name in cls._fields))]
             return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
@@ -265,6 +272,9 @@ class _ColumnCheck:
 
     The values are checked by columns: all values of one type together, then each of their fields for all of
     them. So the annotation is examined once for each type, and not for each value.
+
+    For 1,000 values annotated as `Point | None`, `all_fit` splits the points from the Nones, and picks the option
+    `Point` for the former. `_all_contents_fit` then calls `all_fit` once with every `x`, and once with every `y`.
     """
 
     def __init__(self, objects: dict[int, Any]) -> None:
@@ -288,7 +298,7 @@ class _ColumnCheck:
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
         options = arguments if cls in (Union, UnionType) else [cls]
-        if types <= _LEAVES.intersection(options):
+        if types <= _LEAVES.intersection(options):  # each value has an annotated type, and no contents to check
             return True
         if cls in (Any, object):
             return is_plain([*values])
@@ -316,6 +326,8 @@ class _ColumnCheck:
         value_type: Any = type(values[0])
         are_objects = bool(declared_fields(value_type))
         if are_objects and (visited_ids := values_by_id.keys() & self._objects.keys()):
+            # Some objects have occurred earlier in the result. They fit if they were left unchanged there, and
+            # the check then starts over without them.
             was_any_converted = any(self._objects[key] is not values_by_id[key] for key in visited_ids)
             if was_any_converted:
                 return False
@@ -391,6 +403,7 @@ def _is_instance(value: object, annotation: Any) -> bool:
         return isinstance(value, dict)
     if cls in KINDS or cls in SCALARS:
         return type(value) is cls
+    # A storable class must be a real base class. Any other, such as `Sequence`, may also be a registered one.
     return cls in type(value).__mro__ or (kind_of(cls) is None and isinstance(value, cls))
 
 

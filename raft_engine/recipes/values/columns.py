@@ -20,6 +20,8 @@ object. A column is a list of values, in one of these forms:
 
 For example, if `Point` has shape 0, the column of `Point(1, 2)`, `Point(3, 4)` and `Point(5, 6)` is
 `[TABLE, [0, 0, 0], [[VALUES, [1, 3, 5]], [VALUES, [2, 4, 6]]]]`.
+If `tuple` has shape 1, that of `(7,)` and `(8, 9)` is `[RAGGED, [1, 1], [[VALUES, [7, 8, 9]]], [1, 2]]`.
+That of a point, None and another point is `[PICKED, [0, 2, 1], [the table of both points, [VALUES, [None]]]]`.
 
 `Writer` numbers the objects, so that a second occurrence can refer to the first. Objects in columns get
 no number, so a result in which one of them occurs twice cannot have this form. The form never reaches a
@@ -59,9 +61,12 @@ class ColumnWriter(Writer):
     def __init__(self, names: Catalog) -> None:
         super().__init__(names, Purpose.CALL)
         self._in_columns: set[int] = set()
+        """The addresses of the objects in columns, as far as they have an identity (see `kinds.has_identity`)."""
 
     def finish(self) -> list[bytes]:
-        if self._in_columns:  # an object in a column must not occur outside the columns either
+        if self._in_columns:
+            # An object in a column must not occur outside the columns either. `Writer._numbers` has the addresses
+            # of the objects outside, spread over several dicts.
             self._require_unique([*chain.from_iterable(self._numbers.values())])
         return super().finish()
 
@@ -103,6 +108,7 @@ class ColumnWriter(Writer):
         cls: Any = set if type(values[0]) is kinds.SortedSet else type(values[0])
         kind = kinds.kind_of(cls)
         is_nested_too_deeply = levels == 0
+        # `Writer` has special rules for values that cannot be taken apart, for patterns, and for a `Foreign`.
         if kind is None or kind is kinds.PATTERN or cls is Foreign or is_nested_too_deeply:
             raise ValueError("a value has no form as a column")
         has_fields_in_dict = kinds.layout_of(cls) is not None and hasattr(values[0], "__dict__")
@@ -174,7 +180,8 @@ class ColumnWriter(Writer):
 
     def _shapes_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
         """Return the shape of each object, which depends on the fields that have their defaults."""
-        # For each field that has a default, this lists whether each object has that default.
+        # For each field that has a default, this lists whether each object has that default. If `x` and `y` default
+        # to 0, the points (0, 1), (2, 3) and (0, 4) give `[[True, False, True], [False, False, False]]`.
         at_default = [
             [type(value) is type(default) and value == default for value in fields[name]]
             for name, (_annotation, default, _make) in declared_fields(cls).items()
@@ -183,7 +190,7 @@ class ColumnWriter(Writer):
         if not at_default:
             return [self._shape(cls, kind, fields_of(values[0]))] * len(values)
         # Objects with the same fields at their defaults have the same shape, so one example of each is enough.
-        keys = [*zip(*at_default, strict=True)]
+        keys = [*zip(*at_default, strict=True)]  # one for each object: `(True, False)` for the first and third point
         example_by_key = dict(zip(keys, values, strict=False))
         shape_by_key = {key: self._shape(cls, kind, fields_of(example)) for key, example in example_by_key.items()}
         return [*map(shape_by_key.__getitem__, keys)]
@@ -226,16 +233,24 @@ class ColumnReader(Reader):
     has_columns = False
 
     def _other(self, token: list[Any]) -> list[Any]:
+        """Return the values of a `COLUMN` token. `Reader.read` passes all the rarer tokens to this method."""
         if token[0] != COLUMN:
             return super()._other(token)
         count_before = self._count
         values = self._column(*token[1])
-        self._count = count_before  # objects in columns have no numbers
+        self._count = count_before  # `_begin_value` may have numbered these objects, but the writer has not
         self.has_columns = True
         return values
 
     def _column(self, form: int, items: list[Any], inner: Iterable[Any] = (), lengths: Iterable[int] = ()) -> list[Any]:
-        """Return the values of a column. `items` are values in `VALUES`, positions in `PICKED`, and otherwise shapes."""
+        """Return the values of a column, whose elements are the arguments.
+
+        Args:
+            items: The values in `VALUES`, the positions in `PICKED`, and otherwise the shape number of each object.
+            inner: The nested columns. A table has one value for each object in each of them. The ragged form has
+                exactly one column, with the parts of all objects.
+            lengths: In the ragged form, the number of parts of each object.
+        """
         columns = [self._column(*column) for column in inner]
         if form == VALUES and type(items) is list:
             return items

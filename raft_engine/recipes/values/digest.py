@@ -86,13 +86,14 @@ class Frozen:
 
     def digest(self) -> str:
         """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
+        # Children come first. So a child without a hash is an ancestor of the item, or leads to a cycle itself.
         cyclic = []
         for item in self._inside_out():
             if all(id(child) in self._hashes for child in self._children(item)):
                 self._hashes[id(item)] = self._hash(item)
             else:
                 cyclic.append(item)
-        for _ in range(CYCLE_DEPTH):
+        for _ in range(CYCLE_DEPTH):  # a round stores its hashes only at its end, so the order of `cyclic` has no effect
             self._hashes |= {id(item): self._hash(item) for item in cyclic}
         root_token = self._token(self._root)
         cyclic_hashes = {self._hashes[id(item)] for item in cyclic}

@@ -32,6 +32,18 @@ Versions 3 and 4 are versions of the recipes (see `Purpose`). The tokens are:
   with one letter for each field: `d` if the field has its default, `x` if the class does not declare
   the field, else `-`.
 - `[7, value]`: in calls and results only: lists, dicts and scalars, as msgpack.
+
+For example, with `inner = [1, 2]`, a snapshot has these tokens for `[inner, "a", inner]`:
+
+    [SHAPE, "list", nil, [], true]   defines shape 0
+    [BEGIN, 0]                       the outer list, which is object 0
+    [WHOLE, 0, [1, 2]]               `inner`, which is object 1
+    "a"
+    [SAME, 1]                        `inner` again
+    [END]
+
+A *kind* says how an object is put together. A mutable kind has `fill`: the object is created empty, so that its
+own items can refer to it. An immutable kind has `build`, which needs all parts first.
 """
 
 from __future__ import annotations
@@ -88,7 +100,7 @@ DEPTH_MAX: Final = 1_000_000
 NESTING_MAX: Final = 400
 """The deepest nesting of an argument. Python compares and copies values by recursion."""
 ROWS_MIN: Final = 12
-"""Fewer values than this are handled faster one by one than as a column."""
+"""Fewer values than this are handled faster one by one than together, as a *column* (columns.py)."""
 _PLAIN_TYPES: Final = SCALARS | {list, dict}
 _PATTERN_NAME: Final = "re:Pattern"
 """The name of `re.Pattern`. A catalog has it only if a Pydantic model holds a pattern (names.py)."""
@@ -211,6 +223,7 @@ class Writer:
         to free, so there are many small dicts.
         """
         self._count = 0
+        """The number that the next object with an identity gets."""
 
     def write(self, value: object) -> None:
         """Add a value. The caller must keep the value alive until `finish`.
@@ -221,7 +234,8 @@ class Writer:
         if self._purpose is Purpose.CALL and (type(value) in SCALARS or is_plain(value)):
             self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
             return
-        # Each iterator has the remaining items of one open object. The innermost comes last.
+        # This is a depth-first walk. Each iterator has the remaining items of one open object, the innermost last.
+        # `break` descends into an item. The outer iterator keeps its position, and continues when that item is complete.
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
             for item in stack[-1]:
@@ -235,7 +249,7 @@ class Writer:
                     break
             else:  # the innermost object is complete
                 stack.pop()
-                if stack:
+                if stack:  # the bottom iterator only wraps `value`, and has no `BEGIN` to match
                     self._tokens.append((END,))
             if len(stack) > DEPTH_MAX:
                 raise CannotKeep("a frozen object contains itself")
@@ -258,7 +272,7 @@ class Writer:
         if cls is Foreign:
             return self._begin_foreign(value)
         if cls is SortedSet and self._purpose is Purpose.CALL:
-            cls = set
+            cls = set  # only the state needs sets that iterate in order
         kind = KINDS.get(cls) or kind_of(cls)
         is_unnamed_pattern = kind is PATTERN and not self.names.find(_PATTERN_NAME)
         if kind is None or isinstance(value, type) or is_unnamed_pattern:
@@ -336,12 +350,15 @@ class Writer:
             self._tokens.append((WHOLE, shape_number, first_slice))
             return None
         self._tokens.append((BEGIN, shape_number))
-        if has_all_items and len(first_slice) < ROWS_MIN:  # too few for a column
+        if has_all_items and len(first_slice) < ROWS_MIN:  # not a run, and too few for a column
             return iter(first_slice)
         return self._add_slices_and_yield_others(first_slice, items)
 
     def _add_slice(self, batch: list[Any]) -> bool:
-        """Add some items of an object as one token, and return True. Return False if that is not possible."""
+        """Add some items of an object as one token, and return True. Return False if that is not possible.
+
+        Here that token is a run. `ColumnWriter` overrides this method, and can also add objects, as a column.
+        """
         weight = _weight_as_run(batch)
         if weight is None:
             return False
@@ -443,7 +460,15 @@ _UNFINISHED: Final = object()
 class Reader:
     """Decodes what a `Writer` has encoded, also for another version of the program.
 
-    An object whose class is missing, or cannot hold its data, becomes a `Foreign`.
+    An object is read in three steps. `_with_class` finds the class, once for each shape. `_begin_value` creates
+    and numbers the empty object, and `_complete` puts the items in.
+
+    If the data does not fit this program, the outcome depends on the options:
+
+                                         by default   `is_old`            `is_lenient`
+        the class is missing             `Foreign`    `Foreign`           plain data
+        a field with data has no place   `Foreign`    dropped, warning    dropped
+        building the object fails        `Foreign`    `Foreign`           plain data
     """
 
     def __init__(
@@ -480,7 +505,9 @@ class Reader:
         self._repeated_numbers: Container[int] = () if checked_writer is None else checked_writer.repeated
         """If the data is only checked, the numbers of the objects that occur again. No others are kept."""
         self._objects: dict[int, Any] = {}
+        """The objects that a `SAME` token may refer to, by number."""
         self._count = 0
+        """The number of the next object with an identity. The data omits it, as both sides count in the same order."""
 
     def read(self, chunks: Iterable[bytes]) -> Iterator[Any]:  # noqa: C901 (one branch a token, in one loop for speed)
         """Yield the values. Invalid data may raise any exception."""
@@ -527,6 +554,7 @@ class Reader:
             if value is _UNFINISHED:
                 raise ValueError("a msgspec.Struct contains itself; use a dataclass")
             if type(value) is Foreign and isinstance(value.shape, Shape):
+                # List it again, because a caller may clear `foreign` between two values that share the object.
                 self.foreign.append((value, value.shape.problem))
             return [value]
         if token[0] == NAMED:
@@ -578,7 +606,7 @@ class Reader:
         value: Any = _UNFINISHED
         if shape.cls is None:
             value = {} if self._is_lenient else Foreign(shape, [])
-        elif shape.kind.fill is not None:
+        elif shape.kind.fill is not None:  # the built-in base creates the object, so no code of the application runs
             value = BUILT_IN.get(shape.kind.name, object).__new__(shape.cls)  # type: ignore[call-overload]
         if not shape.has_identity:
             return shape, value, None
@@ -634,6 +662,7 @@ def _match_fields(cls: Any, kind: Kind, shape: Shape) -> str | None:
     has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
     shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
     has_only_dict = kind is OBJECT and has_dict and not slots
+    # A declared field that is not stored needs its default, so such an object is not simple either.
     shape.is_simple = has_only_dict and not shape.dropped and declared.keys() <= marks.keys()
     for name in shape.dropped:
         if marks[name] != DEFAULT:

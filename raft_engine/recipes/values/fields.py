@@ -178,13 +178,13 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
             in_declared_order[name] = fields[name]
             continue
         if field.default is NO_DEFAULT:
-            _refuse_missing_default(cls, name, field, is_old=is_old)
+            _refuse_or_warn_of_missing_default(cls, name, field, is_old=is_old)
         if field.make is not None:
             in_declared_order[name] = copied(field.make())
     return in_declared_order | fields  # attributes that the class does not declare come last
 
 
-def _refuse_missing_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
+def _refuse_or_warn_of_missing_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
     """Raise `ValueError` for a new field without a constant default, or only warn if old data can open without one."""
     problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
     is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))

@@ -156,6 +156,7 @@ def _pairs(value: Any) -> Iterable[Any]:
 
 
 def _fill_dict(value: Any, parts: list[Any], first: int = 0) -> None:
+    """Reverse `_pairs`: add the keys and values that alternate in `parts`, from the position `first` on."""
     for at in range(first, len(parts), SLICE):
         pairs = zip(parts[at : at + SLICE : 2], parts[at + 1 : at + SLICE : 2], strict=True)
         if isinstance(value, OrderedDict):
@@ -239,6 +240,7 @@ def _enum_member(cls: Any, parts: list[Any]) -> Any:
 
 OBJECT: Final = Kind("object", lambda _: (), fill=lambda _value, _parts: None)
 STRUCT: Final = Kind("struct", lambda _: ())
+"""Ordinary objects and structs have only fields. A struct has neither `build` nor `fill`: see `fields.new_struct`."""
 ENUM: Final = Kind("enum", _enum_parts, build=_enum_member)
 _ADDRESSES: Final = [
     getattr(ipaddress, f"IPv{version}{what}") for version in (4, 6) for what in ("Address", "Network", "Interface")
