@@ -95,7 +95,12 @@ class DamageListener(Protocol):
 
 
 class ApplyWorker:
-    """Executes the state machine's commands one after the other. Used on the event loop."""
+    """Executes the state machine's commands one after the other. Used on the event loop.
+
+    The command in progress stays at the head of `_queue` until it is complete. To wait for a thread, it sets
+    `_busy`, and the thread's callback calls `_resume_queue`. Only `BuildSnapshot` leaves the queue as it begins,
+    so that entries are applied while the snapshot is written.
+    """
 
     def __init__(
         self,
@@ -132,8 +137,9 @@ class ApplyWorker:
         self._read_ahead: list[Entry] = []
         """The next entries to apply, if they had to be read from the log."""
         self._busy = False
-        """Whether the queue waits for a thread, or for the next turn of the event loop. `_go_on` ends the wait."""
+        """Whether the queue waits for a thread, or for the next turn of the event loop."""
         self._building = False
+        """Whether a snapshot is being built. That holds up only an `InstallSnapshot`, and the commands behind it."""
         self._is_abandoned = False
         self.restoring: RestoringMetrics | None = None
         """The progress of the snapshot that is being restored."""
@@ -170,7 +176,7 @@ class ApplyWorker:
                         return
                     self._install(command.meta)
 
-    def _go_on(self) -> None:
+    def _resume_queue(self) -> None:
         self._busy = False
         self._work()
 
@@ -224,12 +230,13 @@ class ApplyWorker:
             self._read_ahead_in_thread(after, upto)
             return
 
-        if self._may_take_long() or self._gate.locked():  # the event loop must not wait for the lock
+        # A thread holds `_gate` while it takes the state for a follower or a backup. The event loop must not wait for it.
+        if self._may_take_long() or self._gate.locked():
             self._apply_in_thread(piece)
             return
         try:
             results = self._apply_timed(piece) if self._warns_if_slow else self._apply(piece)
-        except NeedsThread:
+        except NeedsThread:  # the state machine has changed nothing, and asks for the same call in a thread
             self._apply_in_thread(piece)
             return
         except RaftError as error:
@@ -240,7 +247,7 @@ class ApplyWorker:
         self._note_applied(piece, results)
         if self._applied.index < command.upto.index:  # let other work run before the next piece
             self._busy = True
-            self._threads.soon(self._go_on)
+            self._threads.soon(self._resume_queue)
 
     def _read_ahead_in_thread(self, after: int, upto: int) -> None:
         """Let a thread read entries that are no longer in memory. The command stays queued, and is then tried again."""
@@ -250,7 +257,7 @@ class ApplyWorker:
 
     def _on_entries_read(self, entries: list[Entry]) -> None:
         self._read_ahead = entries
-        self._go_on()
+        self._resume_queue()
 
     def _apply_in_thread(self, entries: list[Entry]) -> None:
         def apply() -> Sequence[object] | RaftError:
@@ -268,7 +275,7 @@ class ApplyWorker:
                 raise results
         else:
             self._note_applied(entries, results)
-        self._go_on()
+        self._resume_queue()
 
     def _apply_timed(self, entries: list[Entry]) -> Sequence[object]:
         """Call `_apply`, and log a warning once if it delayed heartbeats."""
@@ -323,15 +330,20 @@ class ApplyWorker:
     def _build(self) -> None:
         """Begin to build a snapshot.
 
-        No entry may be applied while the view of the state is taken. The view is then written by a
-        thread, while the queue goes on.
+        A point is saved by a thread, while the queue goes on. A full snapshot takes two steps:
+
+        1. A view is taken, on the event loop if possible. No entry may be applied meanwhile.
+        2. A thread writes the view, while the queue goes on.
+
+        A step that cannot be done returns a `SnapshotDeferred`, because an exception from a thread would end
+        the engine. `_end_build` gets that value or the snapshot.
         """
         self._queue.popleft()
         self._building = True
         applied = self._applied
         membership = self._membership
         if self.points.is_enough_for(membership):
-            self._threads.run(partial(self._save_point, applied, membership), self._built)
+            self._threads.run(partial(self._save_point, applied, membership), self._end_build)
             return
         if self._may_take_long():
             self._take_view_in_thread(applied, membership)
@@ -347,7 +359,7 @@ class ApplyWorker:
 
         def on_view_taken(view: Iterator[bytes] | SnapshotDeferred) -> None:
             self._write_view(applied, membership, view)
-            self._go_on()
+            self._resume_queue()
 
         self._busy = True
         self._threads.run(partial(self._take_view, applied), on_view_taken)
@@ -363,9 +375,9 @@ class ApplyWorker:
     def _write_view(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes] | SnapshotDeferred) -> None:
         """Let a thread write the view as a snapshot. If no view could be taken, end the build."""
         if isinstance(view, SnapshotDeferred):
-            self._built(view)
+            self._end_build(view)
         else:
-            self._threads.run(partial(self._write_snapshot, applied, membership, view), self._built)
+            self._threads.run(partial(self._write_snapshot, applied, membership, view), self._end_build)
 
     def _write_snapshot(
         self, applied: LogId, membership: StoredMembership, view: Iterator[bytes]
@@ -383,7 +395,7 @@ class ApplyWorker:
         except RaftError as error:
             return _deferral_or_raise(error)
 
-    def _built(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
+    def _end_build(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         """End a build. A failure (`SnapshotFailed`) is reported with its reason; any other deferral is not."""
         self._building = False
         if isinstance(outcome, SnapshotFailed):  # tested first, because it is a subclass of `SnapshotDeferred`
@@ -402,6 +414,7 @@ class ApplyWorker:
         chunk = command.chunk
 
         def on_check_progress(share: float) -> None:
+            # After its last chunk, a received file is verified. The metrics show that as part of the restore.
             self._check_running()
             self.restoring = RestoringMetrics(
                 chunk.meta.last_log_id, int(share * chunk.meta.size_bytes), chunk.meta.size_bytes
@@ -412,7 +425,7 @@ class ApplyWorker:
             self._queue.popleft()
             next_offset, is_complete = stored
             self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, next_offset, is_complete))
-            self._go_on()
+            self._resume_queue()
 
         self._threads.run(partial(self.points.receive, chunk, on_check_progress), on_stored)
 
@@ -436,7 +449,7 @@ class ApplyWorker:
             self._read_ahead = []
             if self.damage_listener is not None:
                 self.damage_listener.state_replaced()
-            self._go_on()
+            self._resume_queue()
 
         self._threads.run(install, on_installed)
 

@@ -9,7 +9,11 @@ thread only makes system calls (`storage/_appender.c`). The thread returns to Py
 commands.
 
 After each batch in Python, the log lends its *tail*, the end of the active segment, to the loop. The
-loop appends through the tail until a batch needs more than a plain append.
+loop appends through the tail until a batch needs more than a plain append. So a batch takes one of two ways:
+
+                   begun by            the thread runs      the loop learns of the end
+    plain append   `Tail.begin`        `Appender.serve`     by an eventfd, in `_report_if_durable`
+    any other      `_pass_to_thread`   `perform`, a sync    by a callback, in `_on_performed`
 
 One batch is in progress at a time, so the log has one owner: the loop while it holds the tail,
 otherwise the thread. After a failure nothing is written or reported any more.
@@ -59,6 +63,7 @@ class DirectLogWorker:
         self._tail: Tail | None = None
         self._waiting: list[LogCommand] = []
         self._in_progress: IoId | None = None
+        """The id of the last command in the batch that is being written. New commands gather in `_waiting` meanwhile."""
         self._is_detached = False
         self.may_be_quiet = False
         """Whether the next append may be *quiet*, which means that its completion does not wake the loop.

@@ -124,7 +124,7 @@ class Dispatcher:
         self._committed = LogIndex(0)
         """The end of the last `Apply`; the commit index is at least this."""
         self._term = 0
-        """The term of the last saved vote."""
+        """The term of the last saved vote. It keeps a sender from announcing a commit for an earlier leadership."""
         self._log_commands: list[LogCommand] = []
         """The commands that the next `flush` passes to the log worker."""
         self._notices: dict[PeerId, AppendRequest] = {}

@@ -61,6 +61,7 @@ class Points:
         self._state_machine = state_machine
         self._snapshots = snapshots
         self._pages = ArrivingPages()
+        """Verifies the pages of a leader's database file as they arrive."""
         store_keeps_points = isinstance(snapshots, SnapshotFiles) and snapshots.keeps_points
         self.are_kept = store_keeps_points and isinstance(state_machine, DurableStateMachine)
         self.file_format = state_machine.file_format if store_keeps_points and isinstance(state_machine, SendsFile) else ""
@@ -85,9 +86,11 @@ class Points:
     def hold_file(self, applied: LogId, membership: StoredMembership) -> tuple[LogId, HeldState]:
         """Return a file to send, and its last entry. No entry after `applied` may be applied during the call.
 
-        A file that was reserved for a rebuild has an earlier state. That state must have `membership`
-        too, and must not be older than the newest snapshot, because the log may begin there. A file at or after
-        the entry of `membership` has that membership, so both conditions set a lower bound on its last entry.
+        Normally that is the present file. But before another node is rebuilt, the store may have *reserved* a
+        verified file with an earlier state. That file is preferred if it includes both of these entries:
+
+        - The last entry of the newest snapshot. The target continues with the log, which may be purged up to there.
+        - The entry of `membership`, because the file is sent together with that membership.
         """
         machine = self._state_machine
         newest = self._snapshots.newest()
@@ -141,6 +144,7 @@ class Points:
         rejection = self._rejection
         if rejection is None:
             return msgspec.structs.replace(response, takes=self.file_format)
+        # A rejection discards the received bytes. So a response with a later offset belongs to a new attempt.
         is_about_rejected = response.next_offset == 0 and response.snapshot_id == rejection.meta.snapshot_id
         takes = "" if rejection.damaged_count else self.file_format  # "" asks for a full snapshot
         return msgspec.structs.replace(response, takes=takes, rejected=rejection.reason if is_about_rejected else "")

@@ -33,7 +33,10 @@ class EntryCache:
     """Entries `first` … `last`, without a gap. Used on the event loop only.
 
     Each record is measured once, when it arrives. The size of any range is then the difference of
-    two sums.
+    two sums. For example, entries 7 and 8 with 10 and 30 bytes may have the `_sums` [500, 510, 540], where
+    500 bytes belong to dropped entries. `_entries[start:end]` has `_sums[end] - _sums[start]` bytes.
+
+    `after` and `upto` refer to the log, whereas `start` and `end` are positions in these two lists.
     """
 
     def __init__(self, last_index: int, bytes_max: int = BYTES_MAX) -> None:
@@ -145,8 +148,9 @@ class EntryCache:
             """Return the running total of memory after the first `count` cached entries."""
             return sums[count] + ENTRY_OVERHEAD_BYTES * count
 
-        cut_at = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
-        drop_count = bisect_left(range(len(self._entries)), cut_at, key=memory_upto)
+        # The memory that stays is the final total minus the total at the cut. Find the first cut that leaves little enough.
+        total_at_cut_min = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
+        drop_count = bisect_left(range(len(self._entries)), total_at_cut_min, key=memory_upto)
         last_dropped = self._first - 1
         upto = min(last_dropped + drop_count, self._flushed)  # the log cannot supply the entries that are not on disk yet
         if upto > last_dropped:

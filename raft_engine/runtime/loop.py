@@ -13,6 +13,14 @@ A pass starts in one of two ways:
   `_post_from_loop` and `write_from_loop` do so only if no pass is pending. `_tick` and `set_damage`
   always do so, because they must not wait.
 
+A queued pass lets the input of several callers gather into a batch. A *single caller*, which waits for each
+answer before it sends more, gains nothing from that. So its write saves turns of the event loop in two ways:
+
+- Its passes are made at once.
+- If the commit needs a follower, the leader's own append is *quiet*: the end of its sync does not wake the
+  loop. The follower's answer starts a pass anyway, and each pass first asks whether such a sync has ended.
+  Only `DirectLogWorker` can do this.
+
 An error in the core, the state machine or the disk ends the engine permanently: all waiting callers
 get an answer, and nothing is acknowledged afterwards.
 Source: openraft `core/raft_core.rs`; etcd `node.go`.
@@ -213,7 +221,7 @@ class EngineLoop:
     def start(self) -> None:
         """Start the engine."""
         for store in self._stores:
-            if isinstance(store, WorksBeside):
+            if isinstance(store, WorksBeside):  # it has threads of its own, which may fail at any time
                 on_failure = self._machine_failed if store is self._state_machine else self._failed_in_thread
                 store.watch_failure(on_failure)
         try:
@@ -298,8 +306,7 @@ class EngineLoop:
             return self.write(data, done)
         self._is_pass_pending = True  # the pass is made below, so `write` queues none
         ticket = self.write(data, done)
-        # A commit that needs a follower cannot happen before that follower answers. The answer starts a
-        # pass, which also finds the finished sync. So the sync need not wake the loop, which saves two turns.
+        # A follower's answer wakes the loop anyway, so the append can then be quiet, which saves two turns.
         commit_needs_follower = self._core is not None and self._core.needs_followers
         self._drain(sync_wakes_loop=not commit_needs_follower)
         return ticket
@@ -416,7 +423,10 @@ class EngineLoop:
         self._drain()
 
     def _watch_disk(self, now: Millis) -> None:
-        """Tell the core how long threads have waited for the disk, and tell the store about a stall."""
+        """Tell the core how long each disk call in progress has hung.
+
+        From such waits, the core decides whether this node is *stalled*. Its latest verdict is passed to the store.
+        """
         if self._directory is None or self._core is None:
             return
         for call in calls_in(self._directory):
@@ -454,7 +464,9 @@ class EngineLoop:
         """
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
-            self._is_pass_pending = True  # this pass handles any event that `poll` posts
+            # If an earlier quiet append is durable, `poll` calls `_flushed`. The flag makes that callback leave
+            # its event to this pass, instead of starting a pass within this one.
+            self._is_pass_pending = True
             log_worker.poll()
             log_worker.may_be_quiet = not sync_wakes_loop
         if self.is_over:
@@ -465,7 +477,7 @@ class EngineLoop:
             has_more_input = True
             while has_more_input and rounds < ROUNDS_PER_DRAIN:
                 now = self._handle_waiting(now)
-                has_more_input = self._is_waiting()
+                has_more_input = self._has_ready_input()
                 rounds += 1
             if self._must_announce_commit:
                 self._must_announce_commit = False
@@ -488,10 +500,11 @@ class EngineLoop:
     def _unapplied_bytes(self) -> int:
         return self._engine.unapplied_bytes if self._core is None else self._core.unapplied_bytes
 
-    def _is_waiting(self) -> bool:
+    def _has_ready_input(self) -> bool:
         return bool(self._events or self._reads or (self._writes.writes and self._may_take_writes()))
 
     def _may_take_writes(self) -> bool:
+        """Return False while a batch is still gathering, or too many appended bytes are not yet applied."""
         return self._writes.may_be_taken(self._unapplied_bytes(), self.tickets.open_writes)
 
     def _handle_waiting(self, now: Millis) -> Millis:
@@ -585,7 +598,7 @@ class EngineLoop:
         return final_metrics.term, final_metrics.leader
 
     def outline(self) -> Outline | RaftMetrics:
-        """Return the current outline. In another thread, or after the end, return the complete metrics."""
+        """Return the few metrics that each write needs. In another thread, or after the end, return all metrics."""
         if self._final is not None or self.home.is_elsewhere:
             return self.watch.current()
         return self._engine.outline()

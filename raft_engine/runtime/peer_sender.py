@@ -3,9 +3,11 @@ acknowledges them.
 
 The core issues ranges of entries, not bytes. A range becomes as many requests as the size limit
 requires. The unanswered bytes are limited (`WINDOW_BYTES`), so a slow target delays only its own
-requests, which wait here as ranges without data. A new session invalidates all earlier requests, so
-it starts with an empty window. The size limit follows the speed of the link, which `RequestSizing`
-measures by timing one request at a time.
+requests, which wait here as ranges without data. The size limit follows the speed of the link, which
+`RequestSizing` measures by timing one request at a time.
+
+The core begins a new *session* when it starts over with a target. That invalidates all earlier requests,
+so a session starts with an empty window.
 Source: dissertation 10.2.1 (pipelining); openraft `replication/`; TCP's window.
 """
 
@@ -59,6 +61,7 @@ class PeerSender:
         self._threads = threads
         self._transport = transport
         self._broken = broken
+        """Called with the target and a reason if the next entries cannot be read, so that replication starts over."""
         self._session: tuple[Vote, int] | None = None
         """The leader's vote and the number of the session, or None after `restart`."""
         self._waiting: deque[ReplicateEntries] = deque()
@@ -77,7 +80,7 @@ class PeerSender:
         if session != self._session:
             self.restart()
             self._session = session
-        if command.upto == command.prev.index:
+        if command.upto == command.prev.index:  # the range is empty
             self._ask_for_answer(command)
             return
         self._waiting.append(command)
@@ -87,8 +90,8 @@ class PeerSender:
     def _ask_for_answer(self, command: ReplicateEntries) -> None:
         """Send an empty request, which asks the target to acknowledge the entries that were sent.
 
-        While ranges wait here, the request names the last entry that was really sent. With the
-        core's later `prev`, the target would report a conflict.
+        The core counts the waiting ranges as sent. If entries up to 10 were sent and 11 to 20 wait here, its
+        `prev` is 20, for which the target would report a conflict. So the request then names entry 10.
         """
         if self._waiting and not self._unanswered:
             # Ranges wait although the window is empty, so a thread is reading them from the log.
@@ -173,9 +176,11 @@ class PeerSender:
         if last.index == command.upto:
             self._waiting.popleft()
         else:
+            # The rest of the range waits. `check` would claim that the target has acknowledged the new `prev`.
             self._waiting[0] = msgspec.structs.replace(command, prev=last.log_id, check=False)
         self._unanswered.append((last.index, size))
         self._unanswered_bytes += size
+        # Time this request, unless another is being timed, or too few bytes are in flight to show the link's rate.
         if self._unanswered_bytes >= REQUEST_BYTES_MIN and not self._sizing.timed_index:
             self._sizing.begin(last.index, self._unanswered_bytes)
         self._last_request = request
@@ -185,6 +190,7 @@ class PeerSender:
         self._counters.replicated_entries += len(entries)
 
     def _read_from_log(self, command: ReplicateEntries) -> None:
+        """Let a thread read the beginning of the first waiting range, which is no longer cached, and then send it."""
         self._reading = command
         generation = self._cache.generation
         read_bytes_max = self._sizing.payload_bytes_max  # what is read may be split into several requests
@@ -211,7 +217,7 @@ class PeerSender:
                 self.restart()
                 self._broken(self._target, f"the next entries to send to it cannot be read: {result}")
             else:
-                for entries in self._sizing.split(result):
+                for entries in self._sizing.split(result):  # each `_send` leaves the rest of the range in `_waiting[0]`
                     self._send(self._waiting[0], entries, bytes_of(entries))
                 self._send_waiting()
 

@@ -64,14 +64,19 @@ logger = logging.getLogger("raft_engine.engine")
 
 @dataclass(slots=True)
 class _Shipment:
+    """The data for one target, and the progress of its transfer, in byte offsets.
+
+    0 ── acknowledged ── command.offset ── in flight ── sent_bytes ── unsent ── meta.size_bytes
+    """
+
     meta: SnapshotMeta
     held: HeldSnapshot
     used_at: Millis = 0.0
     command: SendSnapshotChunk | None = None
-    """The latest command. The target has acknowledged the bytes before the command's offset."""
-    sent_upto: int = 0
-    """The offset after the last byte that was sent."""
+    """The core's latest command for this shipment, or None before the first."""
+    sent_bytes: int = 0
     is_reading: bool = False
+    """Whether a thread is reading the next chunk."""
 
 
 class _Pause(NamedTuple):
@@ -86,6 +91,15 @@ class _Pause(NamedTuple):
 class Shipments:
     """Executes `SendSnapshotChunk`, with at most one shipment for each target. Used on the event
     loop.
+
+    A target that needs a point passes through three stages:
+
+    1. `_asked`: `send` has sent the question for the file format.
+    2. `_opening`: `answered` has received the format, and a thread prepares the data.
+    3. `_open`: `SnapshotOpened` has given the core the shipment's `meta`. The core's commands carry that `meta`
+       from then on, by which `send` recognises them.
+
+    A stored full snapshot needs none of these stages: each command reads and sends one chunk of it.
     """
 
     config: Config
@@ -119,7 +133,7 @@ class Shipments:
         """Send the next chunks of a shipment or of a stored snapshot. For a point, ask for the file format."""
         target = command.target
         meta = command.meta
-        self._asked.pop(target, None)
+        self._asked.pop(target, None)  # this command supersedes an unanswered question
         shipment = self._open.get(target)
         pace = self._paces.setdefault(target, Pace(self.config))
         if shipment is not None and shipment.meta == meta:
@@ -137,9 +151,11 @@ class Shipments:
 
     def _continue_shipment(self, shipment: _Shipment, command: SendSnapshotChunk, pace: Pace) -> None:
         """Note how far the target has acknowledged a shipment, and send what follows."""
-        if shipment.command is None or shipment.command.session != command.session:
-            shipment.sent_upto = 0  # a new session starts at its own offset, whatever was sent before
-        shipment.sent_upto = max(shipment.sent_upto, command.offset)
+        is_same_session = shipment.command is not None and shipment.command.session == command.session
+        if is_same_session:  # the chunks in flight still count
+            shipment.sent_bytes = max(shipment.sent_bytes, command.offset)
+        else:  # the core has started over, and counts them as lost
+            shipment.sent_bytes = max(0, command.offset)
         shipment.command = command
         shipment.used_at = self.clock()
         if command.first_byte_only:
@@ -150,7 +166,11 @@ class Shipments:
         self._send_ahead(shipment, pace, chunk_bytes, window_chunks)
 
     def _send_first_byte(self, command: SendSnapshotChunk, read: Callable[[int, int], bytes]) -> None:
-        """Repeat the first byte of an overdue chunk. The byte bypasses the pace, which still times the chunk itself."""
+        """Repeat the first byte of a chunk whose answer is overdue.
+
+        That prompts an answer without sending the whole chunk again over a link that may just be slow. The byte
+        bypasses the pace, so that the pace goes on measuring the round trip of the chunk itself.
+        """
         read_first_byte = partial(read, command.offset, 1)
         send_without_pace = partial(self._send, command, None, command.offset)
         self._read(command, read_first_byte, send_without_pace)
@@ -161,7 +181,7 @@ class Shipments:
         Only one chunk is read at a time. When its read is complete, this method is called again for the next chunk.
         """
         command = shipment.command
-        offset = shipment.sent_upto
+        offset = shipment.sent_bytes
         assert command is not None
         unacknowledged_bytes = offset - command.offset
         is_window_full = unacknowledged_bytes + chunk_bytes > window_chunks * chunk_bytes
@@ -171,9 +191,11 @@ class Shipments:
 
         def send_and_continue(data: bytes) -> None:
             shipment.is_reading = False
-            # Drop the data if `_continue_shipment` has moved the position during the read.
-            if shipment.command is not None and shipment.sent_upto == offset:
-                shipment.sent_upto += len(data)
+            # A newer command may have arrived during the read. The data is sent under that command, unless the
+            # command has moved the position. The call below then reads from the new position.
+            if shipment.command is not None and shipment.sent_bytes == offset:
+                shipment.sent_bytes += len(data)
+                # If this node has verified the file, the target can skip most of its own check.
                 is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
                 self._send(shipment.command, pace, offset, data, is_checked=is_checked)
             self._send_ahead(shipment, pace, chunk_bytes, window_chunks)
@@ -321,6 +343,7 @@ class Shipments:
             self.post(SnapshotOpened(target, shipment.meta))
 
     def _release(self, target: PeerId, *, is_damaged: bool = False) -> None:
+        """End the target's shipment, if any. If the target has found the file damaged, this node verifies its own data."""
         shipment = self._open.pop(target, None)
         if shipment is not None:
             held = shipment.held
