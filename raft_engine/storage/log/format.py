@@ -13,13 +13,20 @@ invalid record means:
 Searching for a later valid record instead would report corruption when a power failure kept the
 second page of the last batch and lost the first.
 
-A *batch* is the records of one write. A segment of version 2 reuses the file of a purged segment, so a
-valid record in it may be left over from that earlier use. In such a segment, the seal before a batch
-therefore also holds the batch's length and checksum, and a record is accepted only in two cases:
+A segment of version 2 *reuses* the file of a purged segment, and overwrites it from the front. So a record
+with a valid checksum may be *stale*: left over from the earlier use of the file. To tell the two apart, the seal
+before each *batch* (the records of one write) also *announces* that batch's length and checksum:
 
-- Its whole batch matches that seal.
-- A later seal or the file `log/marks` says that the record was durable. That file records an index up to
-  which the log is known to be durable. This case is needed because a truncation may cut a batch.
+    header | seal | entries 7, 8 | seal | entries 9, 10, 11 | seal without a batch | stale bytes
+
+A record in such a file is accepted only with one of three proofs that it is not stale:
+
+    A    Its whole batch matches the seal before it. This is the usual case.
+    B    The file `log/marks` says that its entry was durable.
+    C    A later seal says that its bytes were durable.
+
+Suppose that entry 11 above is missing, so that 9 and 10 lack proof A. If a crash interrupted their write, they
+have no other proof, and are dropped. If a truncation removed entry 11, they were durable, and B or C keeps them.
 
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """
@@ -166,10 +173,11 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     ignored.
 
     This is a single loop, as a call per record would double the duration of a restart with a
-    million entries. Each turn handles the data at `offset` in up to four steps:
+    million entries. `offset` is the current byte of the file, and `index` is the log index that the
+    next record must have. Each turn handles the data at `offset` in up to four steps:
 
     1. If it is a seal, note what the seal says and skip it.
-    2. If it may be left over from an earlier use of the file, and nothing says that it was durable, end the scan.
+    2. In a reused file, end the scan if the data has none of the proofs A, B and C from the top of this module.
     3. If it is not a valid record with the next index, set `reason` and end the scan.
     4. Otherwise add the record to the result.
 
@@ -187,15 +195,16 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
         runs=[],
         memberships=[],
         end=SEGMENT_HEADER_BYTES,
-        data_end=len(data) if is_reused else _data_end(data),  # a reused file does not end with zeros
+        data_end=len(data) if is_reused else _data_end(data),  # for a reused file, corrected after the loop
     )
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
-    scan_limit = scan.data_end
-    # The next three variables matter only in a reused file, where each seal announces the batch after it.
-    trusted_until = offset  # nothing before this offset is left from an earlier use
-    announced_end = offset  # the end of the last announced batch, which becomes `scan.data_end`
-    awaits_batch = False  # whether the last seal announces a batch of which no record is read yet
+    offset_limit = scan.data_end
+    # The next three variables matter only in a reused file. The first decides which records are accepted.
+    proven_offset = offset  # the bytes before this offset have proof A or C
+    # The other two only describe an incomplete write: whether there is one, and how far it may reach.
+    awaits_batch = False  # True from a seal that announces a batch until the first record of that batch
+    announced_end = offset  # the offset at which the last announced batch ends
     run_leader = (-1, -1)  # the term and the leader of the last record
     previous_term: int = header.previous.term
     index_max = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
@@ -208,7 +217,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     seal_mark = seals.mark
     length = crc = version = kind = term = node_id = record_index = 0  # a record's header, valid if `has_header`
     reason = ""  # why the data at `offset` is invalid, if the loop ends for that
-    while offset < scan_limit and index <= index_max:
+    while offset < offset_limit and index <= index_max:
         has_header = offset <= header_offset_max
         if has_header:
             length, crc, version, kind, _reserved, term, node_id, record_index = unpack(data, offset)
@@ -222,18 +231,23 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 announced_end = offset + seal.batch_bytes
                 awaits_batch = seal.batch_bytes > 0
                 if awaits_batch and seals.is_whole(data, offset, seal):
-                    trusted_until = announced_end
+                    proven_offset = announced_end  # proof A, for the whole batch
                 continue
-        # Step 2. Bytes that may be left from the file's earlier use count only if `durable_upto` or a
-        # later seal says that they were durable.
-        if is_reused and offset >= trusted_until and index > durable_upto:
-            later_seals = seals.after(data, offset)
-            announced_end = max(announced_end, later_seals.written)
+        # Step 2. Look for proof C, if the data has no proof yet.
+        if (
+            is_reused
+            and offset >= proven_offset  # no seal has proved these bytes so far
+            and index > durable_upto  # the entry lacks proof B
+        ):
+            later_seals = seals.after(data, offset)  # searches the whole rest of the file
+            announced_end = max(announced_end, later_seals.written)  # several batches may have been unsynced
             if later_seals.durable <= offset:
-                if awaits_batch:  # without an announced batch, this is the regular end of the segment
+                # There is no proof, so the segment ends here. That is its regular end, with stale bytes
+                # after it, unless a seal has just announced a batch.
+                if awaits_batch:
                     reason = "the batch was cut short"
                 break
-            trusted_until = later_seals.durable
+            proven_offset = later_seals.durable  # proof C, also for the records that follow up to there
         # Step 3. Check the record.
         if not has_header:
             reason = "the record is cut short"
@@ -274,9 +288,12 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
         scan.end = offset
     if scan.runs:
         scan.last = LogId(scan.runs[-1].term, scan.runs[-1].node_id, LogIndex(index - 1))
-    if is_reused:  # no zeros mark the end of the written data, so the seals have to tell it
+    if is_reused:
+        # No zeros show where the written data ends. So it is taken to end with the last announced batch, even
+        # if that batch is incomplete: not before the last accepted record ends, and not beyond the file.
         scan.data_end = min(len(data), max(announced_end, scan.end))
     if reason:
+        # The data at `offset` is invalid. That is corruption if a later seal says that it was durable.
         was_durable = seals.after(data, offset).durable > offset
         scan.problem = Problem(reason, offset, LogIndex(index), is_rot=was_durable)
     return scan

@@ -71,8 +71,9 @@ class Outline:
             self.memberships = []
             self.upto = upto
             return
-        current = bisect_right(self.runs, upto + 1, key=lambda run: run.first_index) - 1
-        if current >= 0:
-            begun = msgspec.structs.replace(self.runs[current], first_index=LogIndex(upto + 1))
-            self.runs = [begun, *self.runs[current + 1 :]]
+        # Find the run with the first entry that stays. If all runs begin later, none of them changes.
+        first_kept = bisect_right(self.runs, upto + 1, key=lambda run: run.first_index) - 1
+        if first_kept >= 0:
+            shortened = msgspec.structs.replace(self.runs[first_kept], first_index=LogIndex(upto + 1))
+            self.runs = [shortened, *self.runs[first_kept + 1 :]]
         self.memberships = [stored for stored in self.memberships if stored.log_id.index > upto]

@@ -106,7 +106,7 @@ class SegmentReader:
                 segment.is_verified = True
             except (Damaged, OSError) as error:
                 if not self._is_still_full(segment, segment_index):
-                    continue
+                    continue  # the writer has changed the file meanwhile, so the error proves no damage
                 if isinstance(error, OSError):
                     raise storage_failed(error, "verifying the log", self._directory) from error
                 note_damage(self._directory, error, self._files)
@@ -325,11 +325,12 @@ def _range_of(segment: Segment, offsets: array[int], first: LogIndex, upto: LogI
     # As in a slice, `start` and the two stops count the segment's records from 0, and a stop is exclusive.
     start = first - segment.first_index
     requested_stop = min(segment.count, upto - segment.first_index + 1)
-    end_max = offsets[start] + bytes_max
-    # Take the records that begin within the limit. Only the last of them can end beyond it.
-    stop = bisect_right(offsets, end_max, start + 1, requested_stop)
+    offset_limit = offsets[start] + bytes_max
+    # Take the requested records that begin within the limit. The search begins after the first record, which is
+    # always taken. Only the last of these records can end beyond the limit, and it is then left out.
+    stop = bisect_right(offsets, offset_limit, start + 1, requested_stop)
     has_several_records = stop > start + 1
-    if has_several_records and segment.end_of(stop - 1) > end_max:
+    if has_several_records and segment.end_of(stop - 1) > offset_limit:
         stop -= 1
     return _RecordRange(segment, offsets[start:stop], segment.end_of(stop - 1))
 

@@ -7,6 +7,11 @@ segments (`checks.Marks`).
 A purged segment's file may be *reused* without being zeroed. To tell new records from old ones, the seal
 before each batch in such a file also has a checksum of that whole batch (`covers_batches`).
 
+The *spare* is the file that is kept ready for the next segment (`spare_segment`). An *outline* lists the leaders
+and memberships in a range of entries. The log has one for `state`, and the active segment has one for its index.
+
+A segment's `end`, `durable` and `size` count bytes of its file, whereas the marks' `durable` is a log index.
+
 Rules:
 - After a crash the log is in the state after some prefix of the calls: writes to the hard state and
   to the log wait for each other.
@@ -252,6 +257,8 @@ class SegmentLog:
             return
         assert entries[0].index == self._last.index + 1, f"{entries[0]} does not follow {self._last}"
         assert entries[-1].index == entries[0].index + len(entries) - 1, "entries are not consecutive"
+        # A wipe keeps the old log aside as the *retired* log, so that the wipe can be undone. If restoring that
+        # log would lose these entries, the hard state must forbid it before they are written.
         self._hard_state.forbid_restore(entries[-1].index)
         self._hard_state.sync()
         while entries:
@@ -275,8 +282,7 @@ class SegmentLog:
         """
         is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
         has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
-        # A retired log is one that a wipe has put aside. While it may be restored, each append has to
-        # call `forbid_restore`, which the tail does not do.
+        # While a retired log may be restored, each append has to call `forbid_restore`, which the tail does not do.
         if is_real_disk and has_entry_to_follow and not self._hard_state.generations.retired:
             fill_limit = self._prepare_spare_if_due()
             self._lent_tail = Tail(self._segments[-1], self._last, fill_limit, self._reader.lock)
@@ -285,6 +291,8 @@ class SegmentLog:
     @_fail_stop
     def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
         """Let the borrower of the tail do its appends, and then take the tail back.
+
+        The log's writing thread stays in `serve` for the whole loan, and makes the disk calls for the borrower.
 
         Args:
             serve: Writes, syncs and seals each append through the lent tail. It returns None on success,
@@ -295,6 +303,7 @@ class SegmentLog:
             error_class = SyncError if step == "sync" else OSError
             raise storage_failed(error_class(errno, os.strerror(errno)), f"log {step}", self.directory)
         if self._lent_tail is not None:
+            # The tail has added no new leader or membership, so only the end of the log has moved.
             self._lent_tail.note_durable()
             self._last = self._lent_tail.last
             self._outline.upto = self._segments[-1].outline.upto = self._last.index
@@ -307,25 +316,29 @@ class SegmentLog:
             return
         self._sync_all_and_seal()
         self._index_writer.wait()
-        # The first segment stays, even if it becomes empty.
+
+        # The segment with the entry `after` becomes the active one. The first segment stays, even if it becomes empty.
         kept_count = max(1, bisect_right(self._segments, after, key=lambda segment: segment.first_index))
         new_active = self._segments[kept_count - 1]
         new_last = self._id_at(after)
         if new_active is not self._segments[-1]:
             self._reactivate(new_active)
+
         # The marks announce the truncation before any entry is removed, so that a start can complete it.
         self._mark(newest=new_active.first_index, truncate_after=after, durable=after)
         with self._reader.cutting():
             removed = self._segments[kept_count:]
             del self._segments[kept_count:]
-            old_seal_end = new_active.end + new_active.seals.size
+            old_data_end = new_active.end + new_active.seals.size  # including the seal after the last record
             new_active.cut(after + 1 - new_active.first_index)
         self._last = new_last
         self._outline.forget_after(after)
         new_active.outline.forget_after(after)
+
+        # Erase the entries on disk too, so that no start finds them again. Only then is the truncation over.
         self._remove(removed)
         file_size = self._files.size(_open_file(new_active))
-        self._zero_tail(new_active, min(old_seal_end, file_size))
+        self._zero_tail(new_active, min(old_data_end, file_size))
         self._mark(truncate_after=None, durable=after)
 
     @_fail_stop
@@ -474,10 +487,12 @@ class SegmentLog:
         Args:
             previous: The segment that becomes full, if there is one. It must be durable.
         """
-        if self._marks.newest == 0:
+        if self._marks.newest == 0:  # the log has no segment
             self._before_first_segment()
         salt = self._files.random_bits(32)
-        owner = self._known_owner() or salt  # a new log takes its first salt as its owner
+        # The salt identifies this segment, and the *owner* identifies the whole log (`checks`). The header
+        # stores both in one field. A new log takes its first salt as its owner.
+        owner = self._known_owner() or salt
         with self._spare.lock:
             header = SegmentHeader(
                 first_index=LogIndex(self._last.index + 1),
@@ -529,8 +544,8 @@ class SegmentLog:
             removed = self._segments[:]
             self._segments.clear()
         self._last = upto
-        # Segments with log indexes that may be written again are deleted. The other segments may be
-        # reused, as after a purge.
+        # The indexes after `upto` will be written again. A segment with such entries is deleted at once, so that
+        # neither its name nor its records can meet the new ones. The other segments are treated as after a purge.
         self._remove([segment for segment in removed if segment.last_index > upto.index])
         self._remove_purged([segment for segment in removed if segment.last_index <= upto.index])
         self._outline = Outline(upto.index)
@@ -751,7 +766,7 @@ class SegmentLog:
         descriptor = _open_file(segment)
         if self._marks.truncate_after is not None:  # a crash has interrupted a truncation
             self._files.zero(descriptor, scan.end, segment.size)
-        elif scan.data_end > scan.end:
+        elif scan.data_end > scan.end:  # a seal or an incomplete write follows the last record
             self._files.zero(descriptor, scan.end, scan.data_end)
         durable_end = max(scan.durable, SEGMENT_HEADER_BYTES)
         if durable_end < scan.end:
@@ -760,9 +775,10 @@ class SegmentLog:
         segment.durable = segment.end
         self._write_seal(segment)
         if self._marks.truncate_after is not None or _may_have_cut_batch(segment, scan):
-            # This ends an interrupted truncation, and marks the remaining entries as durable. A reused file
-            # needs that mark if the end of a batch was removed: the rest does not match the checksum in the
-            # batch's seal, so the next start would drop it, although those entries are in use from here on.
+            # One write of the marks serves both cases:
+            # - `truncate_after=None` ends an interrupted truncation.
+            # - `durable` protects the remaining records of a batch that has lost its end. In a reused file, they
+            #   no longer match the checksum in their seal, so the next start could drop them as stale.
             self._mark(truncate_after=None, durable=segment.last_index)
 
 
