@@ -154,6 +154,7 @@ def describe(
     machine_report, machine_problems = state_machine
     report["state_machine"] = machine_report
     has_data_of_point = inspection.state_machine(machine_report, machine_problems)
+    # A point is a snapshot whose data is in the state machine, so it is whole only if that data is there.
     for snapshot in report["snapshots"] or ():
         if snapshot["is_point"] and not has_data_of_point:
             snapshot["is_whole"] = False
@@ -208,6 +209,8 @@ class _Inspection:
     hard state, log, snapshots, state machine.
 
     A *point* is a snapshot without data of its own. It marks an entry that the state machine holds durably.
+    *Retired* data is what a wipe has put aside. It may be inspected too, but needs no identity and no vote.
+    The log's *marks* name its last purged entry, and the first index of its newest segment (`log/checks.py`).
     """
 
     def __init__(self, path: Path, progress: Progress) -> None:
@@ -408,7 +411,8 @@ class _Inspection:
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check that the vote and the log belong together.
 
-        The log's generation is checked only if the vote is right, because a wrong vote makes an intact log look foreign.
+        The hard state names the log that it belongs to by a *generation* (`generations.py`). That is checked
+        only if the vote is right, because a wrong hard state makes an intact log look foreign.
         """
         problem_count = len(self.problems)
         if (identity := self.found_identity) is not None:
@@ -455,8 +459,9 @@ class _Inspection:
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
         """Add the state machine's problems, and check that it matches the log and the snapshots.
 
-        `report` gets the field `is_salvageable`, which says whether its intact keys may be saved. They may
-        not if they belong to another cluster, or were found to differ from those of the other nodes.
+        Args:
+            report: What was read from the state machine's files, or None if nothing was. `_check_trusted` amends it.
+            problems: The damage that was found in those files.
 
         Returns:
             False if the newest snapshot is a point (it has no data of its own), and the state machine
@@ -465,29 +470,42 @@ class _Inspection:
         point = self._point()
         # A point has no data of its own, so it cannot rebuild a damaged state machine.
         damage_kind = Kind.REBUILDABLE if point is None else Kind.LOST_ENTRIES
-        difference = self._read_state_note()
-        cluster_id = "" if report is None else report.get("cluster_id", "")
-        is_foreign = self._check_same_cluster(cluster_id, damage_kind) is Part.STATE_MACHINE
-        if difference and not is_foreign:
-            note_path = self._path / STATE_MACHINE_DIRECTORY / DAMAGE_FILE
-            self._problem(Damaged(difference, path=str(note_path)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
-        is_trusted = not is_foreign and not difference
-
-        applied = BEFORE_LOG
-        if report is not None:
-            if is_foreign:
-                del report["applied"]  # that entry belongs to another cluster's history
-            report["is_salvageable"] = is_trusted and "applied" in report
-            applied = log_id_in(report.get("applied"))
-
+        is_trusted = self._check_trusted(report, damage_kind)
         for problem in problems:
             error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
             self._problem(error, Part.STATE_MACHINE, damage_kind)
         is_intact = is_trusted and not problems
-        is_applied_known = report is not None or not self.application_files()  # an application's files are not read
+
+        if report is not None:
+            applied = log_id_in(report.get("applied"))
+            is_applied_known = True
+        else:
+            # Either the state machine has no files and so is empty, or only the application can read them.
+            applied = BEFORE_LOG
+            is_applied_known = not self.application_files()
         has_data = self._check_holds_data_of(point, applied if is_applied_known else None, is_intact=is_intact)
         self._check_continued(applied)
         return has_data
+
+    def _check_trusted(self, report: Report | None, damage_kind: Kind) -> bool:
+        """Return whether the state machine's undamaged keys can be trusted, and add a problem if not.
+
+        They cannot if they belong to another cluster, or if the running node has found that they differ from
+        those of the other nodes. `report` gets the field `is_salvageable`, which says whether they may be saved.
+        """
+        difference = self._read_state_note()
+        if report is not None:
+            foreign_part = self._check_same_cluster(report.get("cluster_id", ""), damage_kind)
+            if foreign_part is Part.STATE_MACHINE:
+                del report["applied"]  # that entry belongs to another cluster's history
+                report["is_salvageable"] = False
+                return False
+            report["is_salvageable"] = not difference and "applied" in report
+        if difference:
+            note_path = self._path / STATE_MACHINE_DIRECTORY / DAMAGE_FILE
+            self._problem(Damaged(difference, path=str(note_path)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+            return False
+        return True
 
     def _check_holds_data_of(self, point: LogId | None, applied: LogId | None, *, is_intact: bool) -> bool:
         """Return whether the state machine holds the data of `point`, and add a problem if it is older than the point.
