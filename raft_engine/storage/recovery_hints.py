@@ -62,15 +62,15 @@ def name_node(error: BaseException, node_id: int) -> None:
 def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
     """Adapt the hint of a failed start to a node whose process keeps running without its engine.
 
-    A hint that is empty or advises `rejoin-node` keeps the explanation at its beginning. Its commands are
-    replaced, because the process need not be started. The exception is `NEW_INCARNATION_HINT`, which keeps
-    all its steps. Return None if the hint advises something other than a rebuild.
+    Return None if the hint advises something other than a rebuild.
     """
     steps = steps_of(hint)
-    if hint == NEW_INCARNATION_HINT:
+    if hint == NEW_INCARNATION_HINT:  # the vote is lost, so all steps are still needed
         return for_node(hint, node_id)
-    if steps and all(step.command != _REJOIN for step in steps):
+    advises_rebuild = any(step.command == _REJOIN for step in steps)
+    if steps and not advises_rebuild:
         return None
+    # The process need not be started, so the commands are replaced. The text before the first command stays.
     explanation = takewhile(lambda step: not step.command, steps)
     return Hint(
         *explanation,

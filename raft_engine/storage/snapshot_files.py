@@ -8,6 +8,10 @@ start after a crash, and at once after an error, as the disk may be full.
 A *point* is a snapshot without data, for a state machine that keeps its own state durable
 (`runtime/durable_points.py`). For a point, a leader sends its state machine's file. That file waits here
 under the point's id, until the receiver's state machine takes it.
+
+Deleting a large file at once would delay the syncs on its disk. So `unname` removes only its name and keeps it
+open, and `free` then truncates it step by step (`gradual_delete`). That is allowed only if it has no reader left.
+
 Source: Raft paper 7; dissertation 5.1; openraft `storage/v2/raft_state_machine.rs`.
 """
 
@@ -66,7 +70,9 @@ _logger = logging.getLogger("raft_engine.storage")
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
 CheckFile = Callable[[Path, LogId], None]
+"""Verifies a state machine's received file, given the last entry of its point. Raises `StorageError` if it is damaged."""
 OnData = Callable[[int, bytes], None]
+"""Called with the offset and the bytes of each write to a file that is being received."""
 
 
 class Rejection(NamedTuple):
@@ -166,8 +172,8 @@ class SnapshotFiles:
         self.directory = directory / SNAPSHOT_DIRECTORY
         self._files = cast("Files", RecordedFiles(files or Files(), self.directory))
         self._building = threading.Lock()  # one build at a time
-        self._receiving_lock = threading.Lock()
-        self._lock = threading.Lock()  # guards the fields below
+        self._receiving_lock = threading.Lock()  # guards `_receiving`, its file, and changes of `rejection`
+        self._lock = threading.Lock()  # guards `_kept`, `_sending` and `_readers`
         self._kept: list[SnapshotMeta] = []  # oldest first
         # the descriptors that `read_chunk` keeps open, by snapshot id, the least recently used first
         self._sending: OrderedDict[str, int] = OrderedDict()
@@ -327,8 +333,8 @@ class SnapshotFiles:
                 self._append(receiving, offset, data, on_data)
                 is_complete = done and receiving.received_bytes == meta.size_bytes
                 if is_complete and not receiving.is_verified:
-                    self._verify(receiving, check_file)
-            except SnapshotDeferred as error:
+                    self._verify(receiving, check_file)  # sets `is_verified`, or resets `received_bytes` to 0
+            except SnapshotDeferred as error:  # the disk has too little space
                 self._reject(meta, str(error), lacks_space=True)
                 return 0, False
             except OSError:
@@ -348,6 +354,7 @@ class SnapshotFiles:
             self._forget_receiving()
             self.rejection = None
             if meta.is_point:
+                # The received bytes are the state machine's file, so the point itself still has to be written.
                 self._files.rename(self.directory / _RECEIVING_NAME, received_path(self.directory, meta))
                 self._files.fsync_dir(self.directory)  # the point must not exist without its file
                 self._save(meta, encode_point(meta))
@@ -428,9 +435,8 @@ class SnapshotFiles:
     def _remove_old(self) -> list[int]:
         """Remove the snapshots beyond the number to keep, and every point that is not the newest snapshot.
 
-        Deleting a large file at once would delay the syncs on its disk (`gradual_delete`). So if nobody
-        reads such a file, it only loses its name here. Return the descriptors of these files, which the
-        caller must pass to `free` or close.
+        A large file without a reader only loses its name here. Return the descriptors of these files, which
+        the caller must pass to `free` or close.
         """
         unnamed = []
         for old in self._obsolete_snapshots():

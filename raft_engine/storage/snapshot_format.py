@@ -97,6 +97,7 @@ def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterat
         chunk_crc = zlib.crc32(chunk)
         prefix = _CHUNK.pack(len(chunk), chunk_crc)
         yield prefix + chunk
+        # Add the prefix and the chunk to the CRC of the whole. `chunk_crc` saves a second pass over the chunk.
         running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
         size += _CHUNK.size + len(chunk)
         chunk_count += 1
@@ -169,7 +170,11 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
 def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iterator[bytes]:
     """Yield the verified chunks after the header, and then check the trailer.
 
-    If `size` is None, other bytes may follow the snapshot, and the trailer is recognised by its mark.
+    Each chunk begins with a *prefix*: its length and its CRC. The end of the chunks is found in one of two ways:
+
+    - If `size` is known, the trailer takes the last bytes, and everything before it must be chunks.
+    - If `size` is None, other bytes may follow the snapshot. The trailer is then recognised by its mark,
+      which stands where a prefix has its length.
     """
     offset = len(header)
     running_crc = zlib.crc32(header)
@@ -177,7 +182,7 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
     while size is None or offset < size - _TRAILER.size:
         prefix = read_at(offset, _CHUNK.size)
         if size is None and not _may_begin_chunk(prefix):
-            break  # `_check_trailer` reports data that is cut short
+            break  # this is the trailer, or the data is cut short, which `_check_trailer` reports
         if not _has_possible_length(prefix, offset, size):
             raise Damaged("a snapshot chunk has an impossible length", path=path, offset=offset)
         length, chunk_crc = _CHUNK.unpack(prefix)

@@ -43,6 +43,7 @@ class SpareDescriptors:
         self._system = system
         self._held: list[int] = []
         self._null: int | None = None
+        """An open `/dev/null` that is never released, for `close` to duplicate."""
 
     def __len__(self) -> int:
         return len(self._held)
@@ -74,8 +75,10 @@ class SpareDescriptors:
                     raise
 
     def close(self, descriptor: int) -> None:
-        """Call `os.close`, or keep the descriptor to refill the reserve if a reserved descriptor
-        was released. Another thread could take a closed descriptor at once.
+        """Close a file. If the reserve is not full, keep the file's descriptor for the reserve.
+
+        After `os.close`, another thread could take the free descriptor first. `dup2` closes the file and
+        points its descriptor to `/dev/null` in one step.
         """
         if len(self._held) < self.wanted and self._null is not None:
             self._system.dup2(self._null, descriptor, inheritable=False)
@@ -94,6 +97,7 @@ class SpareDescriptors:
             self.refill()
 
     def _give_up(self) -> bool:
+        """Release one reserved descriptor. Return False if none is left."""
         try:
             self._system.close(self._held.pop())
         except IndexError:
