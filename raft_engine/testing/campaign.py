@@ -44,7 +44,9 @@ class Tally:
     returns: Counter[str] = field(default_factory=Counter)
     """The rejoins that were completed: nodes that became full members again, counted by how they came back."""
     kinds: Counter[str] = field(default_factory=Counter)
+    """How often each kind of fault occurred."""
     pairs: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """How often two kinds of faults occurred within two virtual seconds of each other."""
     failed: list[int] = field(default_factory=list)
     """The seeds that failed."""
     failure: str = ""

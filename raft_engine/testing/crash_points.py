@@ -147,8 +147,16 @@ def explore(
 class _Exploration(Generic[S, V]):
     """Checks all crash points of one script.
 
-    A *step* is a change or a sync in the disk's journal. A *call* is a call of the store, and the opening
-    counts as the first. An *operation* is a request of the store to the disk, such as a write or a rename.
+    The script first runs without a crash, and the disk records its *journal*. Repeating a part of that journal
+    on a copy of the initial disk then gives the disk at any moment, without running the store again.
+
+    - A *call* is a call of the store, and the opening counts as the first. Its *stages* are the contents that
+      the store may hold during the call. The last stage is the content after it.
+    - An *operation* is a request of the store to the disk, such as a write or a rename.
+    - A *step* is a change or a sync in the journal.
+    - A *loss* is one possible result of a power failure: a choice of the unsynced changes that survive.
+    - `S` is the type of the open store. `V` is the type of a *view*: the store's content as a comparable value.
+
     `legal` lists the contents that the store may show, `where` describes the crash point for the message
     of a failure, and `kind` is the name under which a check is counted in the report.
     """
@@ -158,6 +166,7 @@ class _Exploration(Generic[S, V]):
         self._script = script
         self._effort = effort
         self._before = subject.blank if script.before is None else script.before
+        """The content of the store before the script opens it."""
         self._checked_states: set[tuple[int, ...]] = set()
         self._recovery_cache = starts
         self._occasions: Counter[str] = Counter()
@@ -195,13 +204,18 @@ class _Exploration(Generic[S, V]):
             self._cut_power_during_start(disk_at_kill, legal, where, "killed")
 
     def failed_operations(self) -> None:
-        """Fail each disk operation once, to each extent. Then kill the process or cut the power."""
+        """Fail each disk operation once, to each extent. Then kill the process or cut the power.
+
+        The *extent* says whether the failing operation is not done, half done or done. The operations are not
+        known in advance. The first pass, "not done", applies to all of them, so it fails one after the other
+        and learns their names. With those names, the later passes skip what cannot happen, such as half a rename.
+        """
         known_operations: list[str] = []  # their names, in the order in which the script reaches them
         for extent in Extent:
             for number, name in enumerate(known_operations, 1):
                 if extent.applies_to(name):
                     self._fail_operation(number, extent)
-            # The first extent applies to every operation, so its pass finds them all.
+            # This finds all operations in the first pass, and no further ones in the later passes.
             known_operations += self._fail_operations_after(len(known_operations), extent)
 
     def _fail_operations_after(self, last_known: int, extent: Extent) -> list[str]:
@@ -365,16 +379,17 @@ class _Exploration(Generic[S, V]):
         store = self._start(disk, legal, where)
         recording = self._record_further_calls(store, disk, where)
         self._subject.close(store)
+
+        def is_sampled(_loss_number: int) -> bool:
+            return self._sample("went on, then power lost", self._effort.losses_every)
+
         replica = recording.start
         content_at_start = recording.stages[0][-1]
         for steps_done, step in enumerate(recording.journal, 1):
             replica.repeat(step)
             expected = recording.legal(recording.completed(steps_done), content_at_start)
-            for loss in losses(replica, lambda _: self._sample("went on, then power lost", self._effort.losses_every)):
-                self._check_after_loss(
-                    loss, expected, f"{where}; then it went on until step {steps_done}, power lost, {loss.what}"
-                )
-                self._count("killed, then went on")
+            where_cut = f"{where}; then it went on until step {steps_done}, power lost"
+            self._check_losses(replica, is_sampled, expected, "killed, then went on", where_cut)
 
     def _record_further_calls(self, store: S, disk: SimDisk, where: str) -> Recording[V]:
         """Make some further calls on a started store. Return a recording that begins with its
@@ -397,7 +412,10 @@ class _Exploration(Generic[S, V]):
             if self._first_visit(loss.key, calls_returned):
                 self._judge_loss(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
         disk.kill()
-        if not self._first_visit(_key(disk.visible), _key(disk.durable), calls_returned, len(disk.pending)):
+        # After a kill, the next start reads what the kernel holds (`visible`), which may not be durable yet.
+        if not self._first_visit(
+            _content_hash(disk.visible), _content_hash(disk.durable), calls_returned, len(disk.pending)
+        ):
             return
         found = self._start_and_close(disk, legal, f"{where}, then killed")
         self._count("call failed")
@@ -555,6 +573,11 @@ class _Exploration(Generic[S, V]):
 
 
 def _dice(seed: str) -> random.Random:
+    """Return the store's source of random numbers.
+
+    Every run of the script uses the seed "first", and so writes the same bytes. The preparation ("before") and
+    the recoveries ("again") draw other numbers, as separate processes would.
+    """
     return random.Random(seed)  # noqa: S311 (an exploration must be repeatable)
 
 
@@ -571,5 +594,5 @@ def _lose_unsynced(disk: SimDisk) -> Loss:
     return next(losses(disk))
 
 
-def _key(tree: Tree) -> int:
+def _content_hash(tree: Tree) -> int:
     return hash(tuple(tree.files()))

@@ -4,6 +4,15 @@ start.
 A store learns about its disk only through `Files`. So two disks look the same to the store if they
 have the same names, and differ only in files that the store does not read. An example is a torn
 temporary file that the store removes.
+
+Which files a start reads is known only afterwards. So the cache keeps each result under three keys:
+
+    layout       the names on the disk
+    questions    which files that start looked at
+    answers      what it found in those files
+
+A disk with the same layout and the same answers to those questions leads to the same result.
+A *node* here is the number of a file on the simulated disk, like an inode.
 """
 
 from __future__ import annotations

@@ -107,7 +107,8 @@ def _instance(cls: Any, chance: random.Random, draw_field: Callable[[str, Any], 
     """
     if is_typeddict(cls):
         return {name: draw_field(name, annotation) for name, annotation in hints_of(cls).items()}
-    if kind_of(cls) is None or cls.__module__ == "builtins":
+    is_encodable = kind_of(cls) is not None
+    if not is_encodable or cls.__module__ == "builtins":
         raise CannotDraw
     subclasses = [other for other in mentioned_by(cls) if cls in other.__mro__]
     chosen: Any = chance.choice([cls, *subclasses])

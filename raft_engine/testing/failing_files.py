@@ -52,6 +52,9 @@ class FailingFiles(SimFiles):
         extent: Extent = Extent.NOT_DONE,
         dice: random.Random | None = None,
     ) -> None:
+        # `SimFiles` runs `_count_or_fail` before each call, so a failing call would have no effect by itself.
+        # Each method that changes the disk therefore first stores its effect in `_do_anyway`, which
+        # `_count_or_fail` carries out before it raises.
         super().__init__(disk, self._count_or_fail, dice)
         self.calls = 0
         self.fatal = fatal
@@ -86,7 +89,7 @@ class FailingFiles(SimFiles):
         call()
 
     def _sync(self, name: str, node: int, path: Path) -> None:
-        self._do_anyway = partial(self._half_sync, node)
+        self._do_anyway = partial(self._sync_to_extent, node)
         super()._sync(name, node, path)
 
     def _count_or_fail(self, name: str, path: Path) -> None:
@@ -101,7 +104,7 @@ class FailingFiles(SimFiles):
             self._do_anyway()  # this may repeat the call, which now passes because `failed` is set
         raise OSError(self._error, os.strerror(self._error), str(path))
 
-    def _half_sync(self, node: int) -> None:
+    def _sync_to_extent(self, node: int) -> None:
         """Write the part that reaches the disk, before the failed sync drops the rest."""
         if self._extent is not Extent.NOT_DONE:
             divisor = 2 if self._extent is Extent.HALF_DONE else 1  # half of the pending changes, or all

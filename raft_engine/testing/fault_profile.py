@@ -89,7 +89,10 @@ _KINDS: dict[str, Sequence[float]] = {
     "losses_per_s": [0.1, 0.3],
     "changes_per_s": [0.3, 0.5],
 }
-"""Each kind of fault, with its possible rates from the lowest to the highest."""
+"""Each kind of fault, with its possible rates from the lowest to the highest.
+
+The keys are fields of `Faults`, which explains them. `CALM` is the `Faults` to which a profile adds its rates.
+"""
 
 _COPY_KINDS: dict[str, Sequence[float]] = {
     "copies_per_s": [0.3, 0.7],
@@ -103,6 +106,7 @@ _COPY_KINDS: dict[str, Sequence[float]] = {
 _RESETS = (0.0, 0.3, 1.5)
 """The possible rates of connection resets. Every seed draws one, unless its mode has a calm network."""
 _MEMBERSHIP = {"losses_per_s", "changes_per_s"}
+"""The kinds that change the membership. Half of the seeds leave them out."""
 _TARGETED = [
     "contests_per_s",
     "coups_per_s",

@@ -296,6 +296,8 @@ def _purge_and_refill(first: int) -> list[Op]:
     return [_purge_to(1, first - 3), _fill(1, first, first + 5), SYNC]
 
 
+# The first number of `_fill`, `_blank`, `_pairs`, `_purge_to` and `_reset_to` is a term: `_fill(2, 4, 9)` appends
+# the entries 4 to 9 of term 2. Five entries of its default size fit into a segment.
 # In a long script, a line holds the calls that become durable together. `*(...)` only keeps them on one line.
 LOG_SCRIPTS: Final = (
     script("append one", _blank(1, 1, 1), SYNC),

@@ -178,7 +178,7 @@ class _Search:
         while remaining := self.failure.serials:
             has_dropped_part = any(self._try_only(rest) for rest in _without_each_part(remaining, part_count))
             if has_dropped_part:
-                part_count = max(part_count - 1, 2)
+                part_count = max(part_count - 1, 2)  # one part is gone, and the others keep their size
             elif part_count < len(remaining):
                 part_count = min(2 * part_count, len(remaining))
             else:
@@ -212,6 +212,7 @@ def _groups(serials: Sequence[int]) -> list[set[int]]:
     """Return the serials by kind, the largest group first. All message faults are one kind."""
     groups: dict[int, set[int]] = {}
     for serial in serials:
+        # Each kind of fault, and each link, numbers its faults within its own block of `SERIALS_EACH` serials.
         kind = 0 if is_of_a_link(serial) else serial // SERIALS_EACH
         groups.setdefault(kind, set()).add(serial)
     return sorted(groups.values(), key=lambda group: (-len(group), min(group)))
