@@ -69,7 +69,8 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
     identity = _identity_of(directory, files)
     hint = "only the application that embeds the engine can read this data"
     no_keys = StorageError("the directory has no keys; nothing was saved", path=str(directory), hint=hint)
-    # The data decides, not the log's mark, because an application that is built on the store has keys too.
+    # Go by the format of the data, and not by the kind of state machine that is recorded for the log. An application
+    # that is built on the key-value store has keys too.
     if format_of_data(directory) == APPLICATION:
         raise no_keys
     with tempfile.TemporaryDirectory(prefix=f".{target.name}-", dir=target.parent) as scratch:

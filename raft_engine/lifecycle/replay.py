@@ -7,6 +7,8 @@ yet installed, or the empty state. The directory is inspected first, and the int
 leads to the latest entry is used. Nothing in the directory is changed.
 
 A *point* is a snapshot without data. It records that the state machine's own files hold the state.
+To *salvage* a damaged database is to copy its intact rows, and its *gaps* are the keys that are then missing.
+A `Report` is the result of the inspection, as a dictionary with a section for each part of the directory.
 """
 
 from __future__ import annotations
@@ -106,7 +108,8 @@ def replay(
     """Return a source with the state after the last readable entry in a data directory, whether
     that was committed or not.
 
-    The source raises what `replayed` raises, and `ExpectationFailed` if the log does not end with `last`.
+    A source is a function that takes a scratch directory, and yields the first state of a new cluster in chunks.
+    It raises what `replayed` raises, and `ExpectationFailed` if the log does not end with `last`.
 
     Args:
         on_left_out: Permits the source to leave damaged keys out, and is called if it does.
@@ -126,12 +129,13 @@ def replay(
 
 def _has_expected_end(state: Replayed, expected: LogId) -> bool:
     """Return whether the state fits a log that is expected to end with the entry `expected`."""
-    if state.last <= expected:
-        return state.last == expected
-    # The state is past `expected`. If the log reaches that far too, it does not end where the caller expects.
-    # Otherwise the state machine's files are merely ahead of the readable log, which damage may have cut short.
-    log_reaches_as_far = state.log_end == state.last
-    return not log_reaches_as_far
+    if state.last == expected:
+        return True
+    if state.last < expected:
+        return False
+    # A later state fits only if the log does not end there too. For example, damage has cut the log short
+    # at the expected entry 90, but the state machine's files already include entry 100.
+    return state.log_end != state.last
 
 
 @contextmanager
@@ -147,6 +151,7 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
         NewerFormat: A later version wrote a part of the directory.
         OSError: `scratch` cannot be written.
     """
+    # 1. Inspect the directory.
     is_store = kind.name == STATE_MACHINE  # only the files of the bundled key-value store can be inspected
     if is_store:
         report = describe(path, state_machine=describe_state_machine(path / STATE_MACHINE_DIRECTORY))
@@ -157,6 +162,8 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     log = report["log"] or {}
     purged = log_id_in(log.get("purged"))
     log_end = log_id_in(log.get("last"))
+
+    # 2. Choose the beginning.
     beginnings = list(_snapshot_beginnings(report, snapshots))
     if (from_files := _file_beginning(path, report, snapshots, is_store=is_store)) is not None:
         beginnings.append(from_files)
@@ -164,12 +171,15 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     continuable = [beginning for beginning in beginnings if beginning.entry >= purged]
     _raise_if_newer_format(report)
     beginning = _best_beginning(continuable, log_end, report, skip_damaged=skip_damaged)
+
+    # 3. Load it in `scratch`, and apply the rest of the log.
     gaps = _copy_files(path, scratch, beginning.origin, report)
     with kind.open(scratch) as machine:
         if beginning.origin is _Origin.SNAPSHOT:
             reached = _load_snapshot(machine, beginning, readable)
         else:
             reached = _load_files(machine, beginning, path, scratch, purged)
+        # Entries go to a salvaged database through `gaps`, because they may write a missing key or depend on one.
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
         yield Replayed(
@@ -196,7 +206,8 @@ def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report
         return reach(beginning), beginning.origin, beginning.entry
 
     intact = [beginning for beginning in beginnings if beginning.origin is not _Origin.SALVAGED]
-    could_salvage = not skip_damaged and len(intact) < len(beginnings)
+    has_salvageable = any(beginning.origin is _Origin.SALVAGED for beginning in beginnings)
+    could_salvage = has_salvageable and not skip_damaged  # an error then suggests --skip-damaged
     allowed = beginnings if skip_damaged else intact
     if not allowed:
         _raise_if_damaged(report, could_salvage=could_salvage)
@@ -332,8 +343,10 @@ def _apply(apply: Callable[[list[Entry]], object], reached: LogId, entries: Iter
 def _entries_after(path: Path, reached: LogId, purged: LogId, files: Files) -> Iterator[Entry]:
     """Yield the entries that continue a state whose last entry is `reached`.
 
-    There are none if the log has another entry at that index. The entries end before the first one
-    that cannot be read, which the inspection has already reported.
+    As in Raft's consistency check, the log must have `reached` too, or else nothing is yielded. `reached` is either
+    the last purged entry, or it is still in the log, where it is read first and only compared.
+
+    The entries end before the first one that cannot be read, which the inspection has already reported.
     """
     if purged.index == reached.index and purged != reached:
         return  # the log was purged at another entry with this index, so it belongs to another history
