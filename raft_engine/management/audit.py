@@ -54,8 +54,20 @@ class _Outcome(msgspec.Struct):
     effective: Any = None
 
 
+class _RepeatedRefusals(msgspec.Struct):
+    """The refusals of one address after the first, which got its own line. `timer` ends the counting."""
+
+    timer: asyncio.TimerHandle
+    count: int = 0
+    last: ProblemError | None = None
+
+
 class AuditLog:
-    """The audit log of one node. `alarms` reports whether lines are missing."""
+    """The audit log of one node. `alarms` reports whether lines are missing.
+
+    Each line is appended to the file by a task in `_writing`, and a lock keeps these tasks in order. A caller waits
+    at most `WRITE_S` for its task, which goes on afterwards. So `_writing` grows while the disk hangs.
+    """
 
     def __init__(self, file: AuditFile, node_id: NodeId) -> None:
         self.alarms: tuple[Alarm, ...] = ()
@@ -65,10 +77,8 @@ class AuditLog:
         self._node_id = node_id
         self._in_order = asyncio.Lock()
         self._writing = Tasks()
-        self._refused: dict[str, int] = {}
-        """For each address, the refusals since the last line about that address."""
-        self._last_refusal: dict[str, ProblemError] = {}
-        self._timers: dict[str, asyncio.TimerHandle] = {}
+        self._refused: dict[str, _RepeatedRefusals] = {}
+        """The addresses whose refusals are being counted."""
 
     async def begin(self, scope: Scope, caller: Caller, asked: object) -> Change:
         """Write the line before a change. `asked` is the decoded body of the request."""
@@ -110,24 +120,25 @@ class AuditLog:
         if client not in self._refused and len(self._refused) >= _ADDRESSES_MAX:
             client = "other addresses"
         if client in self._refused:
-            self._refused[client] += 1
-            self._last_refusal[client] = problem
+            repeated = self._refused[client]
+            repeated.count += 1
+            repeated.last = problem
             return
-        self._refused[client] = 0
-        self._timers[client] = asyncio.get_running_loop().call_later(COUNTING_S, self._log_refused, client)
-        self._writing.start(
-            self._log_and_append(event="refused", **{"from": client}, count=1, code=problem.code, detail=problem.detail)
-        )
+        timer = asyncio.get_running_loop().call_later(COUNTING_S, self._end_counting, client)
+        self._refused[client] = _RepeatedRefusals(timer)
+        self._log_refused(client, 1, problem)
 
-    def _log_refused(self, client: str) -> None:
+    def _end_counting(self, client: str) -> None:
         """Stop counting the refusals of an address, and write one line about those that were counted, if any."""
-        self._timers.pop(client).cancel()
-        count = self._refused.pop(client)
-        last = self._last_refusal.pop(client, None)
-        if last is not None:
-            self._writing.start(
-                self._log_and_append(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail)
-            )
+        repeated = self._refused.pop(client)
+        repeated.timer.cancel()
+        if repeated.last is not None:
+            self._log_refused(client, repeated.count, repeated.last)
+
+    def _log_refused(self, client: str, count: int, last: ProblemError) -> None:
+        self._writing.start(
+            self._log_and_append(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail)
+        )
 
     def record_access(self, before: Security, now: Security) -> None:
         """Write a line if the reloaded files have changed who may use this endpoint."""
@@ -160,7 +171,7 @@ class AuditLog:
                 with suppress(*UNREADABLE):  # a full disk may have cut the line off
                     if b'"event":"refused"' not in line:
                         records.append(msgspec.json.decode(line, type=dict))
-                if len(records) > limit:
+                if len(records) > limit:  # the extra record shows that the log has older lines
                     break
             return records
 
@@ -172,8 +183,8 @@ class AuditLog:
 
     async def close(self) -> None:
         """Write what was counted, and wait a moment for the disk."""
-        for client in list(self._timers):
-            self._log_refused(client)
+        for client in list(self._refused):
+            self._end_counting(client)
         await self._wait_for_writes()
 
     async def _wait_for_writes(self) -> None:
@@ -192,7 +203,8 @@ class AuditLog:
         summary = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
         extra = {"detail": summary, "audit": msgspec.Raw(line)}
         logger.info("%s", text, extra=extra)
-        if not await self._append_within_limit(line) and not logger.isEnabledFor(logging.INFO):
+        is_in_file = await self._append_within_limit(line)
+        if not is_in_file and not logger.isEnabledFor(logging.INFO):
             # The alarm promises that the node's log has the line, so use a level that is enabled.
             logger.log(logging.WARNING if logger.isEnabledFor(logging.WARNING) else logging.ERROR, "%s", text, extra=extra)
 
