@@ -1,11 +1,17 @@
 """One client connection: chooses between the fast path and the parser, and enforces timeouts.
 
-A request is *plain* if the fast path accepts it: a simple read or write of a key, or a call of a
-replicated class. All other requests go to the parser and the router. On one connection both are used
-in turn, in the order of the requests. Each plain request for a key has a `Slot` until its reply is sent.
-A call skips the parser and the router too, but is answered in a task, as a parsed request is.
-Data that must wait for earlier replies is *held*, and nothing more is read meanwhile. `admission`
-limits the number of connections.
+A request is *plain* if the fast path accepts it. Each request takes one of three ways:
+
+- A plain read or write of a key goes straight to the engine, and has a `Slot` until its reply is sent.
+- A plain call of a replicated class skips the parser and the router too, but is answered in a task.
+- Any other request goes to the parser and the router, and is answered in a task.
+
+A request with a task has a *cycle*, uvicorn's object for a request and its reply. `cycle` is the latest one, and
+`pipeline` has those that wait for their turn. Replies must keep the order of the requests, so slots and cycles are
+never in progress together. Data that must wait for earlier replies is *held*, and nothing more is read meanwhile.
+When those replies are sent, `_process_held` passes the data to `data_received` again.
+
+`admission` limits the number of connections.
 Source: RFC 9110 15.5.9, RFC 9112 9.
 """
 
@@ -64,7 +70,7 @@ class Connection(ParsingConnection):
         begun       Since when the server has waited for the client's data: for the first request, or the rest of one.
         idle_from   Since when no request has been in progress.
 
-    So both are `NEVER` while the server works on a complete request.
+    So both are `NEVER` while the server works on a complete request. `NEVER` is infinity, so no timeout can pass.
 
     `socket` is the real transport. `transport` wraps it, and its `close` lingers while the client is still sending.
     """
@@ -95,6 +101,7 @@ class Connection(ParsingConnection):
         super().__init__(**kwargs)
         self._admission = admission
         self._bodies = admission.bodies
+        """The memory budget for the requests of all connections. `_partial` counts against it."""
         self._fast_path = fast_path
         self._slots: deque[Slot] = deque()
         self._slots_max = SLOTS_MAX
@@ -170,12 +177,13 @@ class Connection(ParsingConnection):
     def _begin_plain_requests(self, fast_path: FastPath, data: bytes) -> None:
         """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request:
 
-        - An incomplete plain request is kept until its rest arrives, if the budget for bodies has room for it.
-        - A request that is not plain, or finds no such room, goes to the parser with everything after it.
-        - A call is begun in a task, and the data after it goes to the parser.
+        1. No slot is free: the rest of the data is held.
+        2. The request is plain so far, but incomplete: it waits in `_partial`, if the memory budget allows that.
+        3. It is not plain, or exceeds that budget: the rest goes to the parser, or is held while slots are in use.
+        4. It may not run alongside the slots in use: the rest is held.
+        5. It is a call: its task begins, and the rest goes to the parser, which queues requests behind the call.
 
-        The parser and a call must wait for the outstanding replies, and so must a request that the latest slot
-        `holds_up`. The remaining data is then held. The cases are written inline, because this loop runs for every request.
+        The cases are written inline and in this order, because this loop runs for every request.
         """
         at = 0
         end = len(data)
@@ -205,14 +213,14 @@ class Connection(ParsingConnection):
                 left_over = self.parse(data[request.end :])
                 self._hold(left_over)
                 return
-            is_next = not slots
+            is_next = not slots  # whether this request's reply is the next one to be sent
             if is_next:  # the server begins to work, so neither timeout applies
                 self.begun = NEVER
                 self.idle_from = NEVER
             at = request.end
             slot = Slot(fast_path, self._send_replies, request, is_next)
             slots.append(slot)
-            slot.begin(request)
+            slot.begin(request)  # calls `_send_replies` when the reply is ready, which may be at once
 
     def _begin_call(self, call: FastPathCall) -> None:
         """Start the task of a call. From here on, the connection treats the call like a parsed request."""
@@ -253,8 +261,12 @@ class Connection(ParsingConnection):
     def _send_replies(self) -> None:
         """Send finished replies in the order of the requests.
 
-        A slot's reply is None until the request is answered. An empty reply stands for a large value, which
-        `Slot.resume` reads only when it can be sent.
+        The reply of the oldest slot is in one of three states:
+
+        - None: the request is not answered yet, so all later replies wait too.
+        - Some bytes: they are sent.
+        - Empty: the value is large, and was left in the store to save memory. It is read now, unless the client is not
+          reading. The next turn of the loop then finds the same slot in one of the other two states.
         """
         slots = self._slots
         while slots:
@@ -270,6 +282,7 @@ class Connection(ParsingConnection):
                 return
             slots[0].read_deferred_value()
 
+        # All replies are sent, so the server waits for the client again, and the timeouts start.
         self.idle_from = self.loop.time()
         if self._partial:
             self.begun = self.idle_from
@@ -287,7 +300,7 @@ class Connection(ParsingConnection):
             return
         self.flow.is_held = False
         self.flow.resume_reading()
-        if self.is_parsing:
+        if self.is_parsing:  # `_hold` has suspended the time limit in the middle of a request
             self.begun = self.loop.time()
         self.data_received(bytes(held))
         self._close_if_answered()
@@ -374,6 +387,7 @@ class Connection(ParsingConnection):
             self._refuse_partial(malformed("the connection was closed before the request was complete"))
         self._closes_after_replies = True
         self._half_closed_since = self.loop.time()
+        # A stream may never end by itself, so the end of the client's data counts as a disconnect.
         is_streaming = self.is_answering and self.cycle.response_started
         return self._owes_replies and not is_streaming
 

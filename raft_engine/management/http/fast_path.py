@@ -25,6 +25,9 @@ its route's handler in a task, which is revoked and stopped like the task of a p
 
 A *head* is the request line with the header block. `Head` holds what was parsed from the block.
 
+A connection calls `FastPath.find` to get the next `Request` from its data. For a key, it then creates a `Slot`, which
+submits the request and gets the bytes of its reply from one of the methods `FastPath.encode_*`.
+
 Source: RFC 9112.
 """
 
@@ -233,6 +236,11 @@ class FastPath:
             return None
 
         # 1. Find the ends of the head and of the request line.
+        #
+        #     PUT /v1/kv/key HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nvalue
+        #     ^ at          ^ line_end                               ^ head_end
+        #
+        # So `head_end + 2` includes the end of the last line, and the body begins at `head_end + 4`.
         head_end = data.find(b"\r\n\r\n", at, at + HEAD_BYTES_MAX)
         if head_end < 0:
             # If lines end with a bare LF, the end that is searched for above may never come.
@@ -316,8 +324,9 @@ class FastPath:
     def _write_reply_prefix(self, result: Applied, digits: int) -> bytes:
         """Return the reply to a write up to its log index, which has `digits` digits.
 
-        The body ends with that index twice, as `index` and as `revision`. All before it is the same for the
-        writes of a batch, and is cached.
+        The body ends with that index twice, as `index` and as `revision`, and the caller appends that end. The prefix
+        depends on the index only through Content-Length, that is, through `digits`. So the writes of one applied batch
+        can share a cached prefix.
         """
         applied = self.context.node.store.last_applied
         if applied is not self._prefix_applied or result.term != self._prefix_term or digits != self._prefix_digits:
@@ -407,6 +416,8 @@ class Slot:
         answered: Called when `reply` was set.
         is_next: Whether no earlier reply of the connection has to be sent before this one.
         security: The access rules under which the request was admitted.
+        raft: The engine that ran when the request began. A restart gives the node another one.
+        begun: The time from which the request's time limit counts.
     """
 
     __slots__ = (
@@ -475,7 +486,8 @@ class Slot:
                     if forwarder.has_other_leader:
                         self.forwarding = asyncio.create_task(self._forward(forwarder, data))
                         return
-                # To save time, first try without the checks. If they are needed, this writes nothing and returns None.
+                # A healthy node takes this shortcut. Any other node writes nothing here, and goes the regular way
+                # below, which raises an error if the write is not possible.
                 ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
                 if ticket is None:  # the engine has ended or the store is damaged
                     check_can_apply(raft, node.store, data)
@@ -541,6 +553,7 @@ class Slot:
         self.is_next = True
         self.begun = self.fast_path.now()
         self.reply = None
+        # The client was admitted and the read was allowed some time ago, under that time's tokens and engine.
         if node.raft is not self.raft or node.security is not self.security:
             detail = "the engine or the tokens changed while this request waited for the client to read earlier replies"
             problem = ProblemError(RefusalCode.OVERLOADED.value, detail, hint="send the request again")
@@ -551,6 +564,7 @@ class Slot:
             self.reply = self.fast_path.encode_read_reply(self.key, True)
 
     def _fetch_and_read(self) -> None:
+        """Load the key into the cache in a thread, so that a slow disk does not block the event loop. Then reply."""
         fetching = asyncio.ensure_future(prefetch(self.fast_path.context.node.store, self.key))
         fetching.add_done_callback(lambda _: self._reply(self.fast_path.encode_read_reply(self.key, self.is_next)))
 

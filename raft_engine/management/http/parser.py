@@ -63,6 +63,10 @@ class ParsingConnection(HttpToolsProtocol):
     This class only records the times below. Its subclass `Connection` enforces the time limits that count from
     them, and sets `has_ended`.
 
+    `parse` feeds httptools, which calls the methods from `on_message_begin` to `on_message_complete`. After each head,
+    uvicorn creates a *cycle*, its object for a request and its reply, and `self.cycle` is the latest one. If an earlier
+    request is still unanswered, the cycle waits in `self.pipeline`, as a pair with the application.
+
     Attributes:
         begun: The time since which the server has waited for the rest of a request, or `NEVER` if it is not waiting.
         idle_from: The time since which no request has been in progress, or `NEVER` while one is.
@@ -90,7 +94,7 @@ class ParsingConnection(HttpToolsProtocol):
         """The value of `_body_bytes` when the time limit of the request last started again."""
         self._fault: ProblemError | None = None
         """Why a callback stopped the parser."""
-        self._last_reply = b""
+        self._held_refusal = b""
         """The reply to an invalid request, which is held while earlier requests are being answered."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -112,7 +116,14 @@ class ParsingConnection(HttpToolsProtocol):
     # -- parsing requests --------------------------------------------------------------------------
 
     def parse(self, data: bytes) -> bytes:
-        """Parse data until requests have to wait for earlier replies, and return the rest."""
+        """Parse data until requests have to wait for earlier replies, and return the rest.
+
+        httptools parses all that it is given. So it gets the data in pieces, with two checks between them:
+
+        - Once a request waits in the pipeline, parsing stops, so that a client cannot queue thousands of requests.
+        - httptools buffers a header until it ends, so `on_header` would never see an endless one. Therefore each piece
+          is added to `_unfinished_bytes`, which the callbacks reset on progress, and which must stay within its limit.
+        """
         at = 0
         while at < len(data) and not self.is_refused:
             if self.pipeline:
@@ -196,8 +207,9 @@ class ParsingConnection(HttpToolsProtocol):
             self._stop(_headers_too_large())
 
     def _stop(self, fault: ProblemError) -> NoReturn:
-        """Stop the parser. `_feed` then receives an exception of the parser, not the exception that
-        is raised here.
+        """Stop the parser from within a callback.
+
+        httptools replaces the exception with one of its own, so the fault is also stored for `_feed`.
         """
         self._fault = fault
         raise fault
@@ -256,9 +268,9 @@ class ParsingConnection(HttpToolsProtocol):
     def on_response_complete(self) -> None:
         """Go on with the next request. `idle_from` replaces the timer that uvicorn would start after each reply."""
         if self.pipeline or self.transport.is_closing():
-            super().on_response_complete()
-        elif self._last_reply:
-            self._send_last(self._last_reply)
+            super().on_response_complete()  # starts the next waiting request, unless the connection is closing
+        elif self._held_refusal:
+            self._send_last(self._held_refusal)
         else:
             self.flow.resume_reading()
             if not self.is_parsing:
@@ -291,13 +303,13 @@ class ParsingConnection(HttpToolsProtocol):
                 self.transport.close()
         else:  # the application waits for the body and will not answer
             cycle.disconnected = True
-            cycle.message_event.set()
+            cycle.message_event.set()  # wakes the application, which takes the client for gone
             self._send_last(self._encode_refusal(problem))
 
     def _refuse_in_turn(self, problem: ProblemError) -> None:
         """Send the refusal at once, or hold it until the earlier requests are answered."""
         if self.is_answering or self.pipeline:
-            self._last_reply = self._encode_refusal(problem)
+            self._held_refusal = self._encode_refusal(problem)
         else:
             self._send_last(self._encode_refusal(problem))
 

@@ -26,6 +26,11 @@ class Cycle(RequestResponseCycle):
     start: Any = None
 
     async def send(self, message: ASGISendEvent) -> None:
+        """Take the next ASGI message: first the status with the headers, then the body in one or more pieces.
+
+        A body in one piece is written here. Several pieces go to uvicorn, which sends them as chunks unless it knows
+        their total length. HTTP/1.0 has no chunks, so uvicorn is made to expect a huge length, which is never sent.
+        """
         if message["type"] == "http.response.start":
             self.start = message
             return
@@ -40,13 +45,12 @@ class Cycle(RequestResponseCycle):
 
         if start is not None:  # this is the first of several pieces
             if self.scope["http_version"] == "1.0":
-                # uvicorn sends a body without chunks only if it knows the length, so claim a huge length.
                 self.chunked_encoding = False
                 self.keep_alive = False
                 self.expected_content_length = sys.maxsize
             await super().send(start)
         if is_last_piece and self.expected_content_length:
-            # uvicorn checks that the last piece uses up the expected length, which may be the claimed one.
+            # uvicorn subtracts each piece from the expected length, and fails unless the last one leaves exactly 0.
             self.expected_content_length = len(cast("bytes", message.get("body", b"")))
         await super().send(message)
 
