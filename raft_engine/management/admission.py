@@ -45,7 +45,7 @@ UNSENT_BYTES_MAX: Final = 512 * 1024 * 1024
 _STALLED_BYTES: Final = 256 * 1024
 """The memory counted for a stalled client's pending requests, in addition to its unsent replies."""
 _CANDIDATES_MAX: Final = 256
-_LOOK_EVERY_S: Final = 0.1
+_SEARCH_EVERY_S: Final = 0.1
 """The interval between two searches for idle connections, because checking thousands of connections
 takes milliseconds.
 """
@@ -81,17 +81,21 @@ class Client(Protocol):
 
 
 class Admission:
-    """Decides which clients may connect. `clients` are the open connections, which the server
-    maintains.
+    """Decides which clients may connect and stay. `clients` are the open connections, which the server maintains.
+
+    There are two independent limits:
+
+    - `admit` limits the number of connections, and closes an idle one to make room for a new one. A search for idle
+      connections is slow, so each search queues many *candidates*, which the following calls use up.
+    - `on_stalled` limits the memory of unsent replies. A client is *stalled* while its write buffer is full.
     """
 
     def __init__(self, clients: Collection[Client], bodies: Bodies) -> None:
         self.bodies = bodies
         self._clients = clients
         self._candidates: deque[tuple[float, Client]] = deque()
-        """The connections that were idle longest at the last check; some may have been used
-        since."""
-        self._looked_at = self._warned_at = -math.inf
+        """The connections to close next, each with its `idle_since` at the search. A later use changes that time."""
+        self._searched_at = self._warned_at = -math.inf
         self._stalled: dict[Client, int] = {}
         """The memory of each client that does not keep up with its replies, the oldest first."""
         self._unsent_bytes = 0
@@ -100,7 +104,7 @@ class Admission:
         """Count the unsent bytes of a client. Beyond the limit, the clients that have been stalled
         longest are disconnected.
         """
-        self.on_drained(client)
+        self.on_drained(client)  # the new count replaces any earlier one
         self._stalled[client] = buffered + _STALLED_BYTES
         self._unsent_bytes += self._stalled[client]
         while self._unsent_bytes > UNSENT_BYTES_MAX:
@@ -123,7 +127,8 @@ class Admission:
         descriptors = descriptors_max()
         most = connections_max(descriptors)
         # Descriptors are assigned lowest first, so a high number shows that other files have used up the rest.
-        if len(self._clients) <= most and client.descriptor < descriptors - reserved(descriptors):
+        first_reserved = descriptors - reserved(descriptors)
+        if len(self._clients) <= most and client.descriptor < first_reserved:
             return
         idle = self._longest_idle(client, now)
         if idle is not None:
@@ -137,7 +142,7 @@ class Admission:
         client = self._next_candidate(newcomer)
         if client is not None:
             return client
-        if now < self._looked_at + _LOOK_EVERY_S:
+        if now < self._searched_at + _SEARCH_EVERY_S:
             return None
         self._search_candidates(now)
         return self._next_candidate(newcomer)
@@ -163,7 +168,7 @@ class Admission:
             group = 0 if client.is_silent else 1
             return group, since
 
-        self._looked_at = now
+        self._searched_at = now
         first_to_close = nsmallest(_CANDIDATES_MAX, self._idle(now), key=closing_order)
         self._candidates.extend((since, client) for client, since in first_to_close)
 
@@ -240,7 +245,12 @@ class Bodies:
 
 
 class Arriving:
-    """The `receive` of one request, which counts the received bytes until `close`."""
+    """The `receive` of one request, which counts the received bytes until `close`.
+
+    Attributes:
+        has_begun: Whether the application has asked for the body.
+        is_complete: Whether the last part of the body has arrived.
+    """
 
     def __init__(self, receive: Receive, bodies: Bodies) -> None:
         self._receive = receive

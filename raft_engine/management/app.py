@@ -76,9 +76,19 @@ Counting the digits needs no parsing, so it cannot fail.
 class ManagementApp:
     """The application. The caller that runs it closes it.
 
-    A client may lose access while its request is open. A read is then cancelled, and sends the refusal in
-    `RequestState.revoked`. A change goes on, but `RequestState.refusal_task` sends the refusal, and the reply of
-    the handler is dropped. A read also checks `why_revoked` before it replies, and a stream before each piece.
+    A request enters through `__call__`, or through `answer_call` from the fast path. Its answer leaves through
+    `reply` or `stream`.
+
+    A client may lose access while its request is open, for example when its token is removed. `_open` checks the open
+    requests periodically, and ends such a request in one of two ways:
+
+    - For a read or a stream, it puts the refusal into `RequestState.revoked` and cancels the task. `_reply_error`
+      gets the cancellation, and sends the refusal or ends the stream.
+    - A change must not be interrupted. So a second task, `RequestState.refusal_task`, answers the client. When the
+      handler is done, its reply goes only to the audit log.
+
+    So that no data leaks between two checks, a read also asks `why_revoked` before it replies, and a stream before
+    each piece.
     """
 
     def __init__(self, node: NodeControl) -> None:
@@ -139,13 +149,14 @@ class ManagementApp:
         state.fields = plain.fields
         state.route = endpoint.path
         state.role = endpoint.role
-        state.is_known = True
+        state.is_known = True  # the fast path has checked the credentials
         state.is_read = endpoint.role is Role.READ
         self._open.add(scope, send)
         try:
             context.bodies.take(len(plain.body))
             try:
                 body = decode_json(plain.body, plain.fields, self._decoders[endpoint.path])
+                # A method call needs no parameters of the query or the path, so both dictionaries are empty.
                 reply = await endpoint.handle(Call(context, self.events, body, {}, {}, plain.fields, plain.wait_s))
             finally:
                 context.bodies.give_back(len(plain.body))
@@ -195,7 +206,7 @@ class ManagementApp:
         """Finish a request that was cancelled because its client has lost access."""
         task = asyncio.current_task()
         if task is not None:
-            task.uncancel()
+            task.uncancel()  # the cancellation came from `_open` and is handled here, so the task goes on
         if state_of(scope).stream is not None:
             await self._end_stream(scope, send, problem)
         else:
@@ -280,6 +291,7 @@ class ManagementApp:
     def _unrouted(self, scope: Scope, error: HTTPException) -> ProblemError:
         """Return the problem for a path or a method that does not exist."""
         if error.status_code == 405:
+            # A partial match is a route with this path, but with other methods.
             routes_of_path = [route for route in self._routes if route.matches(scope)[0] is Match.PARTIAL]
             methods = {method for route in routes_of_path for method in route.methods or ()}
             allowed = sorted(methods | {"OPTIONS"})
@@ -288,6 +300,11 @@ class ManagementApp:
         return ProblemError("not_found", "there is no such path", hint="GET /openapi.json lists all paths")
 
     async def _reply_problem(self, scope: Scope, send: Send, problem: ProblemError) -> None:
+        """Send a problem as the reply. Two problems are not sent as errors:
+
+        - OPTIONS without a handler gets 204, with the problem's Allow header if it has one.
+        - `not_leader` becomes a redirect if the client has asked for that, and the leader's address is known.
+        """
         if scope["method"] == "OPTIONS" and _is_unhandled_options(problem, scope["raw_path"]):
             await self.reply(scope, send, Reply(204, headers=problem.headers), self.context.status_headers())
             return
@@ -339,6 +356,7 @@ class _EndpointApp:
         call = Call(app.context, app.events, None, query, scope["path_params"], fields, wait_s)
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
+        # `mutates` is true for any method but GET. A query of the class is a POST, and only its role shows that it reads.
         state.is_read = not endpoint.mutates or endpoint.role is Role.READ
         if endpoint.mutates:
             body = await read_body(receive, fields, endpoint.body_bytes_max)
@@ -397,8 +415,12 @@ def _is_unhandled_options(problem: ProblemError, raw_path: bytes) -> bool:
 
 
 def _must_close_connection(scope: Scope) -> bool:
-    """Return whether the connection must be closed, as an unread body may follow that could not be
-    distinguished from the next request.
+    """Return whether the connection must be closed, because the reply is sent before the body was read.
+
+    Normally the server skips the rest of the body, and keeps the connection. There are two exceptions:
+
+    - The client sent `Expect: 100-continue` and got no go-ahead. Its next bytes may be the body or another request.
+    - The body is too large to be worth skipping.
 
     Source: RFC 9110 10.1.1, RFC 9112 9.3.
     """
@@ -410,6 +432,6 @@ def _must_close_connection(scope: Scope) -> bool:
     if not scope["http_version"].startswith("1"):  # later versions give each request a stream of its own
         return False
     waits_for_100_continue = fields.expect is not None and not arriving.has_begun
-    if waits_for_100_continue:  # the body may or may not come
+    if waits_for_100_continue:
         return True
     return len(fields.content_length or b"") >= _LARGE_LENGTH_DIGITS

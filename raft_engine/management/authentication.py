@@ -120,7 +120,8 @@ class Authentication:
         Raises:
             ProblemError: Too many wrong tokens came from this network.
         """
-        # Each wrong guess takes `SECONDS_PER_GUESS` to be forgiven. The new guess must still be among the free ones.
+        # This is a leaky bucket. Ten wrong guesses at once take 20 s to be forgiven. After 2 s, only nine of them
+        # (18 s) still count, so there is room for one more.
         until_forgiven_s = self._guessing.get(network_of(client), 0.0) - self._now()
         if until_forgiven_s > (FREE_GUESSES - 1) * SECONDS_PER_GUESS:
             detail = f"too many wrong tokens came from {client or 'this address'}, so this token was not checked"
@@ -128,6 +129,7 @@ class Authentication:
 
     def _count_guess(self, client: str) -> None:
         network = network_of(client)
+        # `pop` moves the network to the end, so the first network is the one whose last wrong guess is the oldest.
         self._guessing[network] = max(self._guessing.pop(network, 0.0), self._now()) + SECONDS_PER_GUESS
         if len(self._guessing) > NETWORKS_MAX:
             self._guessing.popitem(last=False)

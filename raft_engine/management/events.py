@@ -52,7 +52,14 @@ class EventLog:
         self._process_name = f"{context.node.incarnation[:8]}-{context.node.boot_count}"
 
     async def listen(self, last_id: str | None) -> AsyncIterator[bytes]:
-        """Yield the stream for one listener; it ends when the endpoint stops."""
+        """Yield the stream for one listener; it ends when the endpoint stops.
+
+        Each turn yields the whole status if the listener cannot continue after its last event, or else the events
+        that it lacks. If it lacks none, the turn waits, and yields a comment if nothing happens.
+
+        Args:
+            last_id: The Last-Event-ID header of a listener that reconnects.
+        """
         if self._watching is None:
             self._watching = asyncio.create_task(self._watch(), name="events")
         last_sent = self._number(last_id)
@@ -93,6 +100,7 @@ class EventLog:
                 await self._watching
 
     async def _watch(self) -> None:
+        """Turn each change of the status into events. One such task serves all listeners."""
         etag = self._context.etag()
         before = self._status()
         while True:
@@ -163,7 +171,8 @@ def _per_target(
 ) -> Iterator[StatusChange]:
     """Yield an event for each follower whose facts have changed. `facts_of` picks them from its replication status.
 
-    A follower that is new in the status gets an event only if one of its facts is set.
+    A follower that is new in the status gets an event only if one of its facts is set. So a new leader reports the
+    state of every follower, but not `armed: false` for each of them.
     """
     old_targets = before.get("replication") or {}
     new_targets = after.get("replication") or {}

@@ -3,6 +3,8 @@
 The node that receives the request checks the credential, encodes the command, and sends only that
 command. The leader treats the command like one from its own clients, and returns the result. So the
 reply does not depend on the forwarding node's store, which may lag far behind or be damaged.
+
+`KeyForwarder` is the sending end, and `take_forwarded` is the leader's end.
 """
 
 from __future__ import annotations
@@ -44,7 +46,11 @@ def needs_leader(outcome: WriteOutcome | Refusal | None) -> bool:
 
 
 class KeyForwarder(WriteForwarder):
-    """Forwards the writes of one engine's store."""
+    """Forwards the writes of one engine's store.
+
+    The inherited `write` makes the attempts. For each one, it calls `_write_here` if this node leads by then, or else
+    `_pass_on`, with what this node has `seen` of the leader. After a refusal, it asks `_is_final` whether to give up.
+    """
 
     def __init__(self, raft: Raft, store: KeyValueStore, cluster: Callable[[], tuple[str, str]], tls: NodeTls) -> None:
         super().__init__(raft, cluster, tls, no_leader=self._redirection)

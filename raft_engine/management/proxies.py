@@ -16,7 +16,11 @@ HOPS_MAX: Final = 16
 
 
 def client_address(peer: str, forwarded_for: bytes, trusted: Sequence[Network]) -> str:
-    """Return the client's address; `peer` is the address of the connection."""
+    """Return the client's address; `peer` is the address of the connection.
+
+    For example, the peer P2 sends `X, C, P1`, and only P1 and P2 are trusted. P2 vouches for P1, and P1 for C.
+    C may have made up X, so the result is C.
+    """
     client = peer
     sender = _parsed(peer)  # who wrote the next hop; that hop is believed only if its sender is trusted
     for hop in reversed(forwarded_for.decode("latin-1").split(",")[-HOPS_MAX:]):

@@ -30,6 +30,9 @@ class OpenRequests:
     Two fields of a request's state say what became of it when its client lost access. A read is
     cancelled, and `revoked` says why. A change continues, and `refusal_task` replies in
     place of its handler.
+
+    Args:
+        refuse: Sends a problem as the reply to a request.
     """
 
     def __init__(self, context: Context, refuse: Callable[[Scope, Send, ProblemError], Coroutine[Any, Any, None]]) -> None:
@@ -72,7 +75,8 @@ class OpenRequests:
         state = state_of(scope)
         detail = f"the client lost access while the request waited: {problem.detail}; the request may still take effect"
         unknown = ProblemError(RefusalCode.OUTCOME_UNKNOWN.value, detail, hint="read before you retry")
-        # The refusal must not end the change in the audit log. The handler will do that, with the real result.
+        # Sending a reply also writes it to the audit log, as the result of `state.change`. The log needs the handler's
+        # real result instead, so the refusal is sent with a copy of the state that has no change.
         without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
         state.refusal_task = asyncio.get_running_loop().create_task(self._refuse(without_change, send, unknown))
 
