@@ -30,7 +30,11 @@ Make = Callable[[str], Coroutine[None, None, Backup | BackupStream]]
 
 
 class KeptBackup:
-    """One backup, from the first request for it."""
+    """One backup, from the first request for it.
+
+    A download names a range of byte offsets. The range is read in *parts*, each in a thread, and a part is sent in
+    *pieces*, between which other tasks can run.
+    """
 
     def __init__(self, make: Make) -> None:
         self.id: Final = secrets.token_hex(8)
@@ -85,15 +89,16 @@ class KeptBackup:
         for this range, if known.
         """
         with self._in_use():
-            while wanted:
-                data = first_part or await self.part(wanted)
+            unsent = wanted
+            while unsent:
+                data = first_part or await self.part(unsent)
+                first_part = b""  # it serves only the first turn
                 if not data:
                     break  # the backup ends before the range does
                 for offset in range(0, len(data), PIECE_BYTES):
                     yield data[offset : offset + PIECE_BYTES]
                     await asyncio.sleep(0)
-                wanted = wanted[len(data) :]
-                first_part = b""
+                unsent = unsent[len(data) :]
 
     @contextmanager
     def _in_use(self) -> Iterator[None]:
@@ -107,7 +112,7 @@ class KeptBackup:
     async def discard(self) -> None:
         self._making.cancel()
         await asyncio.wait((self._making,))
-        if not self.is_over:
+        if not self.is_over:  # the backup was finished before it could be cancelled, and is still open
             await in_thread(self._making.result().close)
 
     def _touch(self) -> None:

@@ -1,5 +1,9 @@
 """Backups over HTTP: create one, download it in parts, delete it.
 
+A *whole* backup is finished before its download begins. A *streamed* backup is encoded during the download, and the
+node keeps only the bytes near the reader's position, so earlier parts may be *gone*. Until the encoding reaches the
+end, a stream's `sha256` is empty and its `size_bytes` is an estimate.
+
 Source: RFC 9110 14 for the parts.
 """
 

@@ -13,8 +13,9 @@ from typing import Final
 from msgspec import UNSET
 
 from raft_engine.common.threads import in_thread
-from raft_engine.kv.digests import MARK_DATA
+from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.convert import barrier_reply
@@ -69,20 +70,9 @@ async def digest(call: Call) -> Reply:
     if is_of_current_state:
         state_digest = await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
     else:
-        index = LogIndex(parse_count(call.query["at"], "at", 1, _INDEX_MAX))
-        # The store computes requested digests first. Request this one before its entry is applied, so that the
-        # digest of a newer mark does not get ahead of it.
-        store.digest_at(index)
-        if not await context.wait_until(lambda _: store.last_applied.index >= index, call.wait_s):
-            detail = f"this node has applied the log up to entry {store.last_applied.index}, not yet {index}"
-            raise ProblemError(RefusalCode.TIMED_OUT.value, detail, hint="repeat the request with a longer wait")
-        marked = store.digest_at(index)
-        if marked is None:
-            why = "that entry requested no digest, a snapshot replaced the entry, or newer digests replaced this one"
-            raise _no_digest(index, why)
-        state_digest = marked
-    # Do not await the digest itself: other requests share it, and a cancelled request would cancel
-    # it.
+        state_digest = await _digest_of_mark(call, store)
+    # Another thread computes the value, and other requests share its future. With a plain `await`, a cancelled
+    # request would cancel that future for all of them. `asyncio.wait` does not.
     value = asyncio.wrap_future(state_digest.value)
     await asyncio.wait((value,), timeout=max(0.0, deadline - asyncio.get_running_loop().time()))
     if not value.done():
@@ -91,13 +81,29 @@ async def digest(call: Call) -> Reply:
         why = "newer requests replaced this digest before it was computed, or the engine was stopped"
         raise _no_digest(state_digest.log_id.index, why)
     if is_of_current_state:
-        # The scrub compares the digests of the nodes at each mark. An idle cluster gets no mark, so let this
-        # digest count as one.
+        # The scrub, the periodic check of all data, compares the digests of the nodes at each mark. An idle cluster
+        # gets no mark, so let this digest count as one.
         store.report_as_mark(state_digest)
     reply = schema.DigestReply(
         state_digest.log_id.index, value.result(), program=context.node.program, parts=state_digest.parts or UNSET
     )
     return json_reply(reply)
+
+
+async def _digest_of_mark(call: Call, store: KeyValueStore) -> Digest:
+    """Wait until the mark in `?at=` is applied, and return its digest, whose value may not be computed yet."""
+    index = LogIndex(parse_count(call.query["at"], "at", 1, _INDEX_MAX))
+    # This first call only tells the store that the digest is wanted. The store computes wanted digests first, so
+    # that of a newer mark does not get ahead of it.
+    store.digest_at(index)
+    if not await call.context.wait_until(lambda _: store.last_applied.index >= index, call.wait_s):
+        detail = f"this node has applied the log up to entry {store.last_applied.index}, not yet {index}"
+        raise ProblemError(RefusalCode.TIMED_OUT.value, detail, hint="repeat the request with a longer wait")
+    marked = store.digest_at(index)
+    if marked is None:
+        why = "that entry requested no digest, a snapshot replaced the entry, or newer digests replaced this one"
+        raise _no_digest(index, why)
+    return marked
 
 
 @routes.add(

@@ -5,7 +5,11 @@ and a write costs one future and one timer. Limits and refusals are the same as 
 The keys below `raftctl/` are the *operators'* keys, such as the cluster lock. Writing one needs the
 role `operate`, and they exist even on a node whose state machine is not the key-value store.
 
-A `repeat_key` is the value of the header Idempotency-Key.
+A `repeat_key` is the value of the header Idempotency-Key. Three terms concern conditional writes:
+
+- An *expectation* (`expect`) is about the cluster, such as its term. This node checks it before the write.
+- *Preconditions* are the headers If-Match and If-None-Match, and are about the key's revision.
+- A `Condition` is their form in a log entry, which the store checks when it applies the entry.
 
 Source: RFC 9110 13 (conditional requests).
 """
@@ -124,6 +128,7 @@ class KeyValueRoutes:
         self._operations = msgspec.json.Decoder(schema.OperationsRequest)
         self._mutation = msgspec.json.Decoder(schema.Mutation)
         self._turns = Turns(ROUND_BYTES)
+        """Spreads the decoding of long bodies over rounds of the event loop, so that the engine runs in between."""
 
     @staticmethod
     def takes(raw_path: bytes) -> bool:
@@ -236,8 +241,9 @@ class KeyValueRoutes:
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)
         batch, store, others_are_writing = await self._delete_batch(scope, query, keys, deadline)
-        if batch.data and batch.following is not None:
-            within_s = min(YIELD_S, (deadline - now()) / 2)
+        has_more_batches = batch.following is not None
+        if batch.data and has_more_batches:
+            within_s = min(YIELD_S, (deadline - now()) / 2)  # the reply must still arrive in time
             await read_off_loop(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
         return _deletion_reply(batch)
 
@@ -246,12 +252,16 @@ class KeyValueRoutes:
     ) -> _DeletedBatch:
         """Write the entry that deletes the next batch of `keys`, if the batch has any key to delete.
 
-        The entry fails if another client has changed one of its keys meanwhile, and is then tried again with fewer
-        keys.
+        The keys are read from the local store, and the entry deletes them on condition that their revisions are unchanged.
+        So it fails if another client has changed one of them meanwhile, and is then tried again with fewer keys.
+
+        The result also says whether other clients are writing. Either such a conflict shows that, or any entry besides
+        our own since the keys were read.
         """
         now = asyncio.get_running_loop().time
         is_first_batch = not keys.after
-        limit = FIRST_KEYS if is_first_batch else OPERATIONS_MAX  # the first entry may be applied on the event loop
+        # The first entry is small, because a node may apply it on the event loop before it notices that its disk is slow.
+        limit = FIRST_KEYS if is_first_batch else OPERATIONS_MAX
         had_conflict = False
         while True:
             self._context.raft()  # raises if the engine is stopped, because its store is then closed
@@ -265,8 +275,10 @@ class KeyValueRoutes:
                 return _DeletedBatch(batch, store, others_are_writing=had_conflict)
             outcome = await self._write(scope, batch.data, max(0.0, deadline - now()))
             if isinstance(outcome.result, Applied):
-                new_entries = max(outcome.log_id.index, store.last_applied.index) - applied_before
-                return _DeletedBatch(batch, store, others_are_writing=had_conflict or new_entries > 1)  # one is our own
+                # If the write was forwarded, the local store may not have applied our entry yet.
+                latest_index = max(outcome.log_id.index, store.last_applied.index)
+                has_other_entries = latest_index > applied_before + 1
+                return _DeletedBatch(batch, store, others_are_writing=had_conflict or has_other_entries)
             # Another client has changed a key of the batch. A smaller batch is less likely to be hit again.
             had_conflict = True
             limit = max(1, limit // 4)
@@ -339,6 +351,9 @@ class KeyValueRoutes:
 
         An entry can require one revision, or that the key is absent. Any other precondition needs a read first.
 
+        Args:
+            encode: Returns the entry's data for the write, with the given condition.
+
         Raises:
             ProblemError: A precondition does not hold, or the key keeps changing.
         """
@@ -362,7 +377,9 @@ class KeyValueRoutes:
     ) -> WriteOutcome:
         """Check the preconditions against the key's current revision, and write on condition that it is unchanged.
 
-        If the revision has changed meanwhile, both steps are repeated with the new one.
+        The revision in the local store may be stale, so either verdict goes through the log. If the preconditions
+        allow the write, the entry is that write. If not, the entry only checks the revision, and the refusal follows.
+        An entry that finds another revision fails and reports it, and the next turn uses that revision.
 
         Raises:
             ProblemError: A precondition does not hold, or the key keeps changing.
@@ -379,7 +396,6 @@ class KeyValueRoutes:
             if is_allowed:
                 data = encode(Condition(revision=revision, absent=revision is None))
             else:
-                # The local read may be stale. So before a refusal, an entry that only checks the revision confirms it.
                 data = encode_operations([Check(key, revision)])
             outcome = await self._write(scope, data, deadline - now())
             if isinstance(outcome.result, ConditionFailed):
@@ -477,7 +493,11 @@ class KeyValueRoutes:
 async def _answered(
     raft: Raft, submit: Callable[[Callable[[Outcome | None], None]], Ticket], timeout_s: float
 ) -> Outcome | None:
-    """Return the engine's answer, or None if the time ran out."""
+    """Return the engine's answer, or None if the time ran out.
+
+    `submit` takes a callback for the answer, gives the request to the engine, and returns its ticket. A timer calls
+    the same callback with None, and the first call counts.
+    """
     loop = asyncio.get_running_loop()
     answer: asyncio.Future[Outcome | None] = loop.create_future()
 

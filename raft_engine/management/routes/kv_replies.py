@@ -118,13 +118,18 @@ def condition_failed(result: ConditionFailed) -> ProblemError:
 
 
 def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> schema.KeyValueList:
-    """Return as much of a scan as fits into one reply."""
+    """Return as much of a scan as fits into one reply.
+
+    Args:
+        found: The key, value and revision of each row.
+        following: The key after which the next page begins, or None if the scan has reached the end.
+    """
     items: list[schema.KeyValueItem] = []
     size = 0
     for key, value, revision in found:
         size += len(key) + len(value)
         if items and size > LIST_BYTES_MAX:
-            following = found[len(items) - 1][0]
+            following = found[len(items) - 1][0]  # the page ends early, with the last key that has fitted
             break
         text, exact = _key_as_text(key)
         items.append(schema.KeyValueItem(text, value, revision, exact))
@@ -150,8 +155,8 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         rows, body["next"] = store.scan(prefix, after, limit)
         body["rows"] = [(key, b"", revision) for key, _, revision in rows]
     reply = Reply(200, msgspec.msgpack.encode(body), b"application/vnd.msgpack")
-    # A pacer sleeps while the node serves clients. The listing's own reads may make the node look busy, so sleep only
-    # if writes were applied meanwhile.
+    # A long listing must leave time for other clients, so `pause` sleeps if the node looks busy. But the listing's own
+    # reads may make it look busy. So pause only if writes were applied meanwhile.
     if store.last_applied != applied:
         pacer.pause()
     return reply

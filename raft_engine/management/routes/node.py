@@ -185,8 +185,10 @@ def _check_stopped(context: Context, what: str) -> None:
 
 
 def _check_run(context: Context, expected: schema.EngineRunBody | None) -> None:
-    """Check that the engine has not run since the barrier, because a later run may have
-    acknowledged later entries.
+    """Check that the engine has not been started again since the caller stopped it.
+
+    Before a wipe, the caller stops the engine and then commits a barrier, up to which the node must recover. An engine
+    that ran again may have acknowledged entries after that barrier, and the recovery would not cover them.
     """
     node = context.node
     present = schema.EngineRunBody(node.incarnation, node.boot_count, node.member.engine_starts)

@@ -14,6 +14,7 @@ from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Fields
 
 _RANGE: Final = re.compile(rb"bytes=[ \t]*(?:(\d{1,18})-(\d{0,18})|-(\d{1,18}))[ \t]*", re.IGNORECASE)
+"""`bytes=FIRST-LAST`, which includes LAST, `bytes=FIRST-` up to the end, or `bytes=-LENGTH` for the last bytes."""
 
 
 def wanted_range(fields: Fields, size: int, tag: bytes) -> range | None:
