@@ -57,7 +57,7 @@ def add(
         # A node that has just installed a snapshot still lacks the entries that were written meanwhile.
         return settled_plan(session, observe, functools.partial(membership.promote, session, nodes=list(members)))
 
-    # Each step is planned only when its turn comes, from a new poll.
+    # The operator confirms the whole change once. Each step is planned only when its turn comes, from a new poll.
     steps: list[Callable[[], Action]] = [functools.partial(plan_addition, node) for node in members]
     if voter:
         steps.append(plan_promotion)
@@ -100,12 +100,12 @@ def remove(session: Session, node: NodesArgument) -> None:
         perform(session, [membership.remove(session, at_plan, nodes[0])])
         return
 
-    def removing(at: int) -> Action:
+    def plan_removal(target: int, already_removed: list[int]) -> Action:
         now = observe_settled(session)
-        expected_voters = {*at_plan.membership.voters} - {*nodes[:at]}
+        expected_voters = {*at_plan.membership.voters} - {*already_removed}
         if {*now.membership.voters} != expected_voters:
             raise CtlError("precondition_failed", "the voters have changed since the plan", hint=see("member list"))
-        return membership.remove(session, now, nodes[at])
+        return membership.remove(session, now, target)
 
-    steps = [functools.partial(removing, at) for at in range(len(nodes))]
+    steps = [functools.partial(plan_removal, target, nodes[:at]) for at, target in enumerate(nodes)]
     perform_in_turn(session, membership.remove(session, at_plan, *nodes), steps)

@@ -3,9 +3,18 @@
 The common options may also stand before the command (`raftctl -c demo status`). Options after the command
 take precedence.
 
+Typer reads a command's options from the signature of its function, so most of this module builds signatures. A
+parameter is annotated as `Annotated[kind, declared]`: `kind` is the type of its value, and `declared` is the result
+of `option` or `argument`.
+
 `drain 3` and `drain --node 3` mean the same. A command declares one of these spellings, and a hidden *alias*
-accepts the other. The alias is parsed first, and its value becomes the default of the declared parameter. So if
-their values differ, both were typed.
+accepts the other. The alias is parsed first, and its value becomes the default of the declared parameter. For a
+command that declares the argument:
+
+    typed         alias    declared parameter
+    3             None     3
+    --node 3      3        3, by default
+    2 --node 3    3        2, so the command is refused
 """
 
 from __future__ import annotations
@@ -154,7 +163,6 @@ def as_root_callback(function: Callable[[typer.Context, Flags, bool], None]) -> 
 def with_session(function: Callable[..., None], path: str) -> Callable[..., None]:
     """Return `function(session, …)` as the command `path`, with its own options and the common ones.
 
-    Typer reads a command's options from its signature, so the wrapper gets a signature that is built here.
     If the command is also a group, and a subcommand follows, `function` is not called. The common options then
     apply to the subcommand, and the group's own options are refused.
     """
@@ -189,21 +197,20 @@ def _own_parameters(
         return own
     [node] = node_parameters
     # The alias of an option is an argument NODE, which could not be told from a subcommand or from another argument.
-    if not _is_argument(node) and (subcommands(path) or any(map(_is_argument, own))):
-        return own
-    return [*own, _alias_of(node)]
+    is_alias_ambiguous = not _is_argument(node) and (subcommands(path) or any(map(_is_argument, own)))
+    return own if is_alias_ambiguous else [*own, _alias_of(node)]
 
 
 def _alias_of(node: inspect.Parameter) -> inspect.Parameter:
     """Return the hidden option `--node N` for an argument, or the hidden argument `NODE` for an option."""
 
     def as_default(ctx: typer.Context, value: Any) -> Any:
+        """Make the alias's value the default of `node`. The alias is eager, so this runs before `node` is parsed."""
         if value:
             ctx.default_map = {node.name: value}
         return value
 
-    kind = node.annotation.__origin__
-    is_list = any(typing.get_origin(one) is list for one in _with_inner_types(kind))
+    is_list = any(typing.get_origin(one) is list for one in _with_inner_types(_kind(node)))
     settings: dict[str, Any] = {"hidden": True, "is_eager": True, "callback": as_default, "autocompletion": complete_nodes}
     if _is_argument(node):
         alias = typer.Option(NODE_OPTION, **settings)
@@ -267,12 +274,17 @@ def _declaration(parameter: inspect.Parameter) -> Any:
     return parameter.annotation.__metadata__[0]
 
 
+def _kind(parameter: inspect.Parameter) -> Any:
+    """Return the type of a parameter's value."""
+    return parameter.annotation.__origin__
+
+
 def _is_argument(parameter: inspect.Parameter) -> bool:
     return isinstance(_declaration(parameter), typer.models.ArgumentInfo)
 
 
 def _with_timeout_help(parameter: inspect.Parameter, function: Callable[..., None]) -> inspect.Parameter:
-    kind = parameter.annotation.__origin__
+    kind = _kind(parameter)
     declared = copy.copy(_declaration(parameter))
     declared.help = timeout_meaning_of(function).help
     return parameter.replace(annotation=Annotated[kind, declared])
@@ -285,7 +297,7 @@ def _also_named_node(parameter: inspect.Parameter) -> inspect.Parameter:
     if not is_node_option or _first_name(declared) == NODE_OPTION:
         return parameter
     declared.param_decls = (*declared.param_decls, NODE_OPTION)
-    kind = parameter.annotation.__origin__
+    kind = _kind(parameter)
     return parameter.replace(annotation=Annotated[kind, declared])
 
 
@@ -295,8 +307,8 @@ def _with_our_checks(parameter: inspect.Parameter) -> inspect.Parameter:
     Typer reads `1.000` as 1, although it may mean a thousand. Typer also reports an unreadable file as
     a usage error, where the command has a better message and exit code.
     """
-    kind, *metadata = typing.get_args(parameter.annotation)
-    declared = copy.copy(metadata[0])
+    kind = _kind(parameter)
+    declared = copy.copy(_declaration(parameter))
     declared.readable = False  # switches off Typer's check of files
     takes_integers = int in _with_inner_types(kind)
     if takes_integers and _names_node(declared):
@@ -316,6 +328,7 @@ def _with_inner_types(kind: Any) -> tuple[Any, ...]:
 def _with_signature(
     wrapper: Callable[..., None], parameters: list[inspect.Parameter], function: Callable[..., None]
 ) -> Callable[..., None]:
+    """Return `wrapper`, in which Typer finds these parameters, and the docstring of `function` as the help."""
     wrapper.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     wrapper.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     wrapper.__doc__ = function.__doc__

@@ -67,7 +67,7 @@ def rejoin_node(
             blank=blank,
             discards=discards,
         )
-        rejoin(session, params, driver or process_driver(session, node))
+        rejoin(session, params, start_driver=driver or process_driver(session, node))
 
 
 def _rejoin_member_of_etcd(session: Session, node: int, driver: str | None, backup: str | None) -> None:

@@ -23,7 +23,7 @@ from raftctl.session import Session
 from raftctl.text import by_count, human_bytes, printable
 
 _Directories = list[tuple[int, Retired]]
-"""Retired directories, each with the id of its node."""
+"""Retired directories, each with the id of its node. `Retired.kept` says why one is still needed, or is None."""
 
 
 def list_retired(session: Session, node: OnlyNodeOption = None) -> None:
@@ -53,11 +53,8 @@ def remove(
     observed = session.observe_with_leader()
     directories, have_all_answered = _list_directories(session, observed, node)
     chosen = _chosen(directories, names or [])
-    objections: list[str] = []
-    if names:  # data that is still needed makes the command fail only if it was named
-        kept_lines = objections = _kept_lines(chosen)
-    else:
-        kept_lines = _kept_lines(directories)
+    kept_lines = _kept_lines(chosen if names else directories)
+    objections = kept_lines if names else []  # data that is still needed makes the command fail only if it was named
     rules = [*_rules(session, observed), _not_needed(objections)]
     plan = _plan(observed.cluster, chosen, kept_lines, rules)
     if not approve(session, plan):
@@ -156,7 +153,7 @@ def _list_directories(session: Session, observed: Observation, node: int | None)
 
 
 def _kept_lines(directories: _Directories) -> list[str]:
-    """Return a line for each directory that is still needed. `Retired.kept` is the reason."""
+    """Return a line for each directory that is still needed."""
     return [printable(f"node {node_id}: {one.name} is kept: {one.kept}") for node_id, one in directories if one.kept]
 
 

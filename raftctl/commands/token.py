@@ -1,8 +1,12 @@
 """token create, list, revoke: the clients in the tokens file of a cluster.
 
-A line of that file admits a token by its hash, or a client certificate by a DNS name (`TokenLine.host`). Either
-that name is the owner's, and admits any certificate of the owner, or it also contains an id, and admits one
-certificate (`has_id`). `owner_of` gives the owner's DNS name for both forms.
+A line of that file gives a role to one of three things:
+
+- a token, by its hash (`TokenLine.digest`);
+- one client certificate, by a DNS name with an id, such as `5f3a9c1e.client-bob.orders` (`TokenLine.host`);
+- any certificate of an owner, by a DNS name without an id, such as `client-bob.orders`.
+
+`has_id` tells the two kinds of name apart, and `owner_of` returns a name without its id.
 """
 
 from __future__ import annotations
@@ -79,13 +83,13 @@ def create(
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory, may_be_absent=True)
-    # A directory that is neither named nor in use does not get a tokens file.
+    # The token's line is added to the tokens file, unless the directory is neither named nor in use.
     adds_line = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
     is_piped = str(to) == "-"
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
-    # In a dry run, `folder` makes all its checks and writes nothing.
+    # The token and its line are written together, or not at all. In a dry run, `folder` only makes its checks.
     with folder.together() if adds_line else nullcontext():
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
@@ -148,7 +152,8 @@ class _Row(NamedTuple):
 
 
 def _row(line: TokenLine) -> _Row:
-    return _Row(line.id if line.digest or line.host else None, line.name, line.role, line.host or None)
+    is_id_known = bool(line.digest or line.host)
+    return _Row(line.id if is_id_known else None, line.name, line.role, line.host or None)
 
 
 def list_tokens(session: Session, directory: CertDirOption = None) -> None:
@@ -199,6 +204,7 @@ def _local_copy(folder: CertificateFolder) -> tuple[list[TokenLine], dict[str | 
 def _show_tokens(
     session: Session, credentials: Sequence[tuple[_Row, list[int]]], expiries: Mapping[str | None, str], *, with_nodes: bool
 ) -> None:
+    """Show the credentials, each with the nodes that admit it. `expiries` has the dates by `_Row.certificate`."""
     columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL")]
     if with_nodes:
         columns.append(Column("NODES"))
@@ -252,7 +258,8 @@ def _credentials_with_nodes(lines_by_node: Mapping[int, Sequence[TokenLine]]) ->
     """Return each credential with the nodes that admit it.
 
     Without their ids, two tokens of one owner have equal rows. So equal rows are numbered, and the n-th of one node
-    counts as the same credential as the n-th of the other nodes.
+    counts as the same credential as the n-th of the other nodes. For example, if node 1 has two equal rows and node 2
+    has one, the result is `[(row, [1, 2]), (row, [1])]`.
     """
     nodes_by_numbered_row: dict[tuple[_Row, int], list[int]] = {}
     for node, lines in lines_by_node.items():
@@ -286,7 +293,7 @@ def revoke(
         remaining = [line for line in lines if line not in revoked]
         rules = _rules_to_revoke(folder, names, revoked, remaining)
         what = f"revoke {printable(listed(names))} in {folder.tokens_file}"
-        # `folder_at` has checked --confirm.
+        # `folder_at` has checked --confirm against the directory, so that value can stand for the cluster's name.
         plan = Plan(name="revoke", what=what, cluster=session.flags.confirm or "", tier=Tier.MILD, findings=rules)
         if not approve(session, plan):
             return
@@ -323,6 +330,7 @@ def _named_lines(folder: CertificateFolder, lines: Sequence[TokenLine], names: S
     Raises:
         CtlError: `not_found_here` if a word is neither.
     """
+    # `owner_name` only converts to lower case, so it suits a typed id too.
     owners = {owner_name(line.name) for line in lines}
     ids = {line.id for line in lines}
     if missing := [name for name in names if owner_name(name) not in owners | ids]:

@@ -55,7 +55,8 @@ def elect(
 def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
     """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was given."""
     observed = session.observe(full_timeout_for=[node] if node else ())
-    # An explicit --pre-vote asks for an election that deposes no working leader, so it rules out the offer.
+    # Without --force, a person who can decline the plan is offered to replace a working leader. An explicit --pre-vote
+    # asks for an election that deposes no working leader, so it rules out that offer.
     offers_to_replace = pre_vote is not True and observed.leader is not None and is_interactive(session.settings)
     replaces = force or offers_to_replace
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
@@ -74,6 +75,7 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
 
 
 def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns_at_once: bool) -> None:
+    """Carry out `elect` on etcd. etcd has no call that starts an election, so leadership can only be transferred."""
     if campaigns_at_once:
         hint = unsupported_options("elect", on_etcd=True)["pre_vote"].hint
         raise CtlError("not_supported", "--no-pre-vote does not work on etcd", hint=hint)
@@ -86,7 +88,7 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns
         raise
     etcd_election.check_leader(session, observed)
     replaces = force or is_interactive(session.settings)
-    if node is None and not replaces and not session.explains:
+    if node is None and not replaces and not session.explains:  # `raftctl explain` is not refused
         # `_candidate` would choose the present leader, and the command would succeed without a change. But scripts
         # that were written for earlier releases rely on a refusal here, to run `transfer-leader` instead.
         hint = Advice("to transfer leadership instead", _with_dry_run(session, Command("trigger elect", force=True)))
@@ -121,6 +123,7 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
 
 
 def _upto(text: str) -> str:
+    """Return the limit of a purge: the word `snapshot`, or an index in plain digits. Raise `ValueError` otherwise."""
     return text if text == "snapshot" else str(parse_number(text, least=1, most=None))
 
 
@@ -158,7 +161,7 @@ def purge_log(
     else:
         perform(session, actions)
     if sys.stderr.isatty() and not session.flags.dry_run:
-        _note_kept_space(session, observed, actions, is_default=node is None and not everywhere)
+        _note_kept_space(session, observed, actions, is_default_node=node is None and not everywhere)
 
 
 def _index_and_node(
@@ -166,7 +169,8 @@ def _index_and_node(
 ) -> tuple[int | None, int | None]:
     """Return the last index to delete, or None for `snapshot`, and the node that was named, if any.
 
-    `index_or_node` is the command's bare argument. It is the index, unless `--upto` is given too.
+    `index_or_node` is the command's bare argument. It is the index in `purge-log 1200`, but the node in
+    `purge-log 3 --upto 1200`. `example` is the command to suggest if the index is missing or invalid.
     """
     if upto is None:
         return _index_in(_word_as_limit(session, index_or_node, example)), node
@@ -200,12 +204,12 @@ def _word_as_limit(session: Session, word: str | None, example: Command) -> str:
         raise usage(f"invalid index: {error}", hint) from error
 
 
-def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default: bool) -> None:
+def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default_node: bool) -> None:
     """Say why a purge may have freed less space than a person expects."""
-    takes_snapshot = any(one.first is not None for one in purges)
+    takes_snapshot = any(one.first is not None for one in purges)  # `first` is the action that precedes a purge
     if takes_snapshot and len(observed.membership.voters) < 3:
         session.output.note("with fewer than three voters, the new snapshot takes the space of a full copy of the data")
-    if is_default and len(observed.membership.members) > 1:
+    if is_default_node and len(observed.membership.members) > 1:
         session.output.note("the other nodes keep their logs; add --all to purge them too")
 
 
@@ -244,19 +248,20 @@ def _perform_on_all(
     If a rule refuses the action of a node, the result depends on the node:
 
     - A node that is not up is skipped, unless `strict` is set or no node would be left.
-    - Otherwise the whole command is refused. For a node that is up, the operator can follow the rule's hint at once.
+    - Otherwise the action stays in the list, so that the whole command is refused. For a node that is up, the operator
+      can follow the rule's hint at once.
 
     `later` is the command to suggest for a skipped node.
     """
     later = _with_dry_run(session, later)
-    chosen = {one.node for one in actions}
-    left_out = [one for one in triggers.left_out(observed, later) if one.node not in chosen]
-    refused = _refusals_of_absent(observed, actions)
-    is_any_action_left = len(refused) < len(actions)
-    if not strict and is_any_action_left:
-        actions = [one for one in actions if one.node not in refused]
-        members = observed.membership.members
-        left_out += [LeftOut(node, refused[node], later.with_options(node=node)) for node in members if node in refused]
+    nodes_with_action = {one.node for one in actions}
+    left_out = [one for one in triggers.left_out(observed, later) if one.node not in nodes_with_action]
+    why_refused = _refusals_of_absent(observed, actions)
+    skips_refused = not strict and len(why_refused) < len(actions)
+    if skips_refused:
+        actions = [one for one in actions if one.node not in why_refused]
+        refused_members = [node for node in observed.membership.members if node in why_refused]
+        left_out += [LeftOut(node, why_refused[node], later.with_options(node=node)) for node in refused_members]
     perform_on_fit(session, actions, left_out, later, strict=strict)
 
 
