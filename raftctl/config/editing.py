@@ -126,7 +126,8 @@ def remove_context(name: str, *, dry_run: bool = False) -> None:
         rest = {other: entry for other, entry in config.contexts.items() if other != name}
         document = tomlkit.parse(text)
         contexts: Any = document["contexts"]
-        # tomlkit deletes the comments of the next table with the context, so they are saved and inserted again.
+        # For tomlkit, the comments above a header belong to the table before it. So the comments of the next table
+        # would be deleted with this context. They are saved, and inserted again.
         next_header, comments = _comments_after_context(tomlkit.dumps(document), name)
         del contexts[name]
         if not rest:
@@ -172,7 +173,14 @@ def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
 def _comments_after_context(text: str, name: str) -> tuple[str, str]:
     """Return the header that follows the last table of a context, and the comments before that header.
 
-    If no table follows, the header is empty, and the comments are those at the end of the file.
+    If no table follows, the header is empty, and the comments are those at the end of the file. For example:
+
+        [contexts.NAME]
+        # A key follows this comment, so it is not returned.
+        endpoints = […]
+
+        # This comment is returned, with the header below it.
+        [contexts.other]
     """
     is_in_context = False
     comments = ""  # the comments since the last header or key

@@ -137,6 +137,7 @@ def parse(text: str, path: Path | str) -> ConfigFile:
     contexts = document.get("contexts", {})
     if not isinstance(contexts, dict):
         raise CtlError("config", f"{path}: contexts is not a table", hint="a context begins with [contexts.NAME]")
+    # msgspec's errors do not name the key of a dict, so each context and each node is converted on its own.
     config = _converted({**document, "contexts": {}}, ConfigFile, f"{path}: ")
     return msgspec.structs.replace(config, contexts={name: _context(entry, path, name) for name, entry in contexts.items()})
 
@@ -179,6 +180,7 @@ def _converted(written: object, kind: type[T], where: str) -> T:
         with signals.deferred():  # an interrupt during the first use of a Struct would crash msgspec
             return msgspec.convert({_key(key): _coerced(key, value) for key, value in written.items()}, kind)
     except msgspec.ValidationError as error:
+        # msgspec writes, for example: Expected `str`, got `int` - at `$.driver`
         what, _, place = str(error).partition(" - at `$.")
         unknown = _UNKNOWN.search(what)
         missing = _MISSING.search(what)

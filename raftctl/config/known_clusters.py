@@ -6,8 +6,12 @@ and a warning says so.
 `known-clusters.json` is one JSON object, with the key `NAME in FILE` for each context and its configuration file.
 A missing or unreadable file counts as empty.
 
-A context is *bound* to the cluster that it has reached, and refuses any other. An entry with an empty `id` belongs
-to an *unbound* context. Such an entry keeps its `name` only if `context use` has unbound the context.
+A context is *bound* to the cluster that it has reached, and refuses any other. Its entry is in one of three states:
+
+    state                                          `id`     `name`    returned by
+    bound                                          set      set       `recall` and `last_reached`
+    unbound by `context use`                       empty    set       `last_reached`
+    unbound by adding or removing the context      empty    empty     neither
 
 Version 0.2 writes the context's name alone as the key. raftctl falls back on such an entry if one of
 the context's endpoints is among the entry's `nodes`.
@@ -77,7 +81,7 @@ def last_reached(context: str) -> KnownCluster | None:
     entry = _read().get(_key(context))
     if entry is not None and entry.name:  # the entry is bound, or `context use` has unbound it
         return entry
-    return recall(context)  # this finds an entry of version 0.2, unless the context was added or removed since
+    return recall(context)  # without an entry under the full key, this looks for one of version 0.2
 
 
 def known_members() -> list[list[str]]:

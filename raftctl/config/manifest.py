@@ -4,6 +4,11 @@ A member that rejoins needs a new value of `--initial-cluster`. If that edit mat
 starts as a cluster of its own, so the reader and the writer must accept the same forms. Both work on the
 nodes that PyYAML composes. The writer replaces only the text of those nodes, which keeps comments and layout,
 and reads its result back.
+
+A *node* in this module is a node of the YAML tree. Its `id` is `scalar`, `sequence` or `mapping`, and its `value` is
+accordingly a string, a list of nodes, or a list of pairs of nodes. `start_mark.index` and `end_mark.index` are its
+offsets in the text.
+
 Source: Kubernetes' reference of Pod; etcd's server/etcdmain/config.go.
 """
 
@@ -156,7 +161,7 @@ class Manifest:
     def _replacement(self, setting: _Setting, value: str) -> _Edit:
         """Return the edit that gives a setting a new value, and keeps a `--name=` that stands in the same scalar."""
         start = setting.node.start_mark.index
-        name_part = setting.node.value.removesuffix(setting.value)
+        name_part = setting.node.value.removesuffix(setting.value)  # `--name=`, or "" if the scalar is only the value
         is_block_item = self._item_prefix(start) is not None
         return _Edit(start, setting.node.end_mark.index, _scalar(name_part + value, plain=is_block_item))
 
@@ -166,6 +171,7 @@ class Manifest:
         if prefix is None:  # a flow sequence, such as [a, b]
             items = [_scalar(word, plain=False) + ", " for word in words]
         else:  # a block sequence, with one item on each line
+            # `index` is behind a dash. A new item takes that dash, and ends with a new one for the item that follows.
             newline = "\r\n" if "\r\n" in self._text else "\n"
             items = [_scalar(word, plain=True) + newline + prefix for word in words]
         return _Edit(index, index, "".join(items))

@@ -1,8 +1,15 @@
 """Decides which driver a context gives to a node.
 
-A driver in a node's table is the operator's choice, with one exception. Up to 0.5.0, raftctl itself wrote the default
-driver into the table of every member of etcd. Such a value is no choice, so the context's driver overrides it. Later
-versions write no driver, so a context counts as written by an old version if every member has a driver.
+A context may name a driver, and so may the table of each node (`[contexts.NAME.nodes.ID]`). On etcd, a member gets
+the first of these:
+
+1. the driver in its table, if that is the operator's *choice*;
+2. the context's driver;
+3. the *default*, which is `kubeadm` if the context names a manifest, and otherwise `manual`.
+
+Not every driver in a table is a choice, because up to 0.5.0 raftctl itself wrote the default into the table of every
+member. Later versions write no driver. So if every member's table has a driver, those that equal the default are
+ignored.
 """
 
 from __future__ import annotations
@@ -34,11 +41,12 @@ def driver_of_others(context: ContextEntry) -> str:
 
 
 def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
-    """Return the context with new members of etcd, by their names. No node's driver changes."""
+    """Return the context with new members of etcd. `numbers` has their node ids, by name. No node's driver changes."""
+    # A new member without a driver would make the defaults that 0.5.0 wrote look like choices, so they are erased first.
     numbered = _with_member_names(_with_only_chosen_drivers(context), numbers)
-    # If every member has a driver, the context looks like one of 0.5.0, so a chosen `manual` or `kubeadm` gives way
-    # to the context's driver. Without the context's driver, that member falls back on the default, which is the very
-    # driver that was chosen. No other member needs the context's driver, because each has its own.
+    # The reverse can happen too. Suppose that the context says `ssh`, and that the operator wrote the default, `manual`,
+    # into a table that only gets its member here. If every member has a driver, that choice is ignored, and `ssh` wins.
+    # Removing `ssh` from the context leaves that member with `manual`. The other members have drivers of their own.
     if _has_ignored_choice(numbered) and context.driver is not None:
         return replace(numbered, driver=None)
     return numbered

@@ -11,6 +11,7 @@ from raftctl.errors import CtlError, usage
 
 def is_host(typed: str) -> bool:
     """Return whether a node is named by an address or a name, and not by something like a number."""
+    # A host has a letter, or a colon as in an IPv6 address, or the form of an IPv4 address.
     return re.search(r"[^\W\d_]|:|(\d+\.){3}\d", typed) is not None
 
 

@@ -3,6 +3,9 @@
 The configuration file is read only when a setting needs it, so that `version` and `context add` work with a
 broken file. A token comes from a file or the environment, never from an option, as every user of a machine
 can see command lines.
+
+For etcd without a context, etcdctl's variables (ETCDCTL_*) take the place of the context (`follows_etcdctl`).
+
 Source: docs/configuration.md.
 """
 
@@ -155,6 +158,7 @@ class Settings:
     def assuming(self, context: ContextEntry | None) -> Settings:
         """Return these settings with a context that has no name and is in no file, or without any context."""
         settings = Settings(self.flags, self._config)
+        # Assigning to a cached property presets its value, so neither is looked up.
         settings.context_name = None
         settings.context = context
         return settings
@@ -261,7 +265,7 @@ class Settings:
 
     @functools.cached_property
     def bare_hosts(self) -> dict[str, str]:
-        """The endpoints that were written without a scheme and a port, each by its URL with the default port."""
+        """The endpoints that were written without a scheme and a port, by URL: `{"http://n1:9101": "n1"}`."""
         if self.engine is Engine.ETCD:
             return {}
         written = self._chosen_endpoints().texts
@@ -327,7 +331,8 @@ class Settings:
     def may_mean_plaintext(self) -> bool:
         """Whether plaintext may be meant: certificates force TLS, but every endpoint is written with `http://`.
 
-        Options that add certificates to the endpoints of a context leave no such doubt: they ask for TLS.
+        The scheme and the certificates then contradict each other. But if the endpoints come from the context and the
+        certificates from an option, the option takes precedence, so TLS is meant.
         """
         if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
             return False
@@ -350,7 +355,10 @@ class Settings:
         return None if written is None else written.where
 
     def _written(self, name: str) -> Written | None:
-        """Return a setting from its option, else its variable, else the context."""
+        """Return a setting from its option, else its variable, else the context.
+
+        One name serves for all three: `token_file` means `--token-file`, RAFTCTL_TOKEN_FILE and the key `token-file`.
+        """
         given = getattr(self.flags, name, None)
         if given is not None:
             return Written(str(given), f"--{name.replace('_', '-')}")
@@ -500,7 +508,8 @@ class Settings:
     def _own_login(self) -> _Login | None:
         """The user from raftctl's own option, variable or context, or None.
 
-        A colon may begin a password, or be part of the name:
+        A colon may begin a password, or be part of the name. That depends on whether there is also a *separate*
+        password, from RAFTCTL_PASSWORD or a password file:
 
             a:b, no separate password    user a, password b
             a:b, separate password b     user a, password b
@@ -547,7 +556,7 @@ class Settings:
     def may_use_login_of_etcdctl(self) -> bool:
         """Whether etcdctl's user and password may be sent to the chosen endpoints.
 
-        They are meant for the endpoints that etcdctl connects to.
+        They are meant for the cluster that etcdctl connects to, and must not leak to another one.
         """
         if self.endpoints_are_of_context:
             # All endpoints of a context belong to one cluster, so one match is enough.
@@ -558,6 +567,7 @@ class Settings:
         if are_endpoints_from_etcdctl:
             # etcdctl prefers the endpoints in DNS to that variable, and they may belong to another cluster.
             return not etcdctl.uses_discovery()
+        # Nothing shows that these endpoints belong to one cluster, so each of them must match.
         return all(map(etcdctl.connects_to, self.endpoints))
 
     @property
