@@ -13,6 +13,8 @@ The terms of this module:
 - A client's certificate has two DNS names. The first, `STEM.DOMAIN`, names its *owner*. The second adds an *id*, so
   that one certificate can be revoked without the owner's others.
 - A line of the tokens file *admits* a certificate if it gives a role to one of the certificate's names.
+- Inside a `together` block, written files are only *pending*. They reach the disk when the block ends.
+
 Source: docs/security.md.
 """
 
@@ -137,13 +139,15 @@ class CertificateFolder:
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(self.certificate(stem), self.key(stem), password=b"")
         except OSError as error:
-            # Only a missing key or another certificate's key counts. The code that uses a damaged file reports it.
+            # A key that is merely damaged counts as present, so that the code that uses it reports the damage.
             return self.key(stem).exists() and not is_about_another_key(error)
         return True
 
     def command(self, command: Command) -> Command:
         """Return a command of `raftctl cert`, `token` or `cluster` that works on this directory."""
-        return command.with_options(dir=self.path) if variable("CONTEXT") else in_folder(command, self.path)
+        if variable("CONTEXT"):  # the default is then that context's directory, so even ./certs must be named
+            return command.with_options(dir=self.path)
+        return in_folder(command, self.path)
 
     # -- the authority -----------------------------------------------------------------------------
 
@@ -311,6 +315,7 @@ class CertificateFolder:
         return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
 
     def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
+        """Return a new certificate and its key. After `STEM.DOMAIN`, it names a node's hosts or a client's id."""
         owner = f"{wanted.stem}.{domain}"
         names = [owner]
         if wanted.is_node:
@@ -330,7 +335,8 @@ class CertificateFolder:
         with suppress(CtlError):
             present = certificates_in(self.certificate(wanted.stem))[0]
             authority_expiries = {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}
-            if present.not_after not in authority_expiries:
+            was_shortened = present.not_after in authority_expiries  # no certificate outlives its CA
+            if not was_shortened:
                 return max(1, round((present.not_after - present.not_before) / 86400))
         return NODE_DAYS if wanted.is_node else CLIENT_DAYS
 
@@ -383,11 +389,15 @@ class CertificateFolder:
         return None if has_domain_changed else present_name
 
     def _could_undo_revocation(self, wanted: Wanted, present_name: str) -> bool:
-        """Return whether keeping the id could bring a revoked certificate back, as the old and the new one would share it."""
+        """Return whether keeping the id could bring a revoked certificate back.
+
+        The old and the new certificate would share the id, so a line that admits the new one admits the old one too.
+        """
         if wanted.role:
-            # A line for the id will be written. That is safe only if the id has a line already.
-            return not any(line.host == present_name for line in self.tokens())
-        # The tokens file stays as it is. A line that is added later would admit both certificates.
+            # `issue` is about to write such a line. If the id has none at present, it may have been revoked.
+            has_line = any(line.host == present_name for line in self.tokens())
+            return not has_line
+        # Without a role, `issue` writes no line, but the operator may add one later.
         return self.is_revoked(wanted.stem)
 
     def _present_name_with_id(self, stem: str) -> str:
@@ -410,7 +420,7 @@ class CertificateFolder:
         hosts = list(wanted.hosts)
         present = self.certificate(wanted.stem)
         if not hosts and present.exists():
-            hosts = list(certificates_in(present)[0].names[1:])
+            hosts = list(certificates_in(present)[0].names[1:])  # the first name is that of the node
         if not hosts:
             node_id = wanted.stem.removeprefix("node-")
             example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
@@ -477,8 +487,9 @@ class CertificateFolder:
         """
         lines = read_lines(self.tokens_file) if self.tokens_file.exists() else []
         kept = [text for text, client in lines if client not in drop and client not in revoke]
-        if NEW_BELOW not in kept:
+        if NEW_BELOW not in kept:  # by this comment, the installer tells new lines from those of versions before 0.5
             kept.append(NEW_BELOW)
+        # A revoked certificate is recorded with its whole line, and a revoked token with its id.
         revoked = [f"{REVOKED}{line if line.host else line.id}" for line in revoke]
         texts = [*kept, *revoked, *map(str, add), ""]
         self.write([NewFile(self.tokens_file, "\n".join(texts).encode())], replaces=True)
@@ -497,7 +508,7 @@ class CertificateFolder:
             its final name. If one of them fails, no file is written.
         """
         before_files: list[Callable[[], None]] = []
-        is_new = not self.path.exists()
+        is_new = not self.path.exists()  # taking the lock creates the directory
         with exclusive(self.tokens_file, dry_run=self._dry_run):
             self._pending = {}
             try:

@@ -85,8 +85,12 @@ def _chosen_path(settings: Settings, directory: Path | None, *, may_be_absent: b
 def _check_belongs(folder: CertificateFolder, settings: Settings, *, has_dir_option: bool) -> None:
     """Refuse a directory if something shows that it belongs to another cluster.
 
-    If nothing shows whose directory it is, only warn, because a script may issue certificates before it adds
-    the cluster's context. A directory that the user has named with `--dir` is then trusted without a warning.
+    The first case that applies decides:
+
+    1. Its CA shows whose it is, or its name or the caller's token shows that it is this cluster's (`_owner_of`).
+    2. The user has named it with `--dir`, so it is trusted.
+    3. A weaker sign points to another cluster, so it is refused.
+    4. Nothing is known. That is only a warning, because a script may issue certificates before it adds the context.
     """
     owner = _owner_of(folder, settings)
     if owner is _Owner.THIS_CLUSTER:
@@ -124,7 +128,10 @@ def _sign_of_other_cluster(folder: CertificateFolder, settings: Settings) -> str
 
 
 def _owning_context_elsewhere(folder: CertificateFolder, endpoints: set[object]) -> str | None:
-    """Return the name of a context to which the directory belongs, and which has none of these endpoints."""
+    """Return the name of a context to which the directory belongs, and which has none of these endpoints.
+
+    Each endpoint is a host and a port. A context that shares one may be just another name for the same cluster.
+    """
     with suppress(CtlError):
         for name in read_config().contexts:
             other = Settings(Flags(context=name))

@@ -1,7 +1,8 @@
 """The machines for which a certificate folder has nodes.
 
 The *certificate folder* holds a cluster's CA and certificates. A *machine directory* lies beside it, and holds what
-one node needs, including its addresses. It may be missing on this computer.
+one node needs, including its addresses. It may be missing on this computer. A machine's *place* is its host and its
+management port.
 """
 
 from __future__ import annotations
@@ -109,17 +110,20 @@ def can_be_services(machines: Collection[Machine]) -> bool:
 def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]) -> set[int]:
     """Return the nodes that count as removed because the context no longer lists their endpoints.
 
-    Version 0.5 recorded a removal only by dropping the endpoint from the context. So an unlisted node counts as
-    removed, unless a colleague has just added it. That is the case if it has a machine directory, and was not a member
-    when the context last reached the cluster.
+    Version 0.5 recorded a removal only by dropping the endpoint from the context. But a node that a colleague has just
+    added is not listed either. So an unlisted node counts as:
+
+    - removed, if it was a member when the context last reached the cluster;
+    - removed, if it has no machine directory;
+    - newly added otherwise.
     """
     context = context_of(folder)
     endpoints = _endpoints(folder)
     if context is None or not endpoints:
         return set()
-    has_endpoint_without_machine = not {one.place for one in machines}.issuperset(endpoints)
-    if has_endpoint_without_machine:
-        return set()  # that endpoint may lead to an unlisted node, so being unlisted proves nothing
+    machine_places = {one.place for one in machines}
+    if any(endpoint not in machine_places for endpoint in endpoints):
+        return set()  # that endpoint may be another address of a node that only seems to be unlisted
     name, _entry = context
     reached = last_reached(name)
     member_at_url = reached.nodes if reached else {}
@@ -127,8 +131,7 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
     dropped = set()
     for one in unlisted:
         was_member = member_at_url.get(one.url) == one.node_id
-        is_newly_added = not was_member and _has_machine_directory(folder, one.node_id)
-        if not is_newly_added:
+        if was_member or not _has_machine_directory(folder, one.node_id):
             dropped.add(one.node_id)
     return dropped
 

@@ -7,6 +7,14 @@ so that a script may name one machine at a time.
 In this module, an earlier machine is *unused* if its node has never been a member. Its id is *spare* if a
 corrected list no longer has the machine, so that a new host may take the id. A machine's *place* is its host
 and its management port.
+
+For example, after `a b c` got the ids 1, 2 and 3, and before the cluster is formed:
+
+    typed    meaning              result
+    d        a further machine    d gets the new id 4
+    a b d    a corrected list     c's id 3 is spare, and d takes it
+    a b      a corrected list     c's id 3 is spare and no host takes it, so c is dropped
+    3=d      one correction       d replaces c
 """
 
 from __future__ import annotations

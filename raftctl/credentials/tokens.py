@@ -61,7 +61,7 @@ def has_admin(lines: Iterable[TokenLine]) -> bool:
 
 
 def with_new_id(owner: str) -> str:
-    """Return the DNS name of a new credential of `owner`, such as `client-bob.orders`."""
+    """Return the DNS name of a new credential of `owner`, such as `5f3a9c1e.client-bob.orders`."""
     return f"{secrets.token_hex(ID_DIGITS // 2)}.{owner}"
 
 
