@@ -35,7 +35,11 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
     `x_commands` gets the argument list of each command.
 
     The conversion has two passes, because msgspec's hook sees only a value, and cannot add a field beside it. The
-    first pass puts a numbered mark in place of each advice. The second replaces the marks and adds the fields.
+    first pass puts a numbered mark in place of each advice. The second replaces the marks and adds the fields:
+
+        data           {"fix": Command("doctor")}
+        first pass     {"fix": {_ADVICE: 0}}
+        second pass    {"fix": "raftctl doctor", "fix_commands": [["raftctl", "doctor"]]}
 
     Args:
         aim: Adds the options of the cluster.
@@ -47,19 +51,19 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
         all_advice.append(aim(hint))
         return {_ADVICE: len(all_advice) - 1}
 
-    def filled(value: Any, of_field: list[Advice]) -> Any:
+    def filled(value: Any, advice_of_field: list[Advice]) -> Any:
         """Return the value with text in place of each mark.
 
-        Args:
-            of_field: Collects the advice in the field that holds `value`, for that field's `x_commands`.
+        The advice of each mark is also appended to `advice_of_field`. Every field of an object starts a collection of its
+        own, which becomes its `x_commands`. The items of a list share the collection of the field that holds the list.
         """
         if isinstance(value, list | tuple):
-            return [filled(item, of_field) for item in value]
+            return [filled(item, advice_of_field) for item in value]
         if not isinstance(value, dict):
             return value
         if _ADVICE in value:
-            of_field.append(all_advice[value[_ADVICE]])
-            return str(of_field[-1])
+            advice_of_field.append(all_advice[value[_ADVICE]])
+            return str(advice_of_field[-1])
         fields = {}
         commands = {}
         for name, item in value.items():

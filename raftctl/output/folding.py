@@ -53,7 +53,10 @@ def folded(text: str, width: int, indent: str | None = None) -> str:
 
 
 def folded_step(words: str, command: str, width: int, indent: str) -> str:
-    """Return a step of advice: the words folded, and after them the command, which is never broken."""
+    """Return a step of advice: the words folded, and after them the command, which is never broken.
+
+    `words` ends with any spaces that precede the command, as in `"hint: to start one: "`. It may be only an indent.
+    """
     if _width(words + command) <= width:
         return words + command
     text = words.rstrip()
@@ -107,7 +110,12 @@ def _with_tilde(line: str, width: int) -> str:
 
 
 def pieces(line: str) -> list[str]:
-    """Return the parts of a line that must not be broken, each with the spaces before it."""
+    """Return the parts of a line that must not be broken, each with the spaces before it.
+
+    A part is a word, or a run of options with their values. Punctuation ends a run. With `|` between the parts:
+
+        add| --node 3 --yes,| or| --all
+    """
     parts: list[str] = []
     previous_word = ""
     for match in re.finditer(rf"\s*({_WORD})", line):

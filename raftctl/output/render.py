@@ -169,6 +169,11 @@ class Output:
                 return
 
     def _write_pages_as_document(self, kind: str, pages: Iterable[Page], ending: Callable[[], dict[str, object]]) -> None:
+        """Write one JSON document in pieces: its opening, the items of each page, and its closing.
+
+        The opening waits for the first page, so that stdout stays empty if that page cannot be fetched. The closing
+        is encoded separately, because its fields and warnings are known only after the last page.
+        """
         has_items = False
         for number, page in enumerate(pages):
             if number == 0:
@@ -225,17 +230,18 @@ class Output:
     def aim(self, hint: Hint) -> Advice:
         """Return the advice, with each recommended command aimed at this command's cluster.
 
-        A command of raftctl gets the options that chose the cluster. A command of `raft-engine` that still has the
-        placeholder `node.toml` gets the paths of the shipped service, if the context's driver is `ssh`.
+        A command of raftctl gets the options that chose the cluster. A command of `raft-engine` runs on a node's
+        machine, and needs the paths of that machine instead.
         """
         return Advice(hint).with_commands(self._aim_command)
 
     def _aim_command(self, command: Command) -> Command:
-        # The placeholder remains if the node is down, or too old to report its deployment.
+        # A command of `raft-engine` has this placeholder if its node is down, or too old to report its real paths.
         has_placeholder = command.options.get("config") == "node.toml"
         return self._with_shipped_paths(command) if has_placeholder else self._with_cluster_options(command)
 
     def _with_shipped_paths(self, command: Command) -> Command:
+        """Assume the paths of the service that `cluster apply` installs, if the context's driver is `ssh`."""
         context = self._settings.context_if_readable
         return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
 

@@ -82,7 +82,7 @@ def plain(table: Table) -> str:
         width = max(column.least, *map(len, texts))
         cell_formats.append(f"%{width}s" if column.right else f"%-{width}s")
     line_format = "  ".join(cell_formats)
-    # A table may have millions of rows, so no Python code runs for each row.
+    # A table may have millions of rows, so no Python code runs for each row. Each line is `line_format % row`.
     lines = map(line_format.__mod__, zip(*texts_by_column, strict=True))
     return "\n".join(map(str.rstrip, lines))
 
@@ -112,8 +112,12 @@ def widened(table: Table) -> list[Column]:
 def drawn(table: Table, width: int, *, color: bool) -> str:
     """Return the table for a terminal of this width.
 
-    If the table is too wide, the columns that are marked `below` move to lines below it, and spare columns are
-    left out. If that is not enough, long cells are folded. As a last resort, each row becomes a paragraph.
+    A table that is too wide is narrowed in steps, and each step is taken only if the table is still too wide:
+
+    1. The columns that are marked `below` move to lines below the table.
+    2. Spare columns are left out.
+    3. Long cells are folded within their columns.
+    4. The grid is given up (`_as_list` or `_as_records`).
     """
     if _fits(table, width):
         return _unfolded(table, width, color=color)
@@ -162,17 +166,6 @@ def _fits(table: Table, width: int) -> bool:
     return max(map(len, plain(table).splitlines()), default=0) <= width
 
 
-def _widths(table: Table, width: int) -> list[int] | None:
-    """Return the width of each column, after narrowing the widest columns. Return None if the words do not fit."""
-    ranges = [_width_range(column, [_text(row[at]) for row in table.rows]) for at, column in enumerate(table.columns)]
-    gaps = 2 * (len(ranges) - 1)
-    for limit in range(width, 0, -1):
-        widths = [max(one.narrowest, min(limit, one.unfolded)) for one in ranges]
-        if sum(widths) + gaps <= width:
-            return widths
-    return None
-
-
 class _WidthRange(NamedTuple):
     """The widths between which a column can be folded.
 
@@ -189,6 +182,20 @@ def _width_range(column: Column, cells: Sequence[str]) -> _WidthRange:
     texts = [column.title, *cells]
     piece_widths = [len(piece.lstrip()) for text in texts for piece in pieces(text)]
     return _WidthRange(narrowest=max(column.least, len(column.title), *piece_widths), unfolded=max(map(len, texts)))
+
+
+def _widths(table: Table, width: int) -> list[int] | None:
+    """Return the width of each column, after narrowing the widest columns. Return None if the words do not fit.
+
+    All columns share one limit, which is lowered until the table fits. No column gets less than its `narrowest`.
+    """
+    ranges = [_width_range(column, [_text(row[at]) for row in table.rows]) for at, column in enumerate(table.columns)]
+    gaps = 2 * (len(ranges) - 1)
+    for limit in range(width, 0, -1):
+        widths = [max(one.narrowest, min(limit, one.unfolded)) for one in ranges]
+        if sum(widths) + gaps <= width:
+            return widths
+    return None
 
 
 def _as_records(table: Table, width: int) -> str:
@@ -225,7 +232,7 @@ def _as_list(table: Table, width: int) -> str:
 def _lines_of_row(row: Sequence[str], columns: Sequence[Column], leading_widths: Sequence[int], width: int) -> Iterator[str]:
     """Yield the lines of one row of `_as_list`. `leading_widths` has the widths of all columns but the last."""
     line = ""
-    indent = ""
+    indent = ""  # reaches to where the next column begins
     for column, column_width, text in zip(columns, leading_widths, row, strict=False):
         aligned = text.rjust(column_width) if column.right else text.ljust(column_width)
         line += aligned + "  "
