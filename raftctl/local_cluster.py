@@ -3,6 +3,10 @@ log.
 
 Only processes that raftctl started are ever stopped: a process is identified by its pid and its
 start time.
+
+Both are saved in `sandbox.json`. Several commands may run at once, so each change locks that file, reloads it and
+saves it (`Sandbox._editing`). If raftctl dies before it has saved a pid, the next command finds the process and
+*adopts* it.
 """
 
 from __future__ import annotations
@@ -252,8 +256,8 @@ class Sandbox:
         if not self.running(number):
             self._adopt_process(number)
         signalled_pid = self.state.nodes[number].pid
-        self._signal_if_running(number, signal.SIGTERM)
-        needed_kill = self._signal_if_running(number, signal.SIGKILL)
+        self._signal_and_await_exit(number, signal.SIGTERM)
+        needed_kill = self._signal_and_await_exit(number, signal.SIGKILL)  # sends nothing if SIGTERM was enough
         if self.running(number):
             raise CtlError("not_observed", f"process {signalled_pid} of node {number} cannot be stopped")
         with self._editing(number) as saved:
@@ -261,7 +265,7 @@ class Sandbox:
                 saved.pid = saved.began = 0
         return not needed_kill
 
-    def _signal_if_running(self, number: int, how: signal.Signals) -> bool:
+    def _signal_and_await_exit(self, number: int, how: signal.Signals) -> bool:
         """Signal a node's process if it is running, and wait a limited time for its exit. Return whether it was running."""
         wait_a_moment = poll(_STOP_S, every_s=0.05)
         was_running = self.running(number)

@@ -44,6 +44,7 @@ echo '"the machine has no Python 3.11 or later; install it together with its mod
 
 The Python of the installed environment is tried first, and then those of the system. If none will do, the script prints
 a JSON string in place of a report, which `deliver` takes as the reason for the failure.
+RAFT_INSTALL_ROOT is normally unset. Tests set it to a directory that stands in for the machine's `/`.
 """
 _LOAD: Final = """
 import importlib.util, json, sys
@@ -62,7 +63,7 @@ print(answer(request))
 """
 """A Python program that reads the installer's sources and a request from stdin, and prints the report.
 
-The sources are imported from memory, so nothing has to be installed on the machine first.
+The import hook `Sent` loads the sources from memory, so nothing has to be installed on the machine first.
 """
 
 
@@ -153,7 +154,7 @@ def deliver(
 
     def ask(node: int) -> Report | CtlError:
         host = host_in(urls[node])
-        words = ["sh", "-c", _FIND_PYTHON, "sh", _LOAD]
+        words = ["sh", "-c", _FIND_PYTHON, "sh", _LOAD]  # the second `sh` is the script's $0, and `_LOAD` is its $1
         try:
             done = run_on(host, words, f"install of node {node}", stdin=inputs[node], limit_s=limit_s)
             reply = decoder.decode(done.stdout)
