@@ -14,6 +14,8 @@ Source: docs/internals/design.md; `lifecycle/copied_directory`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 from raft_engine.core.copy_confirmation import others_to_tell, voters_to_ask
@@ -62,6 +64,25 @@ class ConfirmingNode(Process, Protocol):
     def forget_copy(self) -> None: ...
 
 
+@dataclass
+class _Round:
+    """One round of questions.
+
+    Attributes:
+        own_metrics: The state of the asking node when the round began.
+        claimed_boot: None in the first round, and the boot of the asking node in the second.
+        learners: The learners that are asked besides the voters.
+        awaited: The asked peers that have neither answered nor timed out.
+    """
+
+    own_metrics: RaftMetrics
+    claimed_boot: Boot | None
+    learners: set[PeerId] = field(default_factory=set)
+    asked: set[PeerId] = field(default_factory=set)
+    awaited: set[PeerId] = field(default_factory=set)
+    answers: dict[PeerId, Recollection] = field(default_factory=dict)
+
+
 class Confirming:
     """Excludes one simulated process while its directory may lack acknowledged data."""
 
@@ -89,10 +110,7 @@ class Confirming:
             self._node.later(0.0, self._ask_all)
 
     def _ask_all(self, claimed_boot: Boot | None = None) -> None:
-        """Run one round: ask each voter once, and then judge the answers.
-
-        An answer may name a newer configuration with further voters. So the questions go out in batches,
-        until no voter is left to ask.
+        """Begin a round, in which each voter is asked once.
 
         Args:
             claimed_boot: None in the first round, and this node's boot in the second.
@@ -100,38 +118,44 @@ class Confirming:
         node = self._node
         if node.engine is None or not self.is_excluded or self.is_fenced:
             return
-        own_metrics = node.engine.metrics(node.clock())
-        answers: dict[PeerId, Recollection] = {}
-        asked: set[PeerId] = set()
-        awaited: set[PeerId] = set()
-        has_claimed = claimed_boot is not None
-        # Learners may become voters, so they must store the claim too.
-        learners = others_to_tell(node.me, self.directory.configurations(own_metrics)) if has_claimed else set()
+        this_round = _Round(node.engine.metrics(node.clock()), claimed_boot)
+        if claimed_boot is not None:
+            # Learners may become voters, so they must store the claim too.
+            this_round.learners = others_to_tell(node.me, self.directory.configurations(this_round.own_metrics))
+        self._continue_round(this_round)
 
-        def ask_next_batch() -> None:
-            voters = voters_to_ask(node.me, self.directory.configurations(own_metrics), answers)
-            batch = (voters | learners) - asked
-            if not batch:
-                self._judge(own_metrics, answers, is_alone=not asked, has_claimed=has_claimed)
-                return
-            asked.update(batch)
-            awaited.update(batch)
-            for peer in sorted(batch):
-                self._ask(peer, claimed_boot, on_answer)
+    def _continue_round(self, this_round: _Round) -> None:
+        """Ask the peers that were not asked yet, or judge the answers if no peer is left.
 
-        def on_answer(peer: PeerId, answer: Recollection | None) -> None:
-            if peer not in awaited:
-                return  # a duplicate, a late answer, or the timeout after an answer
-            awaited.remove(peer)
-            if answer is not None:
-                answers[peer] = answer
-            if not awaited:
-                ask_next_batch()
+        This is repeated after each batch of answers, which may name a newer configuration with further voters.
+        """
+        own_configurations = self.directory.configurations(this_round.own_metrics)
+        voters = voters_to_ask(self._node.me, own_configurations, this_round.answers)
+        unasked = (voters | this_round.learners) - this_round.asked
+        if not unasked:
+            self._judge(this_round)
+            return
+        this_round.asked.update(unasked)
+        this_round.awaited.update(unasked)
+        for peer in sorted(unasked):
+            self._ask(peer, this_round.claimed_boot, partial(self._record_answer, this_round))
 
-        ask_next_batch()
+    def _record_answer(self, this_round: _Round, peer: PeerId, answer: Recollection | None) -> None:
+        """Record an answer or a timeout (None), and continue the round if it was the last one awaited."""
+        if peer not in this_round.awaited:
+            return  # a duplicate, a late answer, or the timeout after an answer
+        this_round.awaited.remove(peer)
+        if answer is not None:
+            this_round.answers[peer] = answer
+        if not this_round.awaited:
+            self._continue_round(this_round)
 
     def _ask(self, peer: PeerId, claimed_boot: Boot | None, on_answer: OnAnswer) -> None:
-        """Send one question through the network, and pass its answer or its timeout to `on_answer`."""
+        """Send one question through the network, and pass its answer or its timeout to `on_answer`.
+
+        `receive_question` and `answer` run in the peer's process, and then `receive_answer` runs in this one.
+        The timeout is never cancelled, so `on_answer` gets it even after an answer.
+        """
         simulation = self._node.simulation
         node = self._node
         other = simulation.nodes[peer.node_id]
@@ -150,28 +174,27 @@ class Confirming:
             simulation.network.send(simulation.faults, other.node_id, node.node_id, lambda: receive_answer(recollection))
 
         def receive_answer(recollection: Recollection) -> None:
-            if node.start_number == start_number:
+            if node.start_number == start_number:  # the process that asked still runs
                 node.later(0.0, lambda: on_answer(peer, recollection))
 
         simulation.network.send(simulation.faults, node.node_id, other.node_id, lambda: other.later(0.0, receive_question))
         node.later(ANSWER_MS, lambda: on_answer(peer, None))
 
-    def _judge(
-        self, own_metrics: RaftMetrics, answers: dict[PeerId, Recollection], *, is_alone: bool, has_claimed: bool
-    ) -> None:
+    def _judge(self, this_round: _Round) -> None:
         """End a round: fence the node, begin again later, begin the second round, or confirm the copy.
 
-        Args:
-            is_alone: The copy knows no other voter. It then waits for `ALONE_S`, in case one connects.
+        A copy is *alone* if it knows no other voter. It then waits for `ALONE_S`, in case one connects.
         """
         node = self._node
+        is_alone = not this_round.asked
+        has_claimed = this_round.claimed_boot is not None
         if is_alone and node.simulation.now < self.since + ALONE_S * 1000:
             node.later(ASK_AGAIN_S * 1000, self._ask_all)
             return
         if is_alone and node.handshakes is not None and node.handshakes.accepted_from:
             self.needs_a_person = True  # members that this copy does not know have connected to the node
             return
-        verdict = self.directory.judge(own_metrics, answers)
+        verdict = self.directory.judge(this_round.own_metrics, this_round.answers)
         if verdict.outdated:
             self._fence(verdict.outdated)
         elif verdict.hard_state is None:  # the answers do not suffice yet
