@@ -39,16 +39,17 @@ class Safety:
     def _check_leader(self, state: RaftState) -> None:
         term = state.term
         me = state.me
-        newest = max(self._leaders, default=0)
+        highest_term_with_leader = max(self._leaders, default=0)
         first = self._leaders.setdefault(term, me)
         assert first == me, f"two leaders in term {term}: nodes {first.node_id} and {me.node_id}"
         # A late leader of an old term need not hold the entries of later terms.
-        if term > newest and self._committed:
+        if term > highest_term_with_leader and self._committed:
             last = self._committed[-1]
             held = state.log.has(last) or last.index <= state.log.purged.index
             assert held, f"node {me.node_id} is elected in term {term} without committed entry {last}"
 
     def _check_committed(self, state: RaftState) -> None:
+        """Record the entries that this node is the first to commit. Then compare its committed log with the record."""
         for index in range(len(self._committed) + 1, state.committed + 1):
             log_id = state.log.get(index)
             assert log_id is not None, f"node {state.me.node_id} commits entry {index}, which no node committed before"

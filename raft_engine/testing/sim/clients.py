@@ -31,7 +31,7 @@ KEYS: Final = tuple(f"k{number}" for number in range(5))
 READ_WAIT_MS: Final = 1000.0
 _WORK_MAX: Final = 20_000
 """Steps of the checker for each key: a fraction of a second of real time."""
-_NOT_DONE: Final = {
+_NEVER_APPENDED: Final = {
     RefusalCode.NOT_LEADER,
     RefusalCode.NO_LEADER,
     RefusalCode.NO_QUORUM,
@@ -115,6 +115,7 @@ class Clients:
         self.acknowledged: dict[int, LogId] = {}
         """The position in the log of each acknowledged write, by the write's number."""
         self.acknowledged_index = 0
+        """The highest index of an acknowledged write."""
         self.reads = 0
         self._simulation = simulation
         self._writing = simulation.chaos.stream("writes")
@@ -122,6 +123,7 @@ class Clients:
         self._retrying = simulation.chaos.stream("retries")
         self._write_count = 0
         self._leader = NodeId(1)
+        """The leader that a refusal named last."""
         self._last_read: dict[str, _Stored | None] = {}
         """The last linearizable read of each key, which the next cas expects. None means that the key was absent."""
 
@@ -169,7 +171,7 @@ class Clients:
         def answered(outcome: WriteOutcome | Refusal) -> None:
             if isinstance(outcome, WriteOutcome):
                 self._done(operation, number, outcome)
-            elif is_first and outcome.code in _NOT_DONE:
+            elif is_first and outcome.code in _NEVER_APPENDED:
                 remove_latest(self.history, operation)
                 if outcome.leader is not None:
                     self._leader = outcome.leader
@@ -293,10 +295,11 @@ class Clients:
     def _check_reads_against_log(self, writes: list[tuple[int, str, str | None]]) -> None:
         """Check that each read returned the value that its key had at the read's index.
 
-        That must hold for linearizable reads too, so they are also passed to `check_stale`, as `StaleRead`.
-        That function also demands that the index of one reader never goes back. The stale reads of one
-        process share a reader. Each linearizable read is a reader of its own, because
-        `_check_real_time_order` checks the order of those reads.
+        `check_stale` checks that, so every read is passed to it as a `StaleRead`, even a linearizable one.
+        It also demands that the reads with the same `reader` never go back to a lower index:
+        - Stale reads have the same reader if the same process has served them.
+        - Each linearizable read gets a reader of its own, which exempts it from that demand.
+          `_check_real_time_order` checks the order of those reads.
 
         Args:
             writes: (index, key, value) of the applied writes, in order.
@@ -318,6 +321,8 @@ def _with_predecessors(history: list[ClientOperation]) -> Iterator[tuple[ClientO
     """Yield each operation that must fit the real-time order, with its predecessor, in the order of the answers.
 
     Of all operations that were answered before an operation was called, its predecessor has the highest index.
+    To find it, all calls and returns are replayed in the order of time. A return may raise
+    `highest_answered`, and a call takes the `highest_answered` of its moment as its predecessor.
     """
     events = []
     for number, operation in enumerate(history):

@@ -11,6 +11,10 @@
     one configuration at a time     each committed configuration follows from the previous one
     lease exclusivity      no node may serve lease reads once a later leader has committed an entry
 
+The checks use each node's model of its log: `view` has the effect of every command of the core, `durable`
+only that of the synced commands, and `unreported` lists the commands in between. A node's `start_number`
+identifies its present process. A leader's `first_index` is the index of the first entry of its term.
+
 Source: Raft paper figure 3; dissertation 4.3, 6.4; openraft `tests-turmoil`.
 """
 
@@ -116,19 +120,20 @@ class Checks:
         removed since.
         """
         promised = node.durable
-        upto = self._must_survive_upto(node, found)
+        required_upto = self._must_survive_upto(node, found)
         assert found.hard_state.vote.term >= promised.hard_state.vote.term, (
             f"durability: {node.me} has forgotten its vote: {promised.hard_state.vote} was durable, "
             f"{found.hard_state.vote} is there"
         )
-        may_be_reset = upto == 0
+        may_be_reset = required_upto == 0
         assert found.purged.index >= promised.purged.index or may_be_reset, (
             f"durability: {node.me} has entries again that were purged"
         )
-        assert found.last.index >= upto, (
+        assert found.last.index >= required_upto, (
             f"durability: {node.me} has lost entries: {promised.last} was durable, {found.last} is there"
         )
-        for entry in promised.read(max(found.purged.index, promised.purged.index), upto):
+        purged_upto = max(found.purged.index, promised.purged.index)
+        for entry in promised.read(purged_upto, required_upto):
             assert found.holds(entry.log_id), f"durability: {node.me} has lost {entry}, which was durable"
 
     def _must_survive_upto(self, node: SimNode, found: DiskImage) -> int:
@@ -151,10 +156,11 @@ class Checks:
 
         A process may die between adopting a leader's snapshot and resetting its log. The node then
         resets the log at its next start. `start` is the entry after which the recovered log begins.
+        Such a reset is recognised by `start`: it is committed, and the old log had another entry at its index.
         """
-        is_within = promised.purged.index < start.index <= promised.last.index
+        old_log_has_index = promised.purged.index < start.index <= promised.last.index
         is_committed = 0 < start.index <= len(self.committed) and self.committed[start.index - 1].log_id == start
-        return is_within and is_committed and not promised.holds(start)
+        return old_log_has_index and is_committed and not promised.holds(start)
 
     # -- after every event -------------------------------------------------------------------------
 
@@ -208,12 +214,13 @@ class Checks:
         term = state.vote.term
         self._check_election_safety(node, term)
         # Only the configurations that this leader has appended itself, and not committed yet, are counted.
-        since = max(state.committed, leader.first_index - 1)
-        uncommitted = sum(stored.log_id.index > since for stored in state.memberships)
+        committed_or_inherited_upto = max(state.committed, leader.first_index - 1)
+        uncommitted = sum(stored.log_id.index > committed_or_inherited_upto for stored in state.memberships)
         assert uncommitted <= 1, f"one configuration at a time: {node.me} has begun {uncommitted} configurations at once"
         is_newly_elected = state.log.last.index == leader.first_index
         if is_newly_elected:
             self._check_leader_completeness(node, term)
+        # A snapshot holds only entries that were committed already, so reaching its end is no new commit.
         has_just_committed = state.committed > max(committed_before, state.snapshot.last_log_id.index)
         if has_just_committed:
             # A leader must not commit an entry of an earlier term by counting its copies (paper 5.4.2).
@@ -254,6 +261,7 @@ class Checks:
             has_lease = leader.transfer is None and not leader.lease_given_up and state.committed >= leader.first_index
             if not has_lease or self._simulation.lease_is_void():
                 continue
+            # By the old leader's own clock, its lease runs from the last acknowledgement of a quorum.
             clock = other.clock()
             lease_end = quorum_acked_at(leader, clock) + state.config.leader_lease_ms * (1 - CLOCK_DRIFT)
             assert clock >= lease_end, (
@@ -310,6 +318,8 @@ class Checks:
         self._configuration = new
         if old is None or not old.configs:
             return
+        # `configs` has one set of voters, or two if it is joint. Voters change as (A) -> (A, B) -> (B), so each
+        # configuration must begin with the set with which the previous one ends.
         follows = new.configs[0] == old.configs[-1] and not (new.is_joint and old.is_joint)
         assert follows, f"one configuration at a time: {new} of {entry} does not follow from {old}"
 

@@ -159,6 +159,14 @@ class _Search:
     To *place* an operation is to append it to that order. The search succeeds when all answered operations
     are placed, and backtracks where no operation fits. An operation's *number* is its position in `all`,
     so the answered operations have the lowest numbers.
+
+    An operation can be placed next if it fits in two ways:
+    - In time: no unplaced operation had returned before it was called. Such operations are the *candidates*.
+    - In value: its answer agrees with what the register holds (`_step`).
+
+    So the state of the search is `placed` and `state`. `placed_bits`, `answered_placed`, `first_unplaced`
+    and `returns` only save scans of `placed`. The last two are lazy: they skip the placed operations when
+    they are read, and `_take_back` makes an operation visible in them again.
     """
 
     def __init__(self, operations: Sequence[Operation], work_max: int) -> None:
@@ -179,7 +187,7 @@ class _Search:
         self.answered_placed = 0
         self.first_unplaced = 0
         """Every answered operation before this position is placed."""
-        self.returns = [(_end(item), number) for number, item in enumerate(self.answered)]
+        self.returns = [(_return_time(item), number) for number, item in enumerate(self.answered)]
         """A heap of (return time, number). Placed operations are removed only when they reach its top."""
         heapq.heapify(self.returns)
         self.best: list[int] = []
@@ -194,7 +202,12 @@ class _Search:
         """
 
     def run(self) -> bool:
-        """Search, and return whether an order was found."""
+        """Search, and return whether an order was found.
+
+        This is a recursion with `path` as its stack, because a history may be too long for Python's stack.
+        `candidates` has the operations that are still to be tried after `path`. Each turn tries one of them,
+        and goes a level deeper if it fits. If none is left, the search continues one level up.
+        """
         path: list[_Choice] = []
         candidates = iter(self._candidates())
         while self.answered_placed < len(self.answered):
@@ -240,6 +253,7 @@ class _Search:
         return True
 
     def _take_back(self, choice: _Choice) -> None:
+        """Undo the placement of the last operation."""
         number = choice.number
         self.state = choice.before
         self.placed[number] = 0
@@ -247,7 +261,8 @@ class _Search:
         if number < len(self.answered):
             self.answered_placed -= 1
             self.first_unplaced = min(self.first_unplaced, number)
-            heapq.heappush(self.returns, (_end(self.answered[number]), number))
+            # The heap may still have this item. That is harmless, because only its earliest time is used.
+            heapq.heappush(self.returns, (_return_time(self.answered[number]), number))
 
     def _first_return(self) -> float:
         """Return the earliest time at which an unplaced operation returned.
@@ -279,10 +294,13 @@ class _Search:
         return candidates + self._unanswered_candidates(observers)
 
     def _unanswered_candidates(self, observers: Sequence[Operation]) -> list[int]:
-        """Return the unplaced unanswered writes that may come next, and that `observers` or an unanswered cas
-        could observe.
+        """Return the unplaced unanswered writes that fit in time, and that the next operation could observe.
 
-        The others are left out, because a write that nothing observes before the next write need not have happened.
+        A write that nothing observes before the next write need not have happened, so it is not tried.
+        The next operation is one of `observers` (the answered candidates) or an unanswered cas:
+        - A get observes a write of the value that it has returned.
+        - An answered cas, or a delete that reports whether the key existed, may observe any write.
+        - An unanswered cas observes a write of the value that it expects.
         """
         first_return = self._first_return()
         values_read = {item.result for item in observers if item.action == "get"}
@@ -322,7 +340,7 @@ _IMPOSSIBLE: Final = object()
 """The state after an operation that cannot take effect."""
 
 
-def _end(operation: Operation) -> float:
+def _return_time(operation: Operation) -> float:
     assert operation.returned is not None
     return operation.returned
 
@@ -339,6 +357,7 @@ def _step(state: Hashable, operation: Operation) -> Hashable:
         reports_existence = is_answered and operation.result is not None
         existed = state is not ABSENT
         return _IMPOSSIBLE if reports_existence and operation.result != existed else ABSENT
+    # The operation is a cas.
     does_write = state == operation.expected
     if not is_answered:
         # An unanswered cas that does not write has no effect, so placing it here would gain nothing.

@@ -49,6 +49,7 @@ class After:
     """The state of a node after an event, which is also its state before the next event.
 
     Attributes:
+        role: `follower`, `pre` (it asks for pre-votes), `candidate` or `leader`.
         known_to_lead: Whether the node knows that the node it voted for has won the term.
         last, committed, flushed, snapshot, purged: Indexes of the log.
         config: The index of the effective configuration.
@@ -114,6 +115,7 @@ class TraceRecorder:
         self.lines: list[Line] = []
         self.names: dict[PeerId, str] = {}
         self.founders: list[str] = []
+        """The names of the nodes that had a log at their first start, that is, the first members."""
         self.first: Membership | None = None
         """The configuration at the start of every founder's log."""
         self.is_over = False
@@ -200,7 +202,8 @@ class TraceRecorder:
         if isinstance(message, AppendRequest) and _follows(state, watched.last_seen, sender, message):
             return [_append_step(server, message)]
         if isinstance(message, SnapshotChunk) and _follows(state, watched.last_seen, sender, message):
-            # Once an install is under way, a later leader's chunk must not be credited with it.
+            # The step `Install` needs the term of the snapshot's sender, so remember it here. While a snapshot
+            # is being installed, a chunk from a later leader must not overwrite that term.
             if state.installing is None:
                 watched.installing_term = message.vote.term
             return [Line("Chunk", server, (message.vote.term, message.meta.last_log_id.index))]
@@ -312,11 +315,11 @@ def _steps_down(before: After, after: After, message: Message | None) -> bool:
     covers.
     """
     became_follower = after.role == "follower" and before.role != "follower"
-    if not became_follower or after.term > before.term:
+    if not became_follower or after.term > before.term:  # the step that raises the term also ends the role
         return False
-    # The steps `Append`, `Chunk` and `Grant` include giving up the role. Here they are recognised by the vote
-    # that they leave: following a leader leaves a vote for a known winner, and granting a vote (which makes
-    # the node step down, see `election._grant_vote`) leaves one for a candidate that has not won yet.
+    # Two more causes have steps of their own that include giving up the role. The vote afterwards shows them:
+    # - The node follows a leader (`Append` or `Chunk`). Its vote is then for a node that is known to lead.
+    # - The node grants a vote (`Grant`, see `election._grant_vote`). Its vote is then for a mere candidate.
     follows_leader = isinstance(message, AppendRequest | SnapshotChunk) and after.known_to_lead
     grants_vote = isinstance(message, VoteRequest) and not message.pre_vote and not after.known_to_lead
     return not (follows_leader or grants_vote)
@@ -328,7 +331,8 @@ def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, comma
     """
     sent = [(command.target, command.message) for command in commands if isinstance(command, SendMessage)]
     waiting = [(action.target, action.message) for _, action in state.pending_io if isinstance(action, SendWhenFlushed)]
-    for target, answer in [*sent, *waiting[-1:]]:
+    newest_waiting = waiting[-1:]  # the others are from earlier events
+    for target, answer in [*sent, *newest_waiting]:
         if target == candidate and isinstance(answer, VoteResponse):
             return answer.granted and (answer.term, answer.pre_vote) == (request.term, request.pre_vote)
     return False
