@@ -34,6 +34,9 @@ class SimCluster(ABC):
     """The cluster that clients, operators and faults act on. `Simulation` adds these actors, and
     the nodes.
 
+    `chaos` supplies the random streams, and numbers and counts the faults. It leaves out the faults whose
+    numbers (*serials*) are in `without`. A node's `engine` is None while the node is down.
+
     Each start of a node is a *boot*. In the handshake of a connection, a process reports its *lineage*,
     the list of its latest boots, and its peer may refuse it (`sim/handshake.py`). A node's `handshakes`
     is None while the node is down, and always if `Faults.exchanges_starts` is off. A running node without
@@ -179,7 +182,7 @@ class SimCluster(ABC):
         """End a process that has died in a call to its disk, and restart it within a second."""
         if power:
             self._lose_power(node)
-            # The nemesis has noted this fault only as `crash_at_disk_call`. It notes its other power losses itself.
+            # `sim/nemesis` counted this fault as `crash_at_disk_call` when it scheduled it. Count the power loss too.
             self.chaos.count("power_loss")
         self._end(node, "crash_at_disk_call")
         if not node.under_repair:

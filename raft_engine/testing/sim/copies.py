@@ -9,6 +9,9 @@ Terms:
   which excludes it permanently.
 - The *worst moment* to put a copy back is when a quorum has just needed the node for writes that
   the copy lacks, and the leader is about to die (`WorstMoment`).
+- The *original* is the directory that a copy has replaced. Until the copy is confirmed, the node keeps
+  it as `original_until_confirmed`, and `takes_no_part` is set. Afterwards the copy has *participated*.
+- A *boot* is one start of a node. Nodes store each other's boots to recognise old directories (`sim/handshake`).
 
 The faults stay within *limits*, so that a cluster can survive them:
 - A copy is put back only while the other voters know what the copy lacks. At most a minority of the
@@ -53,7 +56,7 @@ from raft_engine.types.ids import Boot, PeerId
 from raft_engine.types.membership import Membership
 
 NUMBERS_EACH: Final = 1_000_000
-"""The range of file numbers that each copy has to itself."""
+"""The range of file numbers that each copy has to itself. A node recognises a copy by its new file numbers."""
 PATIENCE_MS: Final = 1500.0
 """An operator repairs a copy that has waited for confirmation for this long."""
 CONFIRMED_MS_MAX: Final = 1500.0
@@ -122,7 +125,14 @@ class Copies:
     # -- copies ------------------------------------------------------------------------------------
 
     def _copy(self, serial: int, dice: random.Random) -> None:
-        """Copy a directory now, and put the copy back later if the limits allow it then."""
+        """Copy a directory now, and put the copy back later if the limits allow it then.
+
+        The plan decides whether the steps in brackets happen:
+
+            now                    [begin a `WorstMoment`], [stop the node], copy the directory
+            after the delay        restart the node on the copy, [let the `WorstMoment` kill the leader]
+            `copy_stays_ms` later  [return to the original]
+        """
         node = self._any_node(dice)
         plan = _CopyPlan(
             delay_ms=dice.random() ** 2 * 3000,
@@ -190,8 +200,9 @@ class Copies:
     ) -> None:
         """Restart the node on the `original` that `copy` has replaced, if it still runs on the copy.
 
-        If the copy has participated, do it at the worst moment. If the limits do not allow that yet,
-        try again up to `tries` times.
+        - If the copy has not participated, the original lacks nothing, and returns at once.
+        - Otherwise the original is outdated, and returns at a worst moment. That needs another node as
+          the leader, and must be within the limits. Until then, try again up to `tries` times.
         """
         simulation = self._simulation
         leader = simulation.leader()
@@ -244,7 +255,7 @@ class Copies:
             if node.engine is not None:
                 self._simulation.stop(node)
             self._put_in_place(node, self._copied(node))
-            node.original_until_confirmed = None
+            node.original_until_confirmed = None  # the old machine is gone
             self._simulation.at(dice.random() * 500, lambda node=node: self._simulation.restart(node))  # type: ignore[misc]
 
     def _copied(self, node: SimNode) -> SavedDisk:
@@ -499,10 +510,11 @@ class Copies:
             return False
         if self._names_other_incarnation(memberships):
             return False
-        minority = min((len(config) - 1) // 2 for config in configs)
-        lacking_max = min(minority, 1) if others_must_be_complete else minority
+        tolerated = min((len(config) - 1) // 2 for config in configs)  # a minority in every set of voters
         lacking_already = sum(map(_may_lack_data, nodes.values()))
-        return lacking_already < lacking_max
+        if others_must_be_complete and lacking_already > 0:
+            return False
+        return lacking_already + 1 <= tolerated
 
     def _memberships_in_use(self) -> list[Membership]:
         """Return the memberships that the running nodes hold, whether committed or not."""
@@ -546,7 +558,8 @@ class WorstMoment:
     If the node participated too early, it could now help the minority to elect a leader without the writes.
 
     With `is_early`, the leader dies at once. Otherwise the minority is first reconnected to every node
-    but the leader, so that it can confirm the copy, and the leader dies after the confirmation.
+    but the leader, so that it can confirm the copy without getting the writes. The leader then dies after
+    the confirmation. If the copy is not put in place after all, call `end` instead of `strike`.
     """
 
     def __init__(
@@ -560,6 +573,7 @@ class WorstMoment:
         self._simulation = simulation
         minority_links = {pair for node_id in self._minority for pair in both_ways(node_id, simulation.nodes)}
         self._repair_links = simulation.network.close(minority_links)
+        """Reopens the links that this object has cut last."""
         for step in range(1, 20):
             simulation.at(step * 20.0, lambda: clients.write(leader))
 
@@ -568,6 +582,7 @@ class WorstMoment:
         if self._is_early:
             self._crash_leader()
             return
+        # Replace the isolation of the minority with a cut between it and the leader alone.
         self._repair_links()
         self._repair_links = self._simulation.network.close(both_ways(self._leader.node_id, self._minority))
         self._simulation.reconnect_all()

@@ -180,6 +180,7 @@ class Tree:
         return content
 
     def _drop(self, directory: int, name: str, node: int) -> None:
+        """Remove a name if it refers to `node`. It may not, if a power failure has lost an earlier change."""
         if self.names[directory].get(name) == node:
             del self.names[directory][name]
 
@@ -287,6 +288,7 @@ class SimDisk:
         other._next_node = first_node
         source = self.visible
         renumbered = {ROOT: ROOT}
+        # A deleted node stays in the tree without a name. It gets no new number, and so is not copied.
         named_nodes = [node for names in source.names.values() for node in names.values()]
         for node in sorted(named_nodes):
             renumbered[node] = other.new_node(is_directory=node in source.names)
@@ -643,6 +645,10 @@ def power_losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: 
 def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) -> Iterator[Loss]:
     """Yield what a power failure may leave now. No two states are the same.
 
+    Different sets of surviving changes often leave the same state. For example, a write to a new file makes no
+    difference if the file's name is lost. So each state is hashed by what a process could see, the reachable
+    paths (the *layout*) and their contents, and is yielded only if that hash is new.
+
     Args:
         is_due: Gets the number of each possible loss, from 0, and returns False to skip that loss.
             Loss 0 loses nothing, and loss 1 loses everything.
@@ -659,7 +665,7 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
             layouts[name_changes] = _layout(disk.durable, name_changes)
         layout = layouts[name_changes]
         contents_by_node = _contents_after(durable_contents, kept)
-        contents = tuple(map(contents_by_node.get, layout.nodes))
+        contents = tuple(map(contents_by_node.get, layout.nodes))  # None for a directory
         key = hash((layout.paths_hash, contents))
         if key not in yielded_keys:
             yielded_keys.add(key)
@@ -699,6 +705,9 @@ def _layout(tree: Tree, name_changes: Sequence[Change]) -> _Layout:
 
     The hash covers each directory's position in the search and its names. It leaves out the node
     numbers, so that trees with the same paths have the same hash.
+
+    For example, with the files /a and /d/b, `nodes` has the nodes of /, /a, /d and /d/b, and `listings`
+    is [(0, "a", "d"), (2, "b")].
     """
     if name_changes:
         tree = tree.copy()
@@ -780,6 +789,7 @@ def _torn(write: Write, length: int) -> tuple[Write, Write]:
 def _without_content(change: Change) -> Change:
     """Turn a write into one that only extends the file with zeros to where the write ends. Leave other changes."""
     if isinstance(change, Write):
+        # A write beyond the end of a file fills the gap with zeros, even if it has no data itself.
         return Write(change.node, change.offset + len(change.data), b"")
     return change
 

@@ -5,7 +5,9 @@ from the seed, and each occurrence of a scheduled fault has its own random numbe
 occurrence out (`without`) changes only its consequences, and all other serials stay the same.
 
 Serials are handed out from *slots*. A slot is a range of `SERIALS_EACH` numbers, and each kind of
-scheduled fault and each direction of a link has its own.
+scheduled fault and each direction of a link has its own. For example, the first faults of slot 8 have
+the serials 8000000, 8000001 and so on. A *scheduled* fault is one that `sim/nemesis` causes at random
+times. The faults of a link strike single messages instead (`sim/network`).
 
 Source: TigerBeetle VOPR; "Swarm testing" (Groce et al., ISSTA 2012); delta debugging (Zeller 2002)
 is why serials are stable.
@@ -281,6 +283,10 @@ class Chaos:
         if kind in COUNTED_ALONE:
             return
         self._active_until[kind] = max(self._active_until.get(kind, 0.0), now + lasts_ms)
+        self._count_pairs(kind, now)
+
+    def _count_pairs(self, kind: str, now: float) -> None:
+        """Count a pair of `kind` with each other kind that is active, or has ended within `TOGETHER_MS`."""
         counted_at = self._pairs_counted_at.get(kind)
         if counted_at is not None and counted_at > now - _COUNT_AGAIN_MS:
             return

@@ -57,6 +57,7 @@ class Handshakes:
         self.lineage: Lineage = data_dir.identity.boots
         """The boots that this process reports for itself."""
         self.boots = Boots(lambda: self.lineage, known, self._save_soon, took_part=took_part)
+        """Holds the newest known boot of each peer, and the boot that took part. It judges new boots by them."""
         self.accepted_from: dict[PeerId, Process] = {}
         """For each peer, the process that connected last. Answers go back to that process."""
         self._node = node
@@ -68,6 +69,9 @@ class Handshakes:
     def dial(self, other: Process) -> bool:
         """Connect to the process at another member's address. Return whether both sides accept each
         other.
+
+        This call plays both sides. First the listener judges this node's boot, and records that the boot
+        takes part unless it is unconfirmed. Then this node judges the listener's boot.
         """
         listener = other.handshakes
         assert listener is not None

@@ -65,6 +65,9 @@ class Nemesis:
 
     Each occurrence of a fault has a number, its *serial*, by which a schedule can leave it out. An action
     gets that serial, and `dice`, a random stream that only this occurrence uses.
+
+    Times are in virtual milliseconds. `dice.random() ** 2` makes most of them short, and a few long.
+    `network.close` blocks links, and returns the function that repairs them.
     """
 
     def __init__(
@@ -80,14 +83,20 @@ class Nemesis:
         """The random stream of the method `ambush`, which has nothing to do with the row "ambush" in `begin`."""
 
     def begin(self) -> None:
+        """Schedule each row of the plan: a name, a rate per second, and the action that causes the fault.
+
+        The name selects the random stream and the *slot*, which is the range of serials for that row.
+        The action may record its fault under another name.
+        """
         faults = self._simulation.faults
         plan: list[tuple[str, float, Action]] = [
             ("crash", faults.crashes_per_s, self._crash),
             ("power_loss", faults.power_losses_per_s, self._power_loss),
             ("crash_at_disk_call", faults.disk_crashes_per_s, self._crash_at_disk_call),
-            ("io_error", faults.disk_errors_per_s / 3, partial(self._break, kind="io_error", number=errno.EIO)),
-            ("no_space", faults.disk_errors_per_s / 3, partial(self._break, kind="no_space", number=errno.ENOSPC)),
-            ("sync_error", faults.disk_errors_per_s / 3, partial(self._break, kind="sync_error", number=errno.EBADF)),
+            # The label selects a fault of `SimNode.break_disk`. EBADF stands for a disk on which only syncs fail.
+            ("io_error", faults.disk_errors_per_s / 3, partial(self._break, kind="io_error", label=errno.EIO)),
+            ("no_space", faults.disk_errors_per_s / 3, partial(self._break, kind="no_space", label=errno.ENOSPC)),
+            ("sync_error", faults.disk_errors_per_s / 3, partial(self._break, kind="sync_error", label=errno.EBADF)),
             ("slow_disk", faults.slow_disks_per_s, self._slow_disk),
             ("bit_rot", faults.rot_per_s, self._rot),
             ("rollback", faults.rollbacks_per_s, self._rollback),
@@ -113,7 +122,6 @@ class Nemesis:
             ("disk_hangs", faults.stalls_per_s, Stalls(self._simulation, self._clients).begin),
             ("slow_election", faults.slowdowns_per_s, Slowness(self._simulation).begin),
         ]
-        # A name selects the random stream and the slot of serials. The action may record its fault as another kind.
         for name, rate, action in plan:
             self._simulation.repeat(f"times of {name}", rate, partial(self._inject, slot_of(name), action))
 
@@ -239,11 +247,11 @@ class Nemesis:
         node.slow_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "slow_disk", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
-    def _break(self, serial: int, dice: random.Random, kind: str, number: int) -> None:
+    def _break(self, serial: int, dice: random.Random, kind: str, label: int) -> None:
         node = self._any_node(dice)
         if node.may_crash:
             self._simulation.note_fault(serial, kind, node.me)
-            node.break_disk(number)
+            node.break_disk(label)
 
     def _rot(self, serial: int, dice: random.Random) -> None:
         """Flip one bit of a node's durable data, at a place where the damage must be detected."""
@@ -303,6 +311,7 @@ class Nemesis:
         if lost_entries <= 0 or simulation.chaos.is_over or not self.may_be_put_back(node):
             return
         simulation.crash(node, power=True, how="stopped")
+        # Set back the files, and then (with `hold`) the checks' record of what the log must contain.
         node.disk.visible = image.files.copy()
         node.disk.durable = image.files
         node.disk.pending.clear()
@@ -321,7 +330,8 @@ class Nemesis:
         voters = leader.state.membership.voters()
         other_voters = [other for other in self._simulation.nodes.values() if other.me in voters and other is not node]
         every_voter_exists = len(other_voters) + 1 == len(voters)
-        return every_voter_exists and all(other.durable.holds(node.view.last) for other in other_voters)
+        last_entry = node.view.last  # durable or not
+        return every_voter_exists and all(other.durable.holds(last_entry) for other in other_voters)
 
     # -- links -------------------------------------------------------------------------------------
 
@@ -456,6 +466,8 @@ class Nemesis:
     def _rejoin_at_worst_moment(self, node: SimNode, leader: SimNode, dice: random.Random) -> None:
         """Cut off a minority, so that new writes need the follower `node`, and kill the leader once that
         follower is wiped. The minority then returns without these writes.
+
+        The rejoin begins after 200 ms, and the cut comes within 500 ms. So either of them may be first.
         """
         simulation = self._simulation
         bystanders = sorted(simulation.nodes.keys() - {leader.me.node_id, node.me.node_id})
@@ -585,6 +597,7 @@ def _has_same_vote_and_membership(node: SimNode, image: _Image) -> bool:
     """Return whether the node runs with the incarnation, the vote and the membership that it has in `image`."""
     if node.engine is None or node.me != image.me:
         return False
+    # `view` includes the pending writes, so no other vote may be on its way to the disk either.
     has_same_vote = node.durable.hard_state == image.durable.hard_state == node.view.hard_state
     return has_same_vote and node.state.effective.log_id == image.membership_id
 
@@ -605,14 +618,16 @@ def _rottable(tree: Tree) -> Iterable[_Spot]:
         name = path.removeprefix(f"{DATA}/")
         if name.endswith(".seg"):
             seals = _seal_offsets(content, name)
-            if len(seals) > 3:  # spare the last batches, whose seals a power failure may still remove
+            # Damage is detected only before a seal, and a power failure may still remove the newest seals.
+            # So the spot ends at the third seal from the end.
+            if len(seals) > 3:
                 yield _Spot(name, SEGMENT_HEADER_BYTES, seals[-3])
         elif name.endswith(".snap") or name == "identity.json":
             yield _Spot(name, 0, len(content))
         elif name in {HARD_STATE_NAME, f"{LOG_DIRECTORY}/{MARKS_NAME}"}:
             first_copy, second_copy = content[:SLOT_BYTES], content[SLOT_BYTES:]
             if first_copy == second_copy:  # only then can the second copy replace a damaged first one
-                yield _Spot(name, 0, len(first_copy.rstrip(b"\0")))
+                yield _Spot(name, 0, len(first_copy.rstrip(b"\0")))  # without the padding
 
 
 def _seal_offsets(segment: bytes, name: str) -> list[int]:

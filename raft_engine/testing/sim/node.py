@@ -7,6 +7,14 @@ these steps, or at any single disk call.
 
 The log is written by the same code as in production (`log_worker.perform`). The real `Dispatcher`
 distributes commands, and the real `ApplyWorker` applies entries.
+
+A process starts in two steps: `start` recovers the disk and creates the engine, and `begin` lets the engine
+run. From then on, `feed` gives it each event, and `later` schedules the work of the process, until `end`.
+
+Some runs put a *copy* of a node's directory in the place of the *original* (`sim/copies`). A copy may lack
+acknowledged data, so the node takes no part in Raft until the other voters have *confirmed* the copy. They
+recognise an old directory by its *boots*, the list of its latest starts (`sim/handshake`).
+
 Source: FoundationDB simulation; TigerBeetle VOPR.
 """
 
@@ -129,6 +137,7 @@ class Wiped(msgspec.Struct, frozen=True):
 
 Notice = Event | Booted | Died | MadeDurable | Wiped
 Watch = Callable[["SimNode", Notice, list[Command], float], None]
+"""A *watcher* of a run. It gets the node, what happened to it, the commands of its core, and the virtual time."""
 
 
 class SavedDisk(NamedTuple):
@@ -239,7 +248,7 @@ class SimNode:
         """An operator is working on the node, so nothing else starts it."""
         self.paused_until = 0.0
         self.slow_until = 0.0  # the disk is slow until then; see `disk_delay`
-        self.drops_large_until = self.stalled_until = 0.0  # the faults of `sim/stalls`
+        self.drops_large_until = self.stalled_until = 0.0  # links drop large packets, or the disk stalls (`sim/stalls`)
         self.stall_ms = 0.0
         """How much longer each disk call takes, until `stalled_until`."""
         self.sync_ms = 0.0
@@ -258,7 +267,7 @@ class SimNode:
         self.tickets = Tickets()
         self._dispatcher: Dispatcher | None = None
         self._last_post_at = 0.0  # when the latest posted event is due; no later one may overtake it
-        self._die_at_call: int | None = None  # the number of disk calls until the process dies
+        self._calls_until_death: int | None = None  # see `die_at_call`
         self._die_of_power = False
         self._disk_fault: _DiskFault | None = None
         self.open_process()
@@ -281,6 +290,7 @@ class SimNode:
 
     @property
     def is_outdated(self) -> bool:
+        """Whether the node's present disk is its `stale_original_disk`."""
         return self.disk is self.stale_original_disk
 
     def forget_copy(self) -> None:
@@ -337,7 +347,8 @@ class SimNode:
             self.simulation.crash(self, power=self._die_of_power, how="crash_at_disk_call")
         except (RaftError, OSError) as error:
             if isinstance(error, Panicked) and error.__cause__ is not None:
-                # an error of a state machine, or of a check in it, is a bug and not a fault
+                # `Panicked` wraps an exception of a state machine, or of a check in it. That is a bug and
+                # not a simulated fault, so the original exception must fail the whole run.
                 raise error.__cause__ from error
             self.fail(str(error))
         return None
@@ -351,7 +362,7 @@ class SimNode:
 
     def die_at_call(self, calls: int, *, power: bool) -> None:
         """End the process at the `calls`-th disk call from now. With `power`, the machine loses power too."""
-        self._die_at_call = calls
+        self._calls_until_death = calls
         self._die_of_power = power
 
     @property
@@ -366,14 +377,15 @@ class SimNode:
 
     def repair(self) -> None:
         """Repair the machine. The data on its disk stay as they are."""
-        self._die_at_call = self._disk_fault = None
+        self._calls_until_death = self._disk_fault = None
         self.paused_until = self.slow_until = self.drops_large_until = self.stalled_until = 0.0
         self.under_repair = False
 
     def _before_call(self, call: str, path: Path) -> None:
-        if self._die_at_call is not None:
-            self._die_at_call -= 1
-            if self._die_at_call <= 0:
+        """Let the faults of `die_at_call` and `break_disk` strike. `SimFiles` calls this before each disk call."""
+        if self._calls_until_death is not None:
+            self._calls_until_death -= 1
+            if self._calls_until_death <= 0:
                 raise ProcessEnds
         fault = self._disk_fault
         if fault is not None and call in fault.failing_calls:
@@ -409,7 +421,7 @@ class SimNode:
 
     def holds_on_disk(self, entry: Entry) -> bool:
         """Return whether the exact bytes of the entry are on the disk, whatever is in memory."""
-        tree = self.disk.durable
+        tree = self.disk.durable  # `names[directory][name]` is an inode, and `contents[inode]` has a file's bytes
         data_directory = tree.names[ROOT].get(DATA.name)
         if data_directory is None:
             return False
@@ -450,7 +462,7 @@ class SimNode:
 
     def create_directory(self) -> None:
         """Create an empty data directory with a new incarnation. No fault happens meanwhile."""
-        self._die_at_call = self._disk_fault = None
+        self._calls_until_death = self._disk_fault = None
         with closing(self.open(stores=False)) as data_dir:
             self.me = PeerId(self.node_id, data_dir.identity.incarnation)
 
@@ -605,8 +617,9 @@ class SimNode:
         self._dispatcher = None
         self.data_dir = None
         self.handshakes = self.confirming = None
-        self._die_at_call = None
+        self._calls_until_death = None
         self.disk.kill()
+        # The answers run the callbacks of the callers, so the old tickets are detached first.
         tickets = self.tickets
         self.tickets = Tickets()
         tickets.answer_all("the process is gone")
@@ -660,12 +673,14 @@ class SimNode:
     def post(self, event: Event) -> None:
         """Report the result of a command to the engine, in order, at once or a little later."""
         now = self.simulation.now
+        # The event is due after a random delay, mostly near 0 ms, but never before the previous event.
         self._last_post_at = max(self._last_post_at, now + self.dice.random() ** 3)
         if isinstance(event, SnapshotBuilt | SnapshotInstalled):
             self.simulation.checks.state_at(self, self.machine)
         self.later(self._last_post_at - now, lambda: self.feed(event))
 
     def _carry_out(self, commands: list[Command]) -> None:
+        """Check the log commands and add them to the model of the log. Then give all commands to the dispatcher."""
         dispatcher = self._dispatcher
         if dispatcher is None:
             return
@@ -708,7 +723,7 @@ class _LogWorker(LogWorker):
 
     def __init__(self, node: SimNode) -> None:
         assert node.data_dir is not None
-        self._use(node.data_dir.log)
+        self._use(node.data_dir.log)  # sets `_log`, `_sync` and `_seal`
         self._node = node
         self._waiting: list[LogCommand] = []
         self._busy = False
@@ -726,6 +741,10 @@ class _LogWorker(LogWorker):
         self._node.later(self._node.disk_delay() + self._node.sync_ms, lambda: self._finish(batch[-1].io_id))
 
     def _finish(self, io_id: IoId) -> None:
+        """Sync and report the batch that ends with `io_id`, and begin the next one.
+
+        If no batch waits, *seal* the log, as the real worker does: mark in the log that its bytes so far are durable.
+        """
         node = self._node
         self._sync()
         while node.unreported and node.unreported[0].io_id <= io_id:

@@ -79,10 +79,14 @@ class Operators:
     def rejoin(self, node: SimNode, leader: SimNode, wiped: Callable[[], None], dice: random.Random) -> None:
         """Wipe a node in the safe way, and call `wiped` soon afterwards.
 
-        The steps are those of the runbook. The node is stopped first, so that it acknowledges nothing after
-        the barrier. The barrier is an entry that a quorum holds without the node. Once it is committed, the
-        leader is asked to permit the node's return, and the node is wiped. If the barrier fails or takes
-        too long, the node is started again with its data.
+        The steps are those of the runbook:
+        1. Stop the node, so that it acknowledges nothing after the barrier.
+        2. Ask the leader for the *barrier*, an entry that a quorum holds without the node.
+        3. `on_barrier`: ask the leader to permit the node's return.
+        4. `wipe_after_barrier`: wipe the node, and start it.
+
+        If the barrier fails or takes too long, `give_up` starts the node again with its data. The timer of
+        `give_up` is never cancelled. So both it and step 4 first check that this attempt has not ended.
         """
         if node.under_repair or node is leader or node.me.node_id == leader.me.node_id:
             return
@@ -128,7 +132,8 @@ class Operators:
             node.expect_empty_log(read_hard_state(DATA, node.files)[0])
             data_dir.close()
         except (RaftError, OSError, ProcessEnds) as error:
-            # The next start completes the wipe, or finds that it had not begun.
+            # The next start completes the wipe, or finds that it had not begun. The checks accept a log
+            # with more entries than they expect, so expecting an empty one is right in both cases.
             self._simulation.note("wipe_interrupted", f"{node.me} {error}")
             node.expect_empty_log(node.durable.hard_state)
         else:
@@ -184,7 +189,10 @@ class Operators:
     # -- members -----------------------------------------------------------------------------------
 
     def change(self, leader: SimNode, dice: random.Random) -> bool:
-        """Request a random membership change. Return whether a request was sent."""
+        """Request a random membership change. Return whether a request was sent.
+
+        New voters are first added as learners, and the voters are changed only if that has succeeded.
+        """
         if leader.engine is None or not self.all_healthy(leader):
             return False
         simulation = self._simulation
@@ -214,7 +222,11 @@ class Operators:
     # -- repairs -----------------------------------------------------------------------------------
 
     def look(self, look_at_copies: Callable[[], None]) -> None:
-        """Check the cluster regularly. Repair nodes that do not start, and let fenced nodes return."""
+        """Check the cluster regularly. Repair nodes that do not start, and let fenced nodes return.
+
+        Args:
+            look_at_copies: Repairs the nodes that run on copies of their directories (`Copies.look`).
+        """
         simulation = self._simulation
         self._returns.look()
         look_at_copies()
@@ -275,7 +287,7 @@ def _is_healthy(node: SimNode) -> bool:
     """Return whether the node is free of simulated faults that put its data in doubt.
 
     A *rotten* node has altered data on its disk. A node that *takes no part* is fenced or runs on an
-    unconfirmed copy. One that is *put back* has an older memory, and an *outdated* one has an older disk.
+    unconfirmed copy. An *outdated* one is back on its original disk after it has participated on a copy.
     """
     is_damaged = node.under_repair or node.broken or node.is_rotten
     may_run_on_old_data = node.takes_no_part or node.has_rolled_back_memory or node.is_outdated

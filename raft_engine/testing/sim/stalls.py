@@ -36,7 +36,8 @@ class Stalls:
         if leader is None or simulation.now < self._until or simulation.network.cut:
             return
         kind = dice.choice(STALL_KINDS)
-        share_of_allowed = min(1.1, dice.uniform(0.2, 4.0))  # three draws in four reach the cap of 1.1
+        # Three stalls in four reach the cap, and so last 10 % longer than writes may pause.
+        share_of_allowed = min(1.1, dice.uniform(0.2, 4.0))
         lasts_ms = share_of_allowed * self._allowed_ms
         sick = self._choose_sick_nodes(kind, leader, dice)
         self._until = simulation.now + lasts_ms

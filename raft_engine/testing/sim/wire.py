@@ -23,27 +23,29 @@ class Wire:
     _free_at: float = 0.0
     """When the link has finished sending what is queued."""
     _entries: set[LogId] = field(default_factory=set)
+    """The entries that were sent."""
     _snapshot_bytes: int = 0
+    """The highest offset that a chunk of any snapshot has reached."""
 
     def carry(self, message: Message | None, now: float) -> float:
         """Return how long `message` takes to arrive. None stands for a message outside of Raft."""
-        size, new = self._measure(message)
+        size, new_bytes = self._measure(message)
         self.sent_bytes += size
-        self.needed_bytes += new
+        self.needed_bytes += new_bytes
         # The microsecond keeps rounding errors from reordering empty messages.
         self._free_at = max(self._free_at, now) + size / self.bytes_per_ms + 0.001
-        if new:
+        if new_bytes:
             self.new_data_at = self._free_at + self.latency_ms
         return self._free_at + self.latency_ms - now
 
     def _measure(self, message: Message | None) -> tuple[int, int]:
         """Return the bytes of data in `message`, and how many of them were not sent before."""
         if isinstance(message, SnapshotChunk):
-            new = max(0, message.offset + len(message.data) - self._snapshot_bytes)
-            self._snapshot_bytes += new
-            return len(message.data), new
+            new_bytes = max(0, message.offset + len(message.data) - self._snapshot_bytes)
+            self._snapshot_bytes += new_bytes
+            return len(message.data), new_bytes
         if isinstance(message, AppendRequest):
-            new = sum(len(entry.record) for entry in message.entries if entry.log_id not in self._entries)
+            new_bytes = sum(len(entry.record) for entry in message.entries if entry.log_id not in self._entries)
             self._entries.update(entry.log_id for entry in message.entries)
-            return sum(len(entry.record) for entry in message.entries), new
+            return sum(len(entry.record) for entry in message.entries), new_bytes
         return 0, 0
