@@ -3,6 +3,10 @@
 After a crash there must be a complete snapshot: either the previous snapshot, or the one that was
 being written or adopted. A snapshot that was finished or adopted is never lost, and no partial
 files remain. See the contract in `storage/interface`.
+
+`build`, `receive`, `reopen` and `read_while` each return a `Call`. Its `do` acts on the store. Its *stages*
+list what the store may hold if the call is interrupted, given what it held before. A call is a *promise*
+if everything so far must be durable once it has returned.
 """
 
 from __future__ import annotations
@@ -96,15 +100,16 @@ def receive(index: int, *chunks: bytes, piece: int = 700, part: float = 1.0, ado
     """
     made = SnapshotView(log_id(2, index), stored(2, 2, 4, 5), chunks)
     meta, data = shipped(made)
+    takes_effect = adopts and part >= 1.0
 
     def do(opened: OpenedSnapshots) -> OpenedSnapshots:
         for offset in range(0, int(len(data) * part), piece):
             opened.store.receive(meta, offset, data[offset : offset + piece], done=offset + piece >= len(data))
-        if adopts and part >= 1.0:
+        if takes_effect:
             opened.store.adopt(meta)
         return opened
 
-    stages = partial(_newer, made) if adopts and part >= 1.0 else _unchanged
+    stages = partial(_newer, made) if takes_effect else _unchanged
     return Call(f"receive {part:.0%} of {made}", do, stages, is_promise=True)
 
 

@@ -3,6 +3,9 @@
 A function gets the cluster and the rest of the line. The cluster records the events, and a command
 that only shows something adds its own lines.
 
+An `Actor` is one node, and its `engine` is None while it is down. Its log exists twice: `durable` has
+the flushed writes, and `view` also has the pending ones. A `Flight` is a message that has not arrived yet.
+
 The docstring of a command is `usage: meaning`, for `--words` and error messages.
 docs/internals/scenarios.md explains the files to users.
 
@@ -132,7 +135,7 @@ def given(cluster: Cluster, words: Words) -> None:
     line = _read(words, options=["log", "term", "voted"], plain=1)
     actor = _stopped(cluster, line.plain[0])
     terms = [int(term) for term in line.options["log"].split(",") if term]
-    del actor.durable.entries[1:]
+    del actor.durable.entries[1:]  # keeps entry 1, the first configuration
     for index, term in enumerate(terms, 2):
         actor.durable.entries.append(make_entry(Term(term), NOBODY, LogIndex(index), EntryKind.NORMAL, b""))
     current_term = int(line.number("term", max(terms, default=0)))

@@ -1,4 +1,7 @@
-"""The arguments of the cases: stores to open, entries to write."""
+"""The arguments of the cases: stores to open, entries to write.
+
+A *case* is one test of the storage suite. A case for a log or a snapshot store gets a function that opens the store.
+"""
 
 from __future__ import annotations
 
