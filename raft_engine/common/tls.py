@@ -1,5 +1,9 @@
 """TLS for both programs: reads certificates and keys, makes contexts, and explains errors.
 
+A *chain* is what a certificate file holds: a certificate and its intermediates. A *trust path* leads from
+such a certificate to a trusted CA. In the arguments, `own` is this side's credentials, `other` is the other
+side's name for messages, and `theirs` is the other side's certificate.
+
 Source: RFC 8446; RFC 6125; docs/security.md.
 """
 
@@ -52,10 +56,12 @@ class Credentials(msgspec.Struct, frozen=True):
     """This side's certificate, followed by its intermediates."""
     authorities: tuple[Certificate, ...] = ()
     irregular: frozenset[Path] = frozenset()
-    """The files that OpenSSL cannot read as they are."""
+    """The files that OpenSSL cannot read as they are, because of their order, encoding or line ends.
+    OpenSSL is given the parsed certificates instead.
+    """
 
     def path(self, now: float) -> CertificatePath:
-        """Return the path of this side's certificate at the time `now`."""
+        """Return the trust path of this side's certificate at the time `now`."""
         return path_in_use(self.chain, self.authorities, now)
 
 
@@ -112,21 +118,32 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
     Raises:
         TlsFileError: A file cannot be read or holds something else, or the key is encrypted.
     """
-    irregular: set[Path] = set()
-    chain = _certificates(cert, irregular) if cert is not None else ()
-    if cert is not None:
-        key = key or cert
-        if problem := why_no_key(key, _content(key)):
-            why, hint = problem
-            raise TlsFileError(f"{key} {why}", hint)
-        ordered = _with_leaf_first(chain)
-        if ordered[0] != chain[0]:
-            chain = ordered
-            irregular.add(cert)
-    elif key is not None:
+    if cert is None and key is not None:
         raise TlsFileError(f"{key} is a key without a certificate", "also name the certificate file")
-    authorities = _certificates(ca, irregular) if ca is not None else ()
+    chain: tuple[Certificate, ...] = ()
+    authorities: tuple[Certificate, ...] = ()
+    irregular: set[Path] = set()
+    if cert is not None:
+        chain, is_regular = _read_certificate_file(cert)
+        key = key or cert
+        _check_key(key)
+        ordered = _with_leaf_first(chain)
+        is_leaf_misplaced = ordered[0] != chain[0]
+        if is_leaf_misplaced:
+            chain = ordered
+        if is_leaf_misplaced or not is_regular:
+            irregular.add(cert)
+    if ca is not None:
+        authorities, is_regular = _read_certificate_file(ca)
+        if not is_regular:
+            irregular.add(ca)
     return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
+
+
+def _check_key(key: Path) -> None:
+    if problem := why_no_key(key, _content(key)):
+        why, hint = problem
+        raise TlsFileError(f"{key} {why}", hint)
 
 
 def _with_leaf_first(chain: tuple[Certificate, ...]) -> tuple[Certificate, ...]:
@@ -153,8 +170,8 @@ def why_exposed(key: Path) -> str:
     return f"other users can read or change {key} ({_owner_and_mode(key)})" if excess else ""
 
 
-def _certificates(path: Path, irregular: set[Path]) -> tuple[Certificate, ...]:
-    """Return the certificates of a file. Add the file to `irregular` if OpenSSL cannot read it as it is."""
+def _read_certificate_file(path: Path) -> tuple[tuple[Certificate, ...], bool]:
+    """Return the certificates of a file, and whether OpenSSL can read the file as it is."""
     data = _content(path)
     try:
         found = read_certificates(data)
@@ -163,9 +180,7 @@ def _certificates(path: Path, irregular: set[Path]) -> tuple[Certificate, ...]:
     if not found:
         why, hint = why_no_certificate(path, data)
         raise TlsFileError(f"{path} {why}", hint)
-    if not is_readable_by_openssl(data):
-        irregular.add(path)
-    return found
+    return found, is_readable_by_openssl(data)
 
 
 def _content(path: Path) -> bytes:
@@ -457,8 +472,9 @@ def _describe_date_fault(fault: _DateFault, other: str, own: Credentials, theirs
     trust_path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
     suspect = fault.suspect_in(trust_path)
     if suspect.is_valid_at(now):  # then the fault is in an intermediate that only `other` has
-        above = f"the intermediate certificate {trust_path.certificates[-1].issuer} that it sends, or one above that,"
-        return f"the certificate of {other} is valid, but {above} {fault.wording}; {_clock(now)}"
+        first_unknown = trust_path.certificates[-1].issuer
+        suspects = f"the intermediate certificate {first_unknown} that it sends, or one above that,"
+        return f"the certificate of {other} is valid, but {suspects} {fault.wording}; {_clock(now)}"
     when = fault.dated_wording(suspect)
     where = f" (in {own.ca})" if suspect is trust_path.authority else ""
     return f"{trust_path.name_of(suspect)} of {other}{where} {when}; {_clock(now)}"
