@@ -21,7 +21,8 @@ _RATE_OVER_S: Final = 5.0
 class ProgressBar:
     """A progress bar that is shown inside a `with` block, unless it is `quiet`.
 
-    Work may have several phases. They share the bar, which never moves back.
+    Work may have several phases. Each fills a further part of the same bar, which never moves back.
+    A *share* is a fraction of the whole bar, from 0 to 1.
     """
 
     def __init__(self, *, quiet: bool, color: bool, title: str = "catching up", stays: bool = True) -> None:
@@ -75,7 +76,8 @@ class ProgressBar:
             self._unit = unit
             self._share_before_phase = self._share
         start = self._share_before_phase
-        self._share = max(self._share, start + (until - start) * min(1.0, done / max(total, 1)))
+        fraction_of_phase = min(1.0, done / max(total, 1))
+        self._share = max(self._share, start + (until - start) * fraction_of_phase)
         amount = f"{done:,} of {total:,} {unit}"
         if unit.startswith("bytes"):
             amount = f"{human_bytes(done)} of {human_bytes(total)}{unit.removeprefix('bytes')}"
@@ -97,11 +99,14 @@ class ProgressBar:
             sys.stderr.flush()
 
     def _time_left(self) -> str:
+        """Record the present share, and return a clause such as `, 3.4 s left`, or "" while the rate is unknown."""
         now = time.monotonic()
         self._recent_shares.append((now, self._share))
         while now - self._recent_shares[0][0] > _RATE_OVER_S:
             self._recent_shares.popleft()
-        begun, before = self._recent_shares[0]
-        if now - begun <= 0.2 or self._share == before:
+        oldest_at, oldest_share = self._recent_shares[0]
+        elapsed_s = now - oldest_at
+        gained_share = self._share - oldest_share
+        if elapsed_s <= 0.2 or gained_share == 0:
             return ""
-        return f", {human_seconds((1 - self._share) * (now - begun) / (self._share - before))} left"
+        return f", {human_seconds((1 - self._share) * elapsed_s / gained_share)} left"

@@ -36,7 +36,9 @@ class Workers(ThreadPoolExecutor):
         self._count = count
         self._name = name
         self._jobs: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+        """Each job is a future and the call that gives its result. A None ends the thread that takes it."""
         self._unfinished = 0
+        """The number of jobs that are queued or running."""
         self._started: list[Thread] = []
         self._gate = RLock()  # the garbage collector may call `shutdown` in any thread
         self._is_over = False
