@@ -1,5 +1,10 @@
 """Elections: rounds of pre-votes and votes, and the start of a leader's term.
 
+A *round* is one attempt to collect pre-votes or votes, and `state.candidate` holds it. A node that hears
+from a leader promises to help elect no other node until `state.promised_until`. This promise is that node's
+*lease* of the leader, and the leader serves reads by it. In a *transfer*, the leader itself asks a node to
+campaign, so leases do not apply. `voting.why_not_grant` lists the reasons for a refusal, such as "lease".
+
 Rules:
 1. Whatever triggers a campaign, the node must be a voter that is neither blank, excluded nor recovering,
    and its disk must not be stalled. A voter of an earlier configuration may campaign while the newest
@@ -10,10 +15,11 @@ Rules:
 3. The candidate's own vote counts when it is durable, and the candidate cannot win without that
    vote. Otherwise a node that lost its vote in a crash could be elected twice in one term, with two
    different logs.
-4. Two kinds of grant are ignored. One comes from another incarnation than the configuration names. The
-   other comes from a voter whose log is newer than this node's. A voter grants only to a candidate whose
-   log is at least as new as its own, so such a grant answers a request from before a crash, in which this
-   node lost its vote and entries.
+4. Two kinds of grant are ignored:
+   - The voter is another incarnation than the configuration names.
+   - The voter's log is newer than this node's. It was not newer than the log in the request, or the voter
+     would have refused. So this node has crashed since that request, has lost entries and its own vote
+     before they were durable, and is campaigning for the same term again.
 5. A vote that was refused because of a lease is requested again while the round can be won: leases
    end by themselves.
 6. A node whose connection to the leader ended campaigns without waiting for its random timeout, but
@@ -102,6 +108,7 @@ def campaign(
         requested: Whether an operator has asked for the election.
     """
     assert state.leader is None
+    # Skip a term in which this node has refused a candidate, whose vote in that term is already used.
     term = Term(max(state.term, state.refused_term) + 1)
     timeout = _round_duration(state, pre_vote=pre_vote, transfer=transfer)
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
@@ -114,6 +121,7 @@ def campaign(
         if not transfer and lease_holds(state, now):
             waits_for_own_lease = True
             _postpone_until_lease_ends(state, candidate)
+        # During a transfer, callers are still sent to the old leader, which holds their requests.
         state.outgoing_leader = state.known_leader if transfer else None
         state.known_leader = None
         save(state, Vote(term, state.me.node_id, committed=False), out)
@@ -183,7 +191,7 @@ def _send_due_requests(state: RaftState, candidate: CandidateState, now: Millis,
         _remind_voters(state, candidate, now, out)
     if candidate.ask_at is not None and now >= candidate.ask_at:
         candidate.ask_at = None
-        candidate.refused.clear()
+        candidate.refused.clear()  # these voters are asked again
         _request_votes(state, candidate, out)
         _count_votes(state, candidate, now, out)
 
@@ -248,7 +256,7 @@ def on_elect_requested(state: RaftState, event: ElectRequested, now: Millis, out
 
 def on_vote_request(state: RaftState, sender: PeerId, request: VoteRequest, now: Millis, out: Outbox) -> None:
     """Grant or refuse a vote; a grant is durable before it is sent."""
-    check_own_entries(state, sender, request.last_log_id)
+    check_own_entries(state, sender, request.last_log_id)  # stops this node if it has forgotten entries that it wrote
     reason = why_not_grant(state, sender, request, now)
     granted = not reason
     if not request.pre_vote:  # the answer to a pre-vote commits this node to nothing
@@ -286,7 +294,10 @@ def _grant_vote(state: RaftState, sender: PeerId, request: VoteRequest, now: Mil
 
 
 def _yield_to_rival(state: RaftState, rival: PeerId, request: VoteRequest) -> None:
-    """Prolong this node's round if `rival`, a candidate of the same term, should begin the next one (rule 10)."""
+    """Prolong this node's round if `rival`, a candidate of the same term, should begin the next one (rule 10).
+
+    The rival then times out first, and asks for the next term before this node has voted for itself in it.
+    """
     candidate = state.candidate
     if candidate is None or candidate.pre_vote or candidate.has_yielded:
         return
@@ -355,6 +366,7 @@ def _count_votes(state: RaftState, candidate: CandidateState, now: Millis, out: 
 def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """End a round that a majority has refused, and set the time of the next one."""
     voters_reporting_removal = {peer for peer, reason in candidate.refused.items() if reason == "removed"}
+    # The removal is believed only if these voters alone are enough to prevent a majority.
     state.is_removed = is_lost(state.membership.configs, voters_reporting_removal)
     drop_candidacy(state, RefusalCode.ELECTION_LOST, f"a majority refused term {candidate.term}", out)
     if state.is_removed:  # rule 7
@@ -371,8 +383,10 @@ def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox)
 def _schedule_next_requests(state: RaftState, candidate: CandidateState, now: Millis) -> None:
     """Set the time at which to repeat the requests, after refusals because of a lease.
 
-    In the first heartbeat interval the requests are repeated soon, because the leases of one dead
-    leader end together. Later they are repeated only if leases alone prevent a majority.
+    - In the round's first heartbeat interval, ask again soon, because the leases of a dead leader end together.
+    - Later, ask again only if the refusals so far leave no majority. The caller has found that the final
+      refusals alone leave one, so the round depends on the end of a lease.
+    - Otherwise just wait, because the voters that have not refused can still elect this node.
     """
     heartbeat = state.config.heartbeat_interval_ms
     if now < candidate.started_at + heartbeat:

@@ -70,7 +70,8 @@ def lengthen_rounds(state: RaftState, term: int) -> None:
     """Double the length of later rounds, because the round of `term` was too short.
 
     Nothing changes if the length was already doubled since that round began, or if an entry of that term or a
-    later one is committed.
+    later one is committed. For example, a node in term 7 gets a late answer for term 5, and doubles the length.
+    A late answer for term 6 then doubles nothing, because that round still had the old length.
     """
     if term > max(state.lengthened_term, _committed_term(state)):
         state.round_factor = min(2 * round_factor(state), ROUND_FACTOR_MAX)

@@ -1,5 +1,12 @@
 """Transfers leadership, and ends the transfer if the target does not take over.
 
+The leader steps down in the middle of a transfer, so three values track it:
+
+- `leader.transfer` exists while this node still leads. Its flag `requested` is false while the target
+  catches up, and true once the target has been asked to campaign.
+- `state.handed_over` keeps the held writes from the step-down until the new leader is known.
+- `state.transfer_waiter` is the caller that waits for the result, if there is one.
+
 Rules:
 1. The target must be another voter, remain one, be reachable and not fenced, and lack only a few
    entries. If no operator names a target, `succession` chooses one.
@@ -88,6 +95,7 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
         return Refusal(
             RefusalCode.NODE_NOT_FOUND, f"node {to} is not a member; the cluster has {state.members_in_words()}", me
         )
+    # This incarnation must be in the last voter set. During a membership change, those are the voters that stay.
     if progress is None or state.membership.configs[-1].get(to) != progress.peer.incarnation:
         what = "is being removed as a voter" if to in state.membership.voter_ids() else "is a learner"
         return Refusal(RefusalCode.NOT_VOTER, f"node {to} {what}; the cluster has {state.members_in_words()}", me)
@@ -189,7 +197,7 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
             detail = f"node {to} did not take over within {waited_ms:.0f} ms; node {state.me.node_id} continues to lead"
             hint = "" if transfer.requested else f"node {to} still lacks entries: check its disk and its link, or write less"
             _give_up(state, RefusalCode.TRANSFER_TIMED_OUT, detail, now, out, hint=hint)
-    # `handed_over` records the requests that this node still holds for the next leader (rule 4).
+    # This node has stepped down, but no new leader has appeared in time. So it stops holding requests (rule 4).
     if state.handed_over is not None and now >= state.handed_over.deadline:
         forward_held_writes(state, out)
         fail_reads(state, out)

@@ -4,9 +4,9 @@ Rules:
 1. A leader serves no read before an entry of its own term is committed.
 2. Read index: the commit index at the time of the request, once a quorum has answered a heartbeat
    sent after the request.
-3. Lease: the commit index at once, while the answers of a quorum are younger than the lease less
-   the possible clock drift. Not during a transfer of leadership, nor later in a term in which a
-   node was asked to take over.
+3. Lease: a voter that answers a heartbeat promises to elect no other leader for a while. As long as a quorum's
+   promises hold, allowing for clock drift, the commit index is used at once. This does not apply during a
+   transfer of leadership, nor later in a term in which a node was asked to take over.
 4. A follower asks its leader for the index and waits until it has applied the log up to that index.
    The answer serves every read that was waiting when the follower asked; later reads share the next
    request.
@@ -16,7 +16,8 @@ Rules:
 A *round* is one heartbeat to every other member. Reads that arrive during a round share the next one.
 
 The reads of one event wait under one *number*, which is their key in `state.read_waiters`. Numbers rise.
-The id of a follower's request is the number of the newest read that the request covers.
+The id of a follower's request is the number of the newest read that the request covers. For example,
+reads 8 and 9 arrive while request 7 is unanswered. Its answer serves read 7, and request 9 then covers the others.
 
 The leader keeps its own reads and its followers' requests together. Each has a number and a `requester`,
 which is the follower, or None for the leader's own reads. They wait for the next round in
@@ -61,7 +62,8 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
         out.respond_reads(event.tickets, damaged)
         return
     leader = state.leader
-    # After this node has handed its leadership over, the reads wait for the next leader.
+    # Only a leader has a lease. A follower accepts other reads if it knows a leader, or if it has just handed
+    # its own leadership over. In that case the reads wait until the next leader is known.
     has_leader_to_ask = state.known_leader is not None or state.handed_over is not None
     if leader is None and (event.lease or not has_leader_to_ask):
         out.respond_reads(event.tickets, state.refuse_not_leader())
@@ -132,8 +134,8 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
     state.pending_read_request = _NO_REQUEST
     is_refused = response.index == _REFUSED
     if is_refused and response.leader == NOBODY:
-        # The leader has just lost or transferred leadership. The next leader answers these reads,
-        # or they are requested again.
+        # The asked node no longer leads, and knows no successor. The reads keep waiting until the leader
+        # changes, or `expire` asks again.
         return
     newest_covered = response.request_id
     covered_reads = [
@@ -261,12 +263,12 @@ def _end_wait(state: RaftState, number: int, out: Outbox) -> None:
     else:
         detail = "no quorum has confirmed the leader"
         if state.leader is not None:
-            extra = _confirmed_by(state, state.leader, number)
+            extra = _quorum_details(state, state.leader, number)
     refusal = Refusal(RefusalCode.TIMED_OUT, f"the read was not served in time: {detail}", state.known_leader, extra=extra)
     out.respond_reads(read.tickets, refusal)
 
 
-def _confirmed_by(state: RaftState, leader: LeaderState, number: int) -> dict[str, object]:
+def _quorum_details(state: RaftState, leader: LeaderState, number: int) -> dict[str, object]:
     """Return the details of a timeout (openraft `QuorumNotEnough`). The key "cluster" has the voters,
     and the key "got" has those that have answered the round of this read.
     """

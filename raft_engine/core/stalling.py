@@ -1,7 +1,12 @@
 """Detects that a node's disk does not answer, and moves leadership away from that node.
 
 In these rules, a *timeout* is `stall_timeout_ms`. The *probe* is a blank entry that a leader appends to
-find out whether the disks of the other voters work.
+find out whether the disks of the other voters work. Each voter reports its `Fitness` to lead. From best to
+worst, that is FIT, DRAINED, DAMAGED, HALTED, UNTRUSTED or STALLED, and a better one compares as lower.
+
+A leader hands over in two cases: after a whole timeout of waiting (rule 4, `_hand_over`), or sooner if a
+log that used to be quick stops (rule 6, `_hand_over_early`). Either function is called at every tick of
+the wait. One call appends a probe, and the later calls check which voters have stored it.
 
 Rules:
 1. A node is stalled once its log has completed no write for a timeout, or the runtime reports such
@@ -14,10 +19,10 @@ Rules:
 4. A stalled leader hands over only if the successor and a quorum store a probe within half a timeout.
    That proves that an election can succeed and will help. The probe also works with voters of
    earlier releases, which never report a stall.
-   A voter that first needs older entries or a snapshot from the leader's disk cannot get the probe.
-   It counts for that quorum if it answers and reports no stall.
-   The probe tests only the logs. So a leader that is stalled by another file first gives the voters a
-   quarter of a timeout to report stalls of their own.
+   - A lagging voter cannot get the probe if it first needs older entries or a snapshot from the stalled disk.
+     It counts for that quorum if it answers and reports no stall.
+   - The probe tests only the logs. So a leader that is stalled by another file first gives the voters a
+     quarter of a timeout to report stalls of their own.
 5. For 20 timeouts after a stall, a voter is a second-choice successor (`Fitness.DRAINED`). A leader that
    has applied its probe is slow but still works, so it hands over only to a fully fit voter. Otherwise
    leadership would circle among slow disks.
@@ -77,6 +82,7 @@ def ran_ms(state: RaftState, now: Millis) -> Millis:
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Measure the waits for the state machine and the log, and end a stall that is over."""
     _measure_apply_wait(state, now)
+    # Writes of the log are numbered. `last_io` is the last one issued, and `flushed_io` the last one completed.
     is_write_pending = state.flushed_io != state.last_io
     has_completed_write = state.flushed_io != state.flushed_io_at_tick
     if is_write_pending and not has_completed_write:
@@ -99,6 +105,7 @@ def _recover_from_stall(state: RaftState, quiet_ms: Millis, out: Outbox) -> None
 
 
 def _measure_apply_wait(state: RaftState, now: Millis) -> None:
+    """Add this tick to the wait for the state machine, or reset the wait if it is idle or has applied something."""
     if state.applied.index == state.committed or state.applied.index != state.applied_at_tick:
         state.applied_at_tick = state.applied.index
         state.apply_waited_ms = 0.0
@@ -238,7 +245,11 @@ def _would_lead_better(state: RaftState, leader: LeaderState, successor: Progres
 
 
 def _can_elect(state: RaftState, leader: LeaderState, now: Millis) -> bool:
-    """Return whether a quorum can be expected to store its votes (rule 4)."""
+    """Return whether a quorum can be expected to store its votes (rule 4).
+
+    A committed probe proves that. Otherwise the voters that hold the probe are counted together with those
+    that may lack it only because of this node's disk.
+    """
     able_to_vote = {
         peer
         for peer, progress in leader.progress.items()
@@ -254,6 +265,7 @@ def _waits_for_this_disk(state: RaftState, progress: Progress, now: Millis) -> b
         return False
     # Entries up to here are durable or purged, so sending them may take a read from this node's disk.
     on_disk_upto = max(state.flushed, state.purge_upto.index)
+    # `received` is the end of the target's log, according to its last answer.
     lacks_entries_on_disk = progress.received.index < on_disk_upto
     # Without an entry of this term, the end of the target's log does not show how much of it agrees.
     has_nothing_of_this_term = progress.received.term < state.term

@@ -1,4 +1,8 @@
-"""Answers the pending writes whose outcome this node will never learn."""
+"""Answers the pending writes whose outcome this node will never learn.
+
+`state.writes` has the callers that wait until their entry is applied, and `state.commit_waiters` those that
+wait until it is committed. Both hold pairs of (index, ticket), in the order of the log.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 A new vote can end a leadership or a candidacy. So this module also steps down, and answers the writes,
 reads and other requests that were waiting for the former leader.
 
+A `Vote` is a term and the node that was voted for. It is `committed` once that node is known to have won,
+which has nothing to do with committed entries. While a leader transfers its leadership, it *holds* new writes
+instead of appending them. If it steps down for its successor, they wait in `state.handed_over`.
+
 Rules:
 1. A vote never decreases, and is durable before it is sent.
 2. In one term a node votes for one candidate; a leader of the term replaces that vote.
@@ -141,7 +145,7 @@ def _fail_requests_to_leader(state: RaftState, leader: LeaderState, why: str, ou
         out.respond(change.ticket, Refusal(RefusalCode.OUTCOME_UNKNOWN, lost.detail, state.known_leader, hint))
     unconfirmed_reads = [(read.number, read.requester) for read in leader.reads] + leader.waiting_reads
     for number, requester in unconfirmed_reads:
-        if requester is not None:
+        if requester is not None:  # a follower has asked, and the index 0 tells it that its request is refused
             out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(0), NOBODY)))
 
 
@@ -263,13 +267,12 @@ def _first_objection(state: RaftState, sender: PeerId, request: VoteRequest, now
 def _must_hold(state: RaftState) -> LogId:
     """Return the entry that a candidate's log must reach to get this node's vote.
 
-    Normally, that is the end of this node's log. But a node that recovers from a wipe has lost entries,
-    and a candidate must not win only because of that loss. So the node also demands the barrier entry
-    that was written before the wipe (see `barrier`).
+    Normally, that is the end of this node's log. But a recovering node has lost entries, and a candidate must
+    not win only because of that loss. So the node also demands `recovery.until`, the entry that it must regain.
 
-    In the configuration in which the barrier was written, enough other voters hold it to refuse a candidate
-    that lacks it. But a candidate that has missed a membership change counts its quorum in an older
-    configuration, where this node's vote could elect it. Demanding the barrier prevents that.
+    After a planned wipe, that entry is the *barrier*: a no-op that so many other voters have stored that every
+    quorum includes one of them. Their refusals alone are not enough, though. A candidate that has missed a
+    membership change counts its quorum among older voters, where this node's vote could elect it.
     """
     last = state.log.last
     return last if state.recovery is None else max(last, state.recovery.until)
