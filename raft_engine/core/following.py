@@ -1,5 +1,8 @@
 """The follower: appended entries, conflicts and snapshots from a leader.
 
+A request carries the leader's `vote`, which is its term and id, and `prev`, the entry before those sent.
+Its `session` and `round` matter only to the leader, and the answer repeats them.
+
 Rules:
 1. Entries are dropped only where they conflict with the leader's log, never because a request is
    old or short, and never at or below the commit index.
@@ -46,7 +49,8 @@ from raft_engine.types.vote import Vote
 def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, now: Millis, out: Outbox) -> None:
     """Handle entries or a heartbeat from a leader."""
     if not _follow(state, sender, request.vote, now, out):
-        lengthen_rounds(state, request.vote.term)  # this node may have given up on that leader too soon
+        # The sender has won an election that this node may have given up too soon, so later elections get more time.
+        lengthen_rounds(state, request.vote.term)
         refusal = _refusal_of_leader(state, request)
         state.when_flushed(SendWhenFlushed(sender, refusal))
         return
@@ -122,6 +126,7 @@ def _follow(state: RaftState, sender: PeerId, vote: Vote, now: Millis, out: Outb
     mine = state.vote
     if vote.term < mine.term or vote.node_id != sender.node_id:
         return False
+    # A `committed` vote names the winner of its term, and a term cannot have two winners.
     if vote.term == mine.term and mine.committed and mine.node_id != vote.node_id:
         out.report("two_leaders", f"{sender} claims term {vote.term}, which node {mine.node_id} leads", warning=True)
         return False
@@ -142,7 +147,8 @@ def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest
     if not new:
         last_sent = entries[-1].log_id
         return last_sent if last_sent.index >= state.log.purged.index else state.log.purged
-    if state.led_upto.index:  # this process has been a leader
+    if state.led_upto.index:
+        # This process has been a leader. It must stop if it wrote this entry then, and has forgotten it.
         check_own_entries(state, sender, new[0].log_id)
     keep_upto = new[0].index - 1
     if keep_upto < state.log.last.index:
@@ -184,7 +190,7 @@ def _forget_flushes(state: RaftState, after: int) -> None:
 
 
 def _answer(state: RaftState, sender: PeerId, response: AppendResponse, out: Outbox) -> None:
-    """Send `response` as soon as the entries that it acknowledges are durable."""
+    """Send `response` as soon as this node's term and the acknowledged entries are durable."""
     claimed = response.matching.index if response.accepted else 0
     if claimed <= state.flushed and state.flushed_vote.term == state.vote.term:
         out.push(SendMessage(sender, response))
@@ -205,6 +211,7 @@ def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, no
         # (openraft issue 1892).
         out.report("snapshot_refused", f"{chunk.meta.last_log_id} is later than term {chunk.vote.term}", warning=True)
         return
+    # A snapshot of entries that are committed here adds nothing. Reporting it as installed ends the transfer.
     if chunk.meta.last_log_id.index <= state.committed:
         _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, installed=True)
     elif state.installing is None:
@@ -230,7 +237,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
     upto = meta.last_log_id
     state.installing = None
     if state.log.has(upto):
-        state.log.purge(upto)
+        state.log.purge(upto)  # the entries after the snapshot stay (rule 4)
         out.push(PurgeLog(state.next_io(), upto))
     else:
         state.log.reset(upto)
@@ -264,6 +271,7 @@ def _advance_to_snapshot(state: RaftState, meta: SnapshotMeta) -> None:
     state.flushed = max(state.flushed, upto.index)
     state.purge_upto = max(state.purge_upto, upto)
     state.purge_submitted = state.purge_upto
+    # The growth of the log that triggers this node's next own snapshot is measured from here.
     state.snapshot_attempt_index = max(state.snapshot_attempt_index, upto.index)
     state.snapshot_attempt_log_bytes = state.log.sizes.total_at(state.snapshot_attempt_index)
 

@@ -11,7 +11,7 @@ it to revert (`reverting`).
 
 A session groups requests with their answers. Whenever requests in flight become meaningless
 (connection lost, conflict, permission given), a new session begins and answers of older sessions
-are ignored.
+are ignored. A *round* is one numbered heartbeat to every target.
 Source: dissertation 10.2.1; etcd `tracker/progress.go`; openraft `progress/entry/`; docs of the
 revert permission.
 """
@@ -64,8 +64,8 @@ class Progress:
     next: int
     """The index of the next entry to send."""
     sent_upto: int = 0
-    """An upper bound on the entries of this leader's term that the target may have received. They were either
-    sent to the target, or already existed when this object was created.
+    """The highest index that this leader may have sent to the target. It begins at the end of the leader's log.
+    The target cannot hold a later entry of this term, unless the leader has lost data (`replication`, rule 5).
     """
     mode: Mode = Mode.PROBE
     matching: int = 0
@@ -124,7 +124,10 @@ class Progress:
         return self.mode is not Mode.REVERTED
 
     def is_armed(self, now: Millis) -> bool:
-        """Return whether the target may return with less than it acknowledged."""
+        """Return whether the target may return with less than it acknowledged.
+
+        The permission ends when it expires, or when the target acknowledges an entry after `armed_upto`.
+        """
         return self.armed_until is not None and now < self.armed_until and self.promised <= self.armed_upto
 
     def is_advancing(self, config: Config, now: Millis) -> bool:
@@ -152,6 +155,7 @@ class Progress:
         """
         while self.inflight and self.inflight[0].last_index <= matching:
             self.inflight.popleft()
+        # A probe asks whether the logs agree at `next - 1`. A lower `matching`, as from a heartbeat, leaves that open.
         if self.mode is Mode.PROBE and matching >= self.next - 1:
             self.mode = Mode.REPLICATE
             if self.inflight:  # the rest of the probe's entries is on its way

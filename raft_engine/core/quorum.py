@@ -29,6 +29,7 @@ def highest_agreed(reached: Iterable[Sequence[float]]) -> float:
     agreed = []
     for values in reached:
         assert values, "a voter set must not be empty"
+        # The k-th highest value has been reached by at least k voters. Of 3, 7 and 9, a majority has reached 7.
         agreed.append(sorted(values)[-majority(len(values))])
     assert agreed, "a quorum needs at least one voter set"
     return min(agreed)

@@ -1,5 +1,10 @@
 """Replication: the leader appends entries, sends them, counts acknowledgements and backs off.
 
+A *target* is another member, and its `Progress` has one of four modes: PROBE searches for the last common
+entry, REPLICATE streams entries, SNAPSHOT sends a snapshot, and REVERTED is fenced (rule 4). Each request
+carries two numbers, which its answer repeats. The *session* changes whenever the requests in flight to the
+target become meaningless. The *round* counts the leader's heartbeats, and so dates an answer.
+
 Rules:
 1. Only entries of the leader's own term are committed by counting. Earlier entries are committed
    along with them (Figure 8 of the paper).
@@ -19,7 +24,7 @@ and fencing sets it to 0. `Progress.promised` survives the fencing, so it is the
 A request sets the flag `check` if the target has acknowledged `prev`, the entry before those sent, and the
 answer repeats the flag. So a conflict with `check` proves a loss (rule 4).
 
-`progress` explains targets, sessions and reverts. In `leader.voter_sets`, None stands for this node.
+`leader.voter_sets` has one list of voters, or two in a joint configuration. None stands for this node.
 Source: Raft paper 5.3, 5.4.2; dissertation 10.2; etcd `tracker/`; openraft
 `engine/handler/replication_handler/`.
 """
@@ -175,10 +180,10 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     if state.committed == state.log.last.index:
         return
     own = state.flushed
-    if not _has_holders(leader, own, state.committed + 1):
+    if not _majority_holds(leader, own, state.committed + 1):
         return
     if state.committed + 1 == state.log.last.index and len(leader.voter_sets) == 1:
-        # With one uncommitted entry and one voter set, `_has_holders` has already counted everything.
+        # With one uncommitted entry and one voter set, `_majority_holds` has already counted everything.
         agreed = state.committed + 1
     else:
         durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
@@ -194,7 +199,7 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
             _send_heartbeat(state, leader, progress, out, wants_answer=False)
 
 
-def _has_holders(leader: LeaderState, own: int, index: int) -> bool:
+def _majority_holds(leader: LeaderState, own: int, index: int) -> bool:
     """Return whether a majority of the newest voters holds `index`. `own` is this node's last durable entry.
 
     This is a quick test before the whole count, because half of all acknowledgements commit nothing.
@@ -220,9 +225,10 @@ def sync_targets(state: RaftState, leader: LeaderState) -> None:
         del leader.progress[gone]
     for peer in sorted(members - leader.progress.keys()):
         last = state.log.last.index
-        progress = Progress(peer, state.next_session(), last + 1, last)
+        progress = Progress(peer, state.next_session(), last + 1, last)  # the indexes are `next` and `sent_upto`
         progress.connected = peer in state.connected
         leader.progress[peer] = progress
+    # Each `voter` is a pair of node id and incarnation, which compares equal to the `PeerId` with those fields.
     leader.voter_sets = [
         [None if voter == state.me else leader.progress[PeerId(*voter)] for voter in config.items()]
         for config in membership.configs
@@ -250,7 +256,7 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
         if progress.awaits_answer:
             return  # a newly connected target must first report the end of its log (rule 5)
         upto = min(last, progress.next + state.config.max_payload_entries - 1)
-        progress.sent(upto, now)
+        progress.sent(upto, now)  # uses up room, and in mode REPLICATE advances `next`
         prev_was_acknowledged = prev.index <= progress.promised  # sent as `check`
         committed = LogIndex(min(state.committed, upto))
         progress.committed_sent = max(progress.committed_sent, committed)
@@ -270,7 +276,7 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
                 prev,
                 LogIndex(upto),
                 committed,
-                progress.is_spare,
+                progress.is_spare,  # `may_wait`: the quorum does not need this target, so the request may be delayed
             )
             out.push(entries)
 
@@ -391,7 +397,8 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         progress.is_spare = _is_spare(leader, progress)
 
     if progress.mode is Mode.PROBE and not progress.inflight:
-        # Entries beyond the end of the target's log would be sent in vain.
+        # The next probe would fail if its `prev` were beyond the end of the target's log, so move it back there.
+        # But do not move it before `promised`, or a loss of acknowledged entries would go unnoticed.
         progress.next = min(progress.next, max(response.last.index, progress.promised) + 1)
     if progress.snapshot is not None:
         _end_needless_transfer(state, progress, progress.snapshot, response.last, out)
@@ -423,9 +430,11 @@ def _led_by_another_run(state: RaftState, progress: Progress, last: LogId) -> st
 def _end_needless_transfer(state: RaftState, progress: Progress, meta: SnapshotMeta, last: LogId, out: Outbox) -> None:
     """End the transfer of a snapshot that the target, whose log ends at `last`, no longer needs.
 
-    Either the answer that reported the installation was lost (etcd `maybeUpdate`), or the target
-    has returned with a log that this node's log continues. Any other transfer resumes after a
-    reconnection.
+    - The target has acknowledged the snapshot's last entry. So it has installed the snapshot, and the answer
+      that said so was lost (etcd `maybeUpdate`).
+    - The target has returned with a log that this node's log continues. So entries are enough.
+
+    In any other case the transfer goes on.
     """
     if progress.matching >= meta.last_log_id.index:
         out.report("snapshot_transfer_finished", f"{meta.last_log_id}", progress.peer.node_id)
@@ -461,10 +470,12 @@ def _on_conflict(state: RaftState, progress: Progress, response: AppendResponse,
         # The target had acknowledged the entry that it lacks (rule 4).
         _on_revert(state, progress, response.last, now, out)
     elif conflict > progress.promised and progress.mode in {Mode.PROBE, Mode.REPLICATE}:
-        # The logs can agree only before the conflict, within the target's log, and at an entry whose term
-        # is not above that of `response.last`. The terms of purged entries are unknown.
+        # An ordinary mismatch (paper 5.3). One at or below `promised` is ignored, because without `check` its
+        # request may be older than the acknowledgement of that entry.
+        # The logs can agree only before the conflict, and at or before the target's hint, `response.last`.
         may_agree_at = min(conflict - 1, response.last.index)
-        if may_agree_at >= state.log.purged.index:
+        if may_agree_at >= state.log.purged.index:  # the terms of earlier entries are unknown
+            # The target has no higher term up to its hint, so skip this log's entries of higher terms too.
             may_agree_at = state.log.last_at_or_below(may_agree_at, response.last.term).index
         progress.probe(state.next_session(), may_agree_at + 1)
 
@@ -507,8 +518,9 @@ def on_peer_connected(state: RaftState, event: PeerConnected, now: Millis, out: 
     progress.failure = ""
     progress.replaced_by = progress.rolled_back = ""
     if progress.is_only_replaced:
-        # The expected incarnation is back, so it is no longer fenced. The fencing has set `matching`
-        # to 0, so the probe starts from `promised`, and checks that the target still has that entry.
+        # The target was fenced only because another incarnation answered at its address (`on_peer_replaced`).
+        # The expected one is back, so a probe ends the fencing. The fencing has set `matching` to 0, so the
+        # probe starts from `promised`, and checks that the target still has that entry.
         next_index = progress.promised + 1 if progress.promised else progress.next
         progress.probe(state.next_session(), next_index)
     progress.awaits_answer = True
@@ -544,8 +556,9 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
-    # A target that was already fenced for lost entries must stay fenced if its expected incarnation
-    # returns. `quarantine` changes `counts` and clears the flag, so the value is computed first.
+    # `is_only_replaced` lets `on_peer_connected` end the fencing if the expected incarnation returns.
+    # It is set if the target was not fenced until now (`counts`), and kept if this event is a repetition.
+    # It stays false for a target that is fenced for lost data. `quarantine` resets both inputs, so read them first.
     is_only_replaced = progress.counts or progress.is_only_replaced
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced
@@ -584,6 +597,7 @@ def void_session(state: RaftState, progress: Progress) -> None:
         progress.session = state.next_session()
         progress.snapshot_sent_at = None
     else:
+        # Continue after the last acknowledged entry. Without one, the search continues where it was.
         progress.probe(state.next_session(), progress.matching + 1 if progress.matching else progress.next)
 
 

@@ -30,7 +30,7 @@ from raft_engine.types.messages import AppendRequest
 def on_time(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
     """Ask a connected target about the data whose answer is overdue."""
     if progress.mode is Mode.SNAPSHOT:
-        if progress.snapshot_sent_at is None:
+        if progress.snapshot_sent_at is None:  # no chunk was sent in this session
             restart(state, leader, progress, now, out)
         elif now >= progress.snapshot_sent_at + state.config.install_snapshot_timeout_ms:
             send_chunk(state, leader, progress, now, out, first_byte_only=True)
@@ -41,12 +41,13 @@ def on_time(state: RaftState, leader: LeaderState, progress: Progress, now: Mill
 
 
 def _ask_about_entries(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
+    """Send the empty append of rule 2. Start over instead if its `prev` is purged, or if rule 4 applies."""
     prev = state.log.get(progress.next - 1)
     if prev is None or _blocks_purge(state, progress, now):
         restart(state, leader, progress, now, out)
         return
     progress.asked_at = now
-    check = prev.index <= progress.promised
+    check = prev.index <= progress.promised  # the target has acknowledged `prev`, so a conflict would prove a loss
     committed = LogIndex(min(state.committed, prev.index))
     vote = leader.vote
     session = progress.session
@@ -54,6 +55,7 @@ def _ask_about_entries(state: RaftState, leader: LeaderState, progress: Progress
     if progress.mode is Mode.PROBE:  # `prev` precedes the entries in flight, so this request may overtake them
         out.push(SendMessage(progress.peer, AppendRequest(vote, session, check, round_, prev, committed)))
     else:
+        # `prev` is the last entry in flight. As an empty range of entries, the request stays behind that entry.
         out.push(ReplicateEntries(progress.peer, vote, session, check, round_, prev, prev.index, committed))
 
 
