@@ -1,5 +1,8 @@
 """The log ids of the live log, stored as runs of entries of one leader.
 
+A *run* is stored as its first index, its term and its leader, and ends where the next run begins.
+The *purge point* `purged` is the id of the last entry that was purged.
+
 Invariant: runs begin at `purged.index + 1` and have no gap; terms never decrease; `last` is
 `purged` when the log is empty.
 Source: openraft `engine/log_id_list.rs`.
@@ -121,10 +124,10 @@ class LogIdList:
         if upto.index >= self.last.index:
             self.reset(upto)
             return
-        keep = bisect_right(self._first_indexes, upto.index + 1) - 1
-        del self._first_indexes[:keep]
-        del self._terms[:keep]
-        del self._nodes[:keep]
+        first_kept_run = bisect_right(self._first_indexes, upto.index + 1) - 1
+        del self._first_indexes[:first_kept_run]
+        del self._terms[:first_kept_run]
+        del self._nodes[:first_kept_run]
         self._first_indexes[0] = upto.index + 1
         self.purged = upto
 
@@ -149,6 +152,7 @@ class LogIdList:
             return self.purged
         end = min(index, self.last.index)
         run = bisect_right(self._first_indexes, end) - 1
+        # While the run that contains `end` has too high a term, move `end` to the end of the run before it.
         while run >= 0 and self._terms[run] > term:
             end = self._first_indexes[run] - 1
             run -= 1

@@ -3,6 +3,9 @@
 A purge is requested by an operator, or follows a snapshot according to the settings (the *policy*).
 A *target* is a member to which the leader replicates.
 
+A purge passes three stages, and the state has the last entry of each: `purge_upto` is scheduled,
+`purge_submitted` was given to the log, and `purged` is durable.
+
 Rules:
 1. Entries beyond the snapshot are never purged: an operator's request is clamped to the snapshot,
    and the reply says so.
@@ -51,14 +54,17 @@ def on_purge_log_requested(state: RaftState, event: PurgeLogRequested, now: Mill
 def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     """After a snapshot, purge what it covers except for entries that slow followers may still need.
 
-    The number of kept entries is limited, and so is their size: by the setting or by the size of
-    the snapshot, whichever is larger. Beyond that size, a snapshot is cheaper to send.
+    Three indexes decide where the purge ends:
+
+    - `wanted_upto` keeps the configured number of entries.
+    - `unneeded_upto` is the same, or lower while a target is catching up (rule 4).
+    - `forced_upto` is purged in any case, so that the kept entries are no larger than the setting or the
+      snapshot, whichever is larger. Beyond that size, a snapshot is cheaper to send.
     """
     snapshot_end = state.snapshot.last_log_id.index
     bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
     forced_upto = state.log.sizes.end_of_surplus(snapshot_end, bytes_max)
     wanted_upto = snapshot_end - state.config.max_in_snapshot_log_to_keep
-    # Purge less than wanted while a target is catching up (rule 4), but never keep more than `bytes_max`.
     unneeded_upto = _unneeded_upto(state, wanted_upto, now)
     upto = max(unneeded_upto, forced_upto)
     state.keeps_entries_for_targets = upto < wanted_upto

@@ -19,13 +19,10 @@ Rules:
 6. A point takes almost no time, so rule 4 alone would allow constant points and purges. But a follower
    that lags behind a purge needs the whole state. So a point is charged the time that a full snapshot
    would take: the larger the state, the rarer the purges.
-7. A cluster with fewer than three voters is *small*. It cannot rebuild a voter from the others (a
-   rejoin), so each node replaces its point by a full snapshot, as the second copy of its state. It
-   ignores the pause of rule 4 for that, except in two cases:
-   - Its last build has failed.
-   - The cluster may soon grow, as it usually does after a restore, which makes the full snapshot
-     needless. This is assumed if the cluster was already small at the last snapshot, and either it has a
-     learner, or the node's start or last build began less than `GROWTH_WAIT_MS` ago.
+7. A cluster with fewer than three voters is *small*. It cannot rebuild a voter from the others
+   (`allows_rejoin` is false). So each node replaces its point by a full snapshot, as the second copy of its
+   state. That build ignores the pause of rule 4, unless the last build has failed, or the cluster may soon
+   grow and so make the full snapshot needless (`_may_grow`).
 8. A damaged node of a small cluster builds no snapshot, which would replace the good copy.
 Source: dissertation 5.1; openraft `engine/handler/snapshot_handler/`, `core/raft_core.rs`
 (`trigger_snapshot_by_policy`).
@@ -80,6 +77,7 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
     if not is_policy_on or applied <= state.snapshot.last_log_id.index:
         return
     bytes_max = max(config.snapshot_log_bytes_since_last, state.snapshot.size_bytes)
+    # Growth counts from the start of the last build (the attempt), so that a failed build is not repeated at once.
     new_bytes = state.log.sizes.total - state.snapshot_attempt_log_bytes
     new_entries = applied - state.snapshot_attempt_index
     if now < state.snapshot_pause_until:
@@ -117,12 +115,17 @@ def _waits_for_pause(state: RaftState, now: Millis) -> bool:
     """
     if now >= state.snapshot_pause_until:
         return False
+    # A successful build leaves a snapshot that reaches the index at which the build began.
     last_build_failed = state.snapshot_attempt_index > state.snapshot.last_log_id.index
     return last_build_failed or _may_grow(state, now)
 
 
 def _may_grow(state: RaftState, now: Millis) -> bool:
-    """Return whether a small cluster may soon get more voters, as it does after a restore (rule 7)."""
+    """Return whether a small cluster may soon get more voters (rule 7).
+
+    A restored cluster begins small, and its other nodes then join as learners. So growth is expected while
+    there is a learner, and for `GROWTH_WAIT_MS` after this node's start or the start of its last build.
+    """
     had_enough_voters = state.snapshot.membership.membership.allows_rejoin
     if had_enough_voters:
         return False  # the cluster has shrunk since the snapshot
