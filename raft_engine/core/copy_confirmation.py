@@ -1,9 +1,15 @@
 """Decide whether a node on a copied data directory may participate: docs/internals/design.md.
 
 The copy may lack votes that were granted and entries that were acknowledged after the copy was
-taken. A candidate that got such a vote has been in that term; an entry that such an acknowledgement
-helped to commit is held by another voter. So after its start the node asks all other voters, in
-rounds, until their answers are sufficient. The model is spec/Copies.tla.
+taken. The other nodes can make up for both losses:
+
+- The candidate that got a forgotten vote is in the term of that vote, or in a later one. So the copy cannot
+  vote twice in a term if it votes only after the highest term of the others.
+- A forgotten entry that was committed is held by another voter. So the highest log end of the others
+  shows how far the copy must catch up.
+
+So after its start the node asks all other voters, in rounds, until their answers are sufficient. This
+module judges one round, and `lifecycle/copied_directory.py` does the asking. The model is spec/Copies.tla.
 
 A *boot* is one start of a node on its directory, and the *lineage* lists the directory's latest boots,
 newest first. They tell a copy from its original.
@@ -18,10 +24,12 @@ The answers are sufficient when all of the following hold in one round of questi
   the voter no longer counts any earlier process of the asking node.
 - Those leaders and candidates have answered too. This matters because a removed leader may still lead.
   If it is gone, the node waits until no voter follows it.
-- Unless the directory was moved, all these answers have the same term.
+- Unless the directory was moved (see below), all these answers have the same term.
 
 A directory counts as *moved* if its last run stopped cleanly. Any other copy may have been taken from a
-running node. An answering node may itself be on a copy, and may then lack the same votes and entries as
+running node, which the code calls `was_running`.
+
+An answering node may itself be on a copy, and may then lack the same votes and entries as
 the asking node. The table shows which answers are reliable:
 
     the answering node is    the asking node was moved    the asking node is on any other copy
@@ -99,7 +107,7 @@ def voters_to_ask(me: PeerId, own_configs: Known, answers: Mapping[PeerId, Recol
     An earlier configuration may name nodes that no longer exist. Entries committed under such a
     configuration are held by the voters of its successor.
     """
-    voters = {voter for membership in _in_force(own_configs, answers) for voter in membership.voters()}
+    voters = {voter for membership in _configs_in_force(own_configs, answers) for voter in membership.voters()}
     return {voter for voter in voters if voter.node_id != me.node_id}
 
 
@@ -111,7 +119,7 @@ def others_to_tell(me: PeerId, own_configs: Known) -> set[PeerId]:
     return {peer for peer in learners if peer.node_id != me.node_id}
 
 
-def _in_force(own_configs: Known, answers: Mapping[PeerId, Recollection]) -> list[Membership]:
+def _configs_in_force(own_configs: Known, answers: Mapping[PeerId, Recollection]) -> list[Membership]:
     """Return the newest configuration that is known to be committed, and then all later configurations."""
     reports = [own_configs, *((answer.committed_membership, answer.membership) for answer in answers.values())]
     newest_committed = max((committed for committed, _newest in reports), key=lambda stored: stored.log_id)
@@ -126,7 +134,7 @@ def _is_replaced(me: PeerId, in_force: Sequence[Membership]) -> bool:
     configuration nor a later one names this incarnation.
     """
     committed = in_force[0]
-    committed_voters = committed.configs[-1] if committed.configs else {}
+    committed_voters = committed.configs[-1] if committed.configs else {}  # the new voters, if it is joint
     return me.node_id in committed_voters and not any(membership.is_member(me) for membership in in_force)
 
 
@@ -152,7 +160,7 @@ def judge(
         return Verdict(outdated=outdated)
     if waits_for := _what_is_missing(me, own_configs, lineage, answers, was_running=was_running):
         return Verdict(waits_for=waits_for)
-    return Verdict(hard_state=_take_over(me, hard_state, last, answers))
+    return Verdict(hard_state=_confirmed_hard_state(me, hard_state, last, answers))
 
 
 def _why_outdated(
@@ -161,12 +169,14 @@ def _why_outdated(
     """Return why this copy must never participate, or "" if no answer shows that."""
     for peer, answer in sorted(answers.items()):
         # This directory must descend from the last boot of this node that the peer saw participate.
+        # That is the newest boot that the peer knows (`known`), unless that boot is an unconfirmed copy.
+        # Only then is `took_part` set, to the last boot before it that participated.
         reported_boot = answer.took_part or answer.known
         if reported_boot is None or not _is_reliable(answer, was_running=was_running):
             continue
         if why := why_not_descended(lineage, reported_boot, me.node_id):
             return f"node {peer.node_id} reports: {why}"
-    if _is_replaced(me, _in_force(own_configs, answers)):
+    if _is_replaced(me, _configs_in_force(own_configs, answers)):
         return f"the cluster has another incarnation of node {me.node_id}"
     return ""
 
@@ -236,7 +246,7 @@ def _is_reliable(answer: Recollection, *, was_running: bool) -> bool:
     return False
 
 
-def _take_over(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId, Recollection]) -> HardState:
+def _confirmed_hard_state(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId, Recollection]) -> HardState:
     """Return the hard state for the copy. It has the latest term, no unused vote in that term, and
     the entry that the log must reach.
     """

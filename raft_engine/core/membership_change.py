@@ -1,5 +1,10 @@
 """Membership changes: learners in one step, voters through a joint configuration.
 
+`Membership.configs` is `(voters,)`, or `(old voters, new voters)` in a joint configuration. So `configs[-1]`
+is always the newest set. Voters and learners map a node's id to its *incarnation*, the random id of its data
+directory. A node that returns *blank*, with an emptied directory, has the same id but a new incarnation.
+`state.membership` is the newest configuration in the log, committed or not, and `state.effective` adds its log id.
+
 Rules:
 1. Only a leader whose own first entry is committed changes members, one change at a time. Otherwise its
    change and an uncommitted change of an earlier leader could have no quorum in common.
@@ -174,11 +179,11 @@ def _wanted_voters(
 
 def _why_not_promote(state: RaftState, leader: LeaderState, learner: PeerId) -> Refusal | None:
     """Return a refusal if `learner` is too far behind to become a voter (rule 2)."""
-    lacks = _why_too_far_behind_to_vote(state, leader.progress.get(learner))
-    if not lacks:
+    why_behind = _why_too_far_behind_to_vote(state, leader.progress.get(learner))
+    if not why_behind:
         return None
     hint = "wait until the node has caught up: add it with the option blocking, or check its lag"
-    return Refusal(RefusalCode.TARGET_LAGGING, f"node {learner.node_id} {lacks}", state.me.node_id, hint=hint)
+    return Refusal(RefusalCode.TARGET_LAGGING, f"node {learner.node_id} {why_behind}", state.me.node_id, hint=hint)
 
 
 def _why_too_far_behind_to_vote(state: RaftState, progress: Progress | None) -> str:
@@ -216,8 +221,11 @@ def _append(state: RaftState, membership: Membership, now: Millis, out: Outbox) 
 
 
 def on_progress(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Take the next step after a commit or an acknowledgement: leave a joint configuration, answer
-    callers, re-admit returned nodes.
+    """Take the next step after a commit or an acknowledgement.
+
+    Nothing happens until the newest configuration and this leader's first entry are committed. A joint
+    configuration is then replaced by its new voters (rule 3). Any other configuration completes a change:
+    its callers are answered, and this leader either leaves (rule 4) or re-admits returned nodes (rule 5).
     """
     leader = state.leader
     effective = state.memberships[-1]
@@ -300,7 +308,10 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
     committed.
 
     Writes are held while that voter catches up, as in any transfer. Otherwise, under a steady load,
-    the voter would never catch up. A failed attempt is repeated with the next answer.
+    the voter would never catch up.
+
+    This is called again after each answer of a member. A call begins a transfer if none is running, which
+    also repeats a failed attempt. The leader steps down once the successor has been asked to campaign.
     """
     if leader.removed_at is None:
         leader.removed_at = now
@@ -384,12 +395,13 @@ def _add_returned_node_as_learner(
     """Add one new incarnation that answers at a member's address as a learner.
 
     The node must be permitted to return, and the leader must be free to begin a change.
+    `progress.replaced_by` is that new incarnation, or "" if there is none.
     """
     for progress in leader.progress.values():
         if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
             node_id = progress.peer.node_id
             incarnation = Incarnation(progress.replaced_by)
-            if membership.learners.get(node_id) != incarnation:
+            if membership.learners.get(node_id) != incarnation:  # otherwise it was added already
                 _consume_permission_to_return(leader, node_id)
                 out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)
                 learners = membership.learners | {node_id: incarnation}

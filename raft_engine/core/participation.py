@@ -61,9 +61,12 @@ def recover_upto(state: RaftState, until: LogId, reason: str, out: Outbox) -> No
 def end_recovery(state: RaftState, out: Outbox) -> None:
     """End the recovery of this node once it durably holds what it had lost.
 
-    An entry that was never committed may not exist any more. A committed entry of a later term
-    replaces such an entry, because the leader of that term had every entry that was committed
-    earlier.
+    The node had lost the entries up to `until`. Any one of these facts ends the recovery:
+
+    - A snapshot covers the index of `until`.
+    - The log durably holds a committed entry of a later term. The leader of that term had every entry that
+      was committed earlier. This case is needed because `until` may have been overwritten, if it was never committed.
+    - The log durably holds `until` itself.
     """
     recovery = state.recovery
     if recovery is None:
