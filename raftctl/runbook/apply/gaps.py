@@ -1,4 +1,8 @@
-"""Tells the operator of `cluster apply` where this copy of the directory is incomplete, so that no machine is left out silently."""
+"""Tells the operator of `cluster apply` what the certificate directory lacks, so that no machine is left out silently.
+
+Each operator may have their own *copy* of that directory. A copy has a *gap* if it lacks a node, a certificate, a key,
+or the note that a node was removed, for example because a colleague has made the change in another copy.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,8 @@ def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Invento
         anew = Command("cluster new", NAME, host_in(url))
         hint = Advice(how_to_record(folder, node), "to use its machine, then run", folder.command(anew))
         warn(f"node {node} ({host_in(url)}) is left out, as it seems to be a former member", hint)
-    for node in sorted(inventory.removed.keys() - notes_of(folder).former):
+    removed_without_note = inventory.removed.keys() - notes_of(folder).former
+    for node in sorted(removed_without_note):
         host = host_in(inventory.removed[node])
         session.output.note(f"node {node} ({host}) was removed from the cluster; a new node there needs a new id")
     for machine_directory in folder.unmatched_machines():
@@ -30,9 +35,9 @@ def warn_of_gaps(session: Session, folder: CertificateFolder, inventory: Invento
             f"{machine_directory}/ is left out, because its certificate is not in {folder.path}",
             "get the latest copy of both",
         )
-    if missing := sorted(inventory.members.keys() - folder.node_ids()):
+    if not_in_copy := sorted(inventory.members.keys() - folder.node_ids()):
         warn(
-            f"this copy of the directory lacks {node_list(missing)}, whose settings and certificates stay as they are",
+            f"this copy of the directory lacks {node_list(not_in_copy)}, whose settings and certificates stay as they are",
             "get the latest copy",
         )
 

@@ -6,6 +6,8 @@ the restarts that would be unsafe. Machines that fail cause a refusal only in th
 cluster, no machine is ready, a timer should go to one of them, or an upgrade could not be completed.
 
 A *stray* is a credential that the machines have, but the operator's directory lacks (`strays.py`).
+A *timer* is a systemd timer that runs backups or repairs on one machine. It has a token of its own, whose name in the
+tokens file is the timer's `owner`. That token is *lost* if the machine's node was removed (`removals.py`).
 """
 
 from __future__ import annotations
@@ -116,8 +118,9 @@ class ApplyState(RestartState, kw_only=True):
 
 
 class _Restarts(NamedTuple):
-    """The rules and the sentences that a plan shows for its restarts."""
+    """The nodes that a run restarts, and the rules and the sentences that its plan shows for that."""
 
+    order: list[int]
     rules: Sequence[Finding]
     sentences: Sequence[Hint]
 
@@ -126,7 +129,11 @@ class _Restarts(NamedTuple):
 class Survey:
     """The results of a dry run on every machine, from which plans are made.
 
-    `asked` has what the dry run asked the machines for. `reports` and `errors` have their answers, by node.
+    Attributes:
+        asked: The draft of the run's state, from which the requests of the dry run were made. A plan narrows it to
+            the machines that have answered, and to the work that they need.
+        reports: The answer of each machine on which the dry run succeeded, by node.
+        errors: The failure of each other machine, by node.
     """
 
     params: ApplyParams
@@ -139,7 +146,7 @@ class Survey:
     @cached_property
     def strays(self) -> Strays:
         """The strays, sorted by what happens to them. The lost tokens of timers are among the revoked ones."""
-        if not self.reports:  # `machines-ready` says why
+        if not self.reports:  # every machine has failed, which the rule `machines-ready` reports
             return Strays([], [], [])
         params = self.params
         decided = decide(self.folder, self.reports.values(), keep=params.keep, revoke=params.revoke, timers=params.timers)
@@ -149,8 +156,7 @@ class Survey:
         return Strays(decided.kept, revoked, undecided)
 
     @property
-    def _clients(self) -> list[TokenLine]:
-        """The directory's tokens, with the strays that the run adds to it."""
+    def _tokens_with_kept_strays(self) -> list[TokenLine]:
         return [*self.folder.tokens(), *self.strays.kept]
 
     @property
@@ -165,9 +171,14 @@ class Survey:
         findings = self._findings(observed, state)
         before_restarts = self._sentences_before_restarts(state)
         restarts = self._decide_restarts(session, observed, lock_holder, state)
+        state.order = restarts.order
+        state.stops_writes = len(observed.membership.voters) < 3
+
+        # `Report.at_restart` has the changes that wait for a restart. The run makes them only on the nodes of `order`.
         at_restart = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
         postponed = {node: one.at_restart for node, one in reports.items() if node not in state.order}
-        state.changes |= {node: [*reports[node].changes, *changes] for node, changes in at_restart.items()}
+        for node, changes_at_restart in at_restart.items():
+            state.changes[node] = [*reports[node].changes, *changes_at_restart]
 
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
@@ -197,6 +208,7 @@ class Survey:
         ]
 
     def _changes_without_restart(self) -> dict[int, list[str]]:
+        """Return for each machine the changes that need no restart."""
         return {node: one.changes for node, one in self.reports.items() if one.changes}
 
     def _planned_state(self) -> ApplyState:
@@ -207,7 +219,7 @@ class Survey:
             urls={node: self.asked.urls[node] for node in reports},
             starts=[node for node, one in reports.items() if one.starts],
             forms=self.asked.forms and not any(one.has_data for one in reports.values()),
-            new_tokens=[name for name in self.params.timers if self._needs_token(name)],
+            new_tokens=[name for name in self.params.timers if self._must_change_token(name)],
             kept=[one.id for one in self.strays.kept],
             revoked=[one.id for one in self.strays.revoked],
             changes=self._changes_without_restart(),
@@ -298,50 +310,52 @@ class Survey:
     def _decide_restarts(
         self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
     ) -> _Restarts:
-        """Set `order` and `stops_writes` in `state`, and return what the plan shows for these restarts.
+        """Return the restarts that are due, as `rolling-restart` would plan them.
 
         If the restarts would be refused while there is urgent work, they are postponed, and `order` is empty.
         """
         due = {node: one for node, one in self.reports.items() if one.needs_restart and not one.problems}
-        state.order = [node for node in restart_order(observed, ()) if node in due]
-        state.stops_writes = len(observed.membership.voters) < 3
-        if not state.order:
-            return _Restarts(rules=_overridden_restart_rules(session, observed), sentences=[])
+        order = [node for node in restart_order(observed, only=()) if node in due]
+        if not order:
+            return _Restarts(order=[], rules=_overridden_restart_rules(session, observed), sentences=[])
 
-        plan = state.rolling_restart(self.params.timeout_s).plan(session, observed, lock_holder)
+        rolling_restart = msgspec.structs.replace(state, order=order).rolling_restart(self.params.timeout_s)
+        plan = rolling_restart.plan(session, observed, lock_holder)
         covered = self._covered_rules(observed, state)
         rules = [one for one in plan.findings if one.rule not in covered]
         if self._is_urgent and _would_refuse(session, rules):
-            state.order = []
-            return _Restarts(rules=[one.as_warning() for one in rules], sentences=[])
+            return _Restarts(order=[], rules=[one.as_warning() for one in rules], sentences=[])
         sentences = [
-            Advice(f"with version {due[node].version}: {step}") for node, step in zip(state.order, plan.steps, strict=True)
+            Advice(f"with version {due[node].version}: {step}") for node, step in zip(order, plan.steps, strict=True)
         ]
-        return _Restarts(rules, sentences)
+        return _Restarts(order, rules, sentences)
 
     def _covered_rules(self, observed: Observation, state: ApplyState) -> set[str]:
         """Return the rules of `rolling-restart` that this plan does not need."""
         covered = {"settings-valid"}  # the survey has checked the new settings
         started_with_data = {node for node in state.starts if self.reports[node].has_data}
         if started_with_data and started_with_data.issuperset(observed.down):
-            covered.add("all-healthy")  # each restart waits for the nodes that the run starts
+            # The run itself starts every node that is down, and each restart waits for a healthy cluster.
+            covered.add("all-healthy")
         return covered
 
-    def _works(self, timer: str, node: int) -> bool:
+    def _has_working_timer(self, timer: str, node: int) -> bool:
         """Return whether a node has the timer, with a valid token."""
-        valid = {line.digest.hex() for line in self._clients}
+        valid = {line.digest.hex() for line in self._tokens_with_kept_strays}
         return node in self.reports and self.reports[node].timers.get(timer) in valid
 
     def _has_token(self, timer: str) -> bool:
         """Return whether a timer's owner has a token that is not among the revoked ones."""
-        return any(line.name == TIMERS[timer].owner for line in self._clients if line not in self.strays.revoked)
+        return any(
+            line.name == TIMERS[timer].owner for line in self._tokens_with_kept_strays if line not in self.strays.revoked
+        )
 
-    def _needs_token(self, timer: str) -> bool:
+    def _must_change_token(self, timer: str) -> bool:
         """Return whether the token of a timer that the command line names must be added, replaced or removed."""
         node = self.params.timers[timer]
         if not node:  # the timer is removed
             return self._has_token(timer)
-        return not self._works(timer, node)
+        return not self._has_working_timer(timer, node)
 
     def _token_sentence(self, name: str) -> str:
         timer = TIMERS[name]
@@ -380,7 +394,7 @@ class Survey:
         is_on_a_machine = any(timer in one.timers for one in self.reports.values())
         if not had_token and not is_on_a_machine:
             return False
-        return not any(self._works(timer, node) for node in self.reports)
+        return not any(self._has_working_timer(timer, node) for node in self.reports)
 
 
 def _would_refuse(session: Session, rules: Sequence[Finding]) -> bool:

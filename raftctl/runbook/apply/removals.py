@@ -1,7 +1,8 @@
 """What `cluster apply` does about removed nodes: it disables their machines, and revokes the tokens of their timers.
 
 The *timers* are the systemd timers for backups and repairs. `record` notes where they run, on members too, so that
-their tokens can be found after a removal.
+their tokens can be found after a removal. These *notes* are comments in the tokens file of the certificate directory.
+They also say which removed nodes are *decommissioned*, which means that their machine is disabled or gone.
 
 The machine of a removed node may be gone or hang, so it has short time limits, and its failure never ends the
 run.
@@ -164,11 +165,13 @@ def record(
     working = _working_timers(folder, reports)
     superseded_names = {*moved, *(timer.name for timer in working)}
     with changing_notes(folder) as notes:
-        notes.timers = working | {timer for timer in notes.timers if timer.name not in superseded_names}
+        kept_timers = {timer for timer in notes.timers if timer.name not in superseded_names}
+        notes.timers = working | kept_timers
         notes.removed |= removals.urls
         notes.decommissioned |= removals.urls.keys() - removals.failed.keys()
-        if not _why_unsure(observed):
-            notes.readmit(observed.membership.members)
+        are_members_certain = not _why_unsure(observed)
+        if are_members_certain:
+            notes.readmit(observed.membership.members)  # forgets the removal of a node that was added again
 
 
 def _working_timers(folder: CertificateFolder, reports: Mapping[int, Report]) -> set[TimerNote]:

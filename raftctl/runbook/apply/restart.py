@@ -1,4 +1,9 @@
-"""The step of `cluster apply` that gives one node its new settings and software, restarts it, and can put both back."""
+"""The step of `cluster apply` that gives one node its new settings and software, restarts it, and can put both back.
+
+The step sends requests to the installer on the node's machine. A *switch* puts the new settings and software in place,
+and the machine remembers the previous ones for a rollback. The machine forgets them once the node has been restarted,
+and a request says with `is_up` that the node takes part in the cluster.
+"""
 
 from __future__ import annotations
 

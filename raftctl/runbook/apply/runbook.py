@@ -7,6 +7,9 @@ repeated command makes a new plan.
 A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`). A *stray* is a
 credential that a machine has, and that the certificate directory does not know (`strays.py`). Each operator may have
 their own *copy* of that directory.
+
+A *timer* is a systemd timer that runs backups or repairs on one machine. It has a token of its own, whose name in the
+tokens file is the timer's `owner`. `ApplyState` in `planning.py` describes the fields of the state.
 """
 
 from __future__ import annotations
@@ -113,6 +116,7 @@ class Apply(Runbook):
         return digest_of([self._package.environment, files, tokens])
 
     def _digest_without_decided_tokens(self) -> str:
+        """Return the digest without the tokens that this run keeps or revokes, so that it is equal before and after."""
         return self._digest(ignored_token_ids={*self.state.kept, *self.state.revoked})
 
     def _has_files_of_plan(self) -> bool:
@@ -123,6 +127,7 @@ class Apply(Runbook):
     def _base_request(self, node: int) -> Request:
         """Return a request without files and timers. Only a request with files may start the service."""
         state = self.state
+        was_surveyed = node in state.approved
         return Request(
             cluster=state.cluster,
             node=node,
@@ -131,7 +136,7 @@ class Apply(Runbook):
             is_member=state.urls[node] in state.endpoints,
             keeps_previous=True,
             approved=state.approved.get(node),
-            is_tried=node in state.approved and node not in state.broken,
+            is_tried=was_surveyed and node not in state.broken,  # the survey has seen the present software start
         )
 
     def _files_request(self, node: int) -> Request:
@@ -180,8 +185,11 @@ class Apply(Runbook):
         # The id of a run contains the name of its runbook.
         is_of_other_runbook = unfinished is not None and self.name not in unfinished.id
         is_locked = lock_holder is not None and "no-lock" not in session.flags.override
-        # Another run may have stopped its nodes on purpose, so this run does not start them.
-        nodes_of_other_run = unfinished.nodes if unfinished is not None and (is_locked or is_of_other_runbook) else ()
+        # This run replaces an abandoned `cluster apply`. Any other unfinished run may have stopped its nodes on
+        # purpose, so this run does not start them.
+        must_leave_alone = is_locked or is_of_other_runbook
+        nodes_of_other_run = unfinished.nodes if unfinished is not None and must_leave_alone else ()
+
         endpoint_nodes = members or urls  # before the cluster is formed, every machine is an endpoint
         self.state = ApplyState(
             cluster=session.cluster_name(observed) or self._folder.domain,
@@ -223,6 +231,7 @@ class Apply(Runbook):
             reports, errors = deliver(urls, requests)
             self.state.removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
         explain_errors(self._folder, inventory, observed, errors)
+        # A machine may have all its files, while its running node does not use them yet, and so needs a restart.
         for node, report in reports.items():
             status = observed.status(node)
             if status is not None and node in settings_in_use and not report.problems:
@@ -232,12 +241,13 @@ class Apply(Runbook):
         return survey
 
     def _record_digest(self, survey: Survey, digest_before: str) -> None:
-        """Enter into `state` the digest that the rule `same-files` will compare.
+        """Enter the digest for the rule `same-files` into `state`, which the survey shares and makes its plan from.
 
         If the files have changed during the survey, the digest stays empty, so that the rule refuses the run.
         """
         if self._digest(ignored_token_ids=()) != digest_before:
             return
+        # The digest must leave out the tokens that the run revokes. The strays that it keeps are not in the directory yet.
         self.state.revoked = [one.id for one in survey.strays.revoked]
         self.state.digest = self._digest_without_decided_tokens()
 
@@ -257,8 +267,10 @@ class Apply(Runbook):
         return steps
 
     def _restart_of(self, node: int) -> Step:
+        """Return the node's step of `rolling-restart`, extended by the switch to the new settings and software."""
         plain = self.state.rolling_restart(self.params.timeout_s).step_of(node)
-        if node in self.state.broken:  # the driver would try the software that this step replaces
+        if node in self.state.broken:
+            # The driver's check runs the present software, which does not start. That must not prevent its replacement.
             plain = msgspec.structs.replace(plain, try_tools=lambda _run: None)
         return Restart(plain, self._base_request(node), self._deliver_or_fail, self.command, self.params.timeout_s).step
 
@@ -379,7 +391,8 @@ class Apply(Runbook):
     def _send_last_requests(self, run: Run) -> Mapping[int, Report]:
         """Set the timers, and return the machines' reports.
 
-        A run without work only introduces this copy of the directory, and reuses the reports of its survey.
+        A run without work has no timers to set, and reuses the reports of its survey. It only tells the machines that
+        this copy of the directory has their settings, where they do not know that yet.
         """
         if self._survey is not None and not self.state.has_work:
             reports = self._survey.reports
@@ -396,7 +409,10 @@ class Apply(Runbook):
                 self.state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
 
     def _problems_of(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
-        """Return all that is wrong with a node, once it has had time to load its files."""
+        """Return all that is wrong with a node, once it has had time to load its files.
+
+        `again` waits a moment, and returns whether time is left. All nodes share that time.
+        """
         not_applied = self._wait_until_applied(session, node, report, again)
         reasons = [*report.problems, not_applied]
         if report.needs_restart:
@@ -439,6 +455,7 @@ class Apply(Runbook):
         urls = self.state.urls
         if not members:
             return self._how_to_begin(reports)
+        # A recovery begins with a single member, whose cluster continues an earlier one.
         is_recovering = len(members) == 1 and len(urls) > 1 and any(one.continues for one in observed.statuses)
         if is_recovering:
             return Advice("To finish the recovery", Command("recover finish", FILE))
