@@ -2,7 +2,8 @@
 
 A *barrier* is a log entry that marks a point in time: a voter that holds it also holds every earlier entry. The
 *permission* lets the leader accept that the node comes back with a shorter log (`runbook/steps/leadership.py`).
-`disarm` revokes the permission, and the leader reports it as `revert_armed`.
+The leader reports an unused permission as `revert_armed`, and `disarm` revokes it. A wipe moves the old data aside on
+the node, where it is called *retired* data. Each start of the node's engine begins a new *engine run*.
 
 The steps are:
 
@@ -20,7 +21,8 @@ What a rollback does depends on how far the run has come:
 - Before the wipe, the permission is revoked and the node is started.
 - After the wipe, and until the node holds entries beyond the barrier, the node is stopped, gets its old data back,
   and is started. What the node acknowledged in between is at or below the barrier, which enough other voters hold,
-  and the leader ignores those acknowledgements.
+  and the leader ignores those acknowledgements. If the node has run in between, its log may become shorter a second
+  time. So the permission is granted again before the start, and is revoked once the leader replicates to the node.
 - Later, the run can only be finished.
 
 `runbook/steps/wipe.py` explains how the wipe continues after a crash. Every other step checks first, or is safe to
@@ -108,6 +110,9 @@ class RejoinState(wipe.WipeState, kw_only=True):
         leader: The node that wrote the barrier and granted the permission.
         term: The term in which it did both.
         barrier: The barrier, and the voters that hold it.
+        wipe_order: The instruction to wipe, once it may have been sent. While it is None, the node has its old data.
+        ran_wiped: Whether the node may have run since that instruction.
+        retired_before: The names of the retired data that the node had before this run; None if they are not known.
     """
 
     reason: str = ""
@@ -151,6 +156,7 @@ class Rebuild(Runbook):
         return [self._goal_of(msgspec.structs.replace(self.params, blank=blank)) for blank in (False, True)]
 
     def still_holds(self, observed: Observation) -> bool:
+        """Return whether the node is up and undamaged, and there is no `doubt`, so that an earlier rebuild counts."""
         return not self.doubt and super().still_holds(observed)
 
     def _driver(self, run: Run) -> Driver:
@@ -231,13 +237,17 @@ class Rejoin(Rebuild):
         if state.retired_before is None:
             return ""  # new retired data cannot be told from old
         if not self.still_holds(observed):
-            return ""
+            return ""  # the node needs a rebuild, whatever another run has done
         listing = run.session.engine.retired([node])[node]
         is_rebuilt = isinstance(listing, RetiredList) and wipe.retired_since(state, listing)
         return f"node {node} has been rebuilt" if is_rebuilt else ""
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
-        """Return the rules that a continued run is excused from. A node that does not answer cannot show its identity."""
+        """Return the rules of the plan that a continued run is excused from, because its own steps may break them.
+
+        The new data may already fill the space that the plan has asked for. A node whose process was stopped cannot
+        show its identity.
+        """
         if "stop" not in progress.begun:
             return ()
         return {"identity", "space"} if observed.status(self._target) is None else {"space"}
@@ -247,6 +257,7 @@ class Rejoin(Rebuild):
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
         node = self._target
         findings = rejoin_rules(observed, node, lock_holder, discards=self.params.discards)
+        # If the node leads, the rule `not-leader` does not fail, but asks for a step that transfers leadership.
         transfers = any(item.verdict is Verdict.STEP for item in findings)
         tolerance = tolerance_left(observed, node)
         status = observed.status(node)
@@ -343,9 +354,9 @@ class Rejoin(Rebuild):
                 driver=driver,
                 precheck=self._check_source,
                 rules=self._rules_to_wipe,
-                do=lambda run: wipe.wipe(run, state, node, self._driver(run), lambda: self._order(run)),
+                do=lambda run: wipe.wipe(run, state, node, self._driver(run), lambda: self._prepare_wipe_order(run)),
                 verify=lambda run: wipe.check_wipe_while_stopped(run, state, node),
-                undo=self._restore,
+                undo=self._undo_wipe,
                 undo_rules=self._rules_to_undo,
                 why_gone=self._why_gone,
             ),
@@ -397,6 +408,7 @@ class Rejoin(Rebuild):
         return wipe_rules(observed, node)
 
     def _is_wiped(self, run: Run, status: NodeStatus | None) -> bool:
+        """Return whether the node shows this run's wipe: it recovers up to the barrier, or runs with new retired data."""
         order = self.state.wipe_order
         if status is None or order is None:
             return False
@@ -451,7 +463,8 @@ class Rejoin(Rebuild):
         if self.state.ran_wiped:
             self._start_and_revoke_permission(run)
             return
-        # If only the node's process ran before the stop, and it still answers, the node is already as it was found.
+        # A process can answer while its engine is stopped. If the run found the node like that, and the process still
+        # answers, there is nothing to start.
         is_as_found = not self.state.ran and status_if_answering(run.client, self._target) is not None
         if not is_as_found:
             self._start_with_old_data(run)
@@ -482,9 +495,11 @@ class Rejoin(Rebuild):
         def follows() -> bool:
             observed = run.client.observe()
             replication = observed.replication(self._target)
-            if not observed.has_caught_up(self._target, math.inf):
+            if not observed.has_caught_up(self._target, lag_max=math.inf):
                 return False
-            return replication is None or index_of(replication.matching) > 0
+            if replication is None:  # the node itself leads
+                return True
+            return index_of(replication.matching) > 0  # the leader has found where the old log matches its own
 
         run.wait(follows, FOLLOW_S, f"node {self._target} runs with its old data, but no leader replicates to it")
 
@@ -537,8 +552,9 @@ class Rejoin(Rebuild):
 
     # -- the wipe ----------------------------------------------------------------------------------
 
-    def _order(self, run: Run) -> WipeOrder:
-        self._protect_until_now(run)
+    def _prepare_wipe_order(self, run: Run) -> WipeOrder:
+        """Return the instruction to wipe, once the barrier and the permission are known to be valid."""
+        self._renew_protection(run)
         reason = self.state.reason or f"wiped by rejoin-node in run {run.run_id}"
         return WipeOrder(recover_until=self._barrier, engine_run=self.state.engine_run, reason=reason)
 
@@ -547,8 +563,8 @@ class Rejoin(Rebuild):
         assert self.state.barrier is not None, "the barrier exists before the wipe"
         return self.state.barrier.log_id
 
-    def _protect_until_now(self, run: Run) -> None:
-        """Repeat the step `protect` until its barrier and its permission are still valid when they are checked."""
+    def _renew_protection(self, run: Run) -> None:
+        """Check the barrier and the permission, and repeat the step `protect` for as long as that check fails."""
         again = run.poll(leader_wait_s(run), every_s=0.2)
         while why := self._why_unprotected(run):
             run.note(f"{why}; repeating the previous step")
@@ -575,7 +591,12 @@ class Rejoin(Rebuild):
             return "the permission to come back empty has expired"
         return ""
 
-    def _restore(self, run: Run) -> None:
+    def _undo_wipe(self, run: Run) -> None:
+        """Give the node its old data back.
+
+        If the reply to the wipe was lost, `take_back` may repeat the order to learn where the old data is. That could
+        wipe a node which the first order never reached, so `may_wipe` tells it whether a wipe is safe now.
+        """
         may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
         wipe.take_back(run, self.state, self._target, self._driver(run), may_wipe=may_wipe)
 
@@ -612,6 +633,7 @@ class Rejoin(Rebuild):
         wipe.check_wipe_after_start(run, self.state, self._target)
 
     def _stop_again(self, run: Run) -> None:
+        """Undo the step `start`. A node that has turned out not to be wiped keeps running."""
         if self.state.wipe_order is not None:
             self._driver(run).stop()
 
@@ -634,6 +656,7 @@ class Rejoin(Rebuild):
         return wipe.why_undo_is_impossible(run, self.state, self._target) if run.has_begun("wipe") else None
 
     def secure(self, run: Run) -> None:
+        """Start a node that may be wiped, so that it catches up although the run ends here without a rollback."""
         if self.state.wipe_order is not None:
             self._start_node(run)
 

@@ -1,5 +1,8 @@
 """rejoin-node: re-admits a voter that lost its data directory, and with it its vote.
 
+An *incarnation* identifies one data directory of a node, so a node with an empty (*blank*) directory has a new one.
+The leader reports an unused *permission* to admit such a node as `revert_armed`, and `disarm` revokes it.
+
 For Raft a blank node is a new server with the id and addresses of the old server. With permission, the leader
 adds the node as a learner. Once the node has caught up, the leader replaces the old incarnation with the new
 incarnation in one joint change. This runbook grants the permission, waits, and compares the data. If the
@@ -296,6 +299,7 @@ class RejoinBlank(Rebuild):
     # -- catch-up ----------------------------------------------------------------------------------
 
     def _await_replacement(self, run: Run) -> str:
+        # `again` only pauses and renews the lock. `watch` follows the progress, and decides when to give up.
         again = run.poll(math.inf, every_s=_POLL_EVERY_S)
         watch = Watch(self.params)
         with run.output.progress() as bar:
@@ -335,7 +339,7 @@ class RejoinBlank(Rebuild):
 
     def why_no_undo(self, run: Run) -> str | None:
         if not self.state.incarnation:
-            return None
+            return None  # the preflight records it, so no permission has been granted yet
         observed = run.client.observe()
         if self._is_admitted(observed) and not why_gone(self._target, observed, incarnation=self.state.incarnation):
             return f"node {self._target} is already admitted, and any leader will finish the change"

@@ -193,9 +193,9 @@ class RollingRestart(Runbook):
         """Restart a node, unless its engine has already been restarted, as it may have been before a resume."""
         status = status_if_answering(run.client, node)
         old_engine_run = self._engine_run_before_restart(run, node)
-        if status is None or status.stopped:
+        if status is None or status.stopped:  # as after a crash of raftctl between the stop and the start
             self._stop_and_start(run, node)
-        elif status.engine_run == old_engine_run:
+        elif status.engine_run == old_engine_run:  # the usual case
             self._hand_over(run, node)
             self._stop_and_start(run, node)
         observed = wait_until_healthy(run, self.params.timeout_s)
@@ -272,12 +272,14 @@ def stopped_node_first(observed: Observation, progress: RunProgress, only: Seque
     if not progress.begun:
         return None
     last_step = progress.begun[-1]
-    stopped = next((node for node in order if last_step == f"restart-{node}"), None)
+    node_by_step = {f"restart-{node}": node for node in order}
+    stopped = node_by_step.get(last_step)
     if stopped is None or observed.runs(stopped):
         return None
+    # The facts are the fields of the saved state. Without their engine runs, the other nodes count as not restarted.
     facts = {name: value for name, value in progress.facts.items() if not _is_of_other_node(name, stopped)}
     facts["order"] = [stopped, *(node for node in order if node != stopped)]
-    return RunProgress(facts, [last_step])
+    return RunProgress(facts, begun=[last_step])
 
 
 def _is_of_other_node(fact: str, node: int) -> bool:
