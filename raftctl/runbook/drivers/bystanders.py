@@ -72,7 +72,10 @@ def _lastingly_silent(run: Run, nodes: list[int]) -> list[int]:
 
 
 def _bring_back(run: Run, silent: list[int], stopped: int, start: Callable[[int], object], message: str) -> None:
-    """Run the start commands of the silent members, and then that of the node `stopped`, while a member is silent."""
+    """Run the start commands of the silent members, and then that of the node `stopped`, while a member is silent.
+
+    If the stop command of `stopped` has reached the wrong machine, its start command probably reaches that one too.
+    """
     with_commands = [node for node in silent if run.session.settings.node(node).stop]
     for node in [*with_commands, stopped]:
         if _silent_among(run, silent):

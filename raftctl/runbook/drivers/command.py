@@ -42,6 +42,7 @@ _ETCD_NAMES: Final = frozenset({"name", "initial_cluster", "member_id"})
 _NAMES: Final = frozenset({"node", "host", "cluster", "recover_until", "reason", "expect_boot", "retired", *_ETCD_NAMES})
 """The placeholders that a command may use."""
 _RETIRED: Final = re.compile(r"[\w.:@%+=,/~-]*retired-[0-9TZ-]+")
+"""Matches, in the output of a wipe, the directory to which the old data was moved."""
 _EXAMPLES: Final = {
     "stop": "ssh HOST sudo systemctl stop raft-engine",
     "wipe": "ssh HOST sudo -u raft /usr/local/bin/raft-engine wipe --config FILE --recover-until {recover_until}",
@@ -176,7 +177,7 @@ def environment_for(program: str) -> dict[str, str]:
 def _lines_of(process: subprocess.Popen[bytes], again: Callable[[], bool]) -> Iterator[bytes]:
     """Yield the output until the process ends or the time is over. A child that keeps the output open is not awaited."""
     assert process.stdout is not None
-    rest = b""
+    rest = b""  # the output after the last complete line
     with process.stdout as stream, selectors.DefaultSelector() as selector:
         selector.register(stream, selectors.EVENT_READ)
         while process.poll() is None:
@@ -188,6 +189,7 @@ def _lines_of(process: subprocess.Popen[bytes], again: Callable[[], bool]) -> It
                 yield from lines
             if not again():
                 break
+        # Collect what is still in the pipe, without waiting for more.
         while selector.select(0) and (data := os.read(stream.fileno(), 65536)):
             rest += data
     yield from filter(None, rest.split(b"\n"))

@@ -58,27 +58,25 @@ class HttpDriver(Driver):
         self.run.wait(is_seen, self.limit_s, otherwise)
 
     def _repeat_until_answered(self, ask: Callable[[], T]) -> T:
-        """Repeat a request until it is answered.
+        """Repeat a request while the node is unreachable or its reply is lost, for at most `limit_s`.
 
         Raises:
-            CtlError: `reply_lost` if the outcome is unknown. That includes a refusal that follows a lost
-                reply.
+            CtlError: `reply_lost` if the reply to any attempt was lost. That attempt may have taken effect, even if
+                a later one is refused. Otherwise the error of the last attempt.
         """
         again = self.run.poll(self.limit_s)
-        was_reply_lost = False
-        is_reported = False
+        failures: list[CtlError] = []
         while True:
             try:
                 return ask()
             except CtlError as error:
+                failures.append(error)
                 is_retryable = error.outcome_unknown or error.code == "unreachable"
-                if is_retryable and not is_reported:
-                    is_reported = True
+                if is_retryable and len(failures) == 1:
                     self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
-                was_reply_lost = was_reply_lost or error.outcome_unknown
                 if is_retryable and again():
                     continue
-                if not was_reply_lost:
+                if not any(failure.outcome_unknown for failure in failures):
                     raise
                 message = f"a reply of node {self.node} was lost, and repeating the request failed: {error.message}"
                 raise CtlError("reply_lost", message, hint=error.hint) from error

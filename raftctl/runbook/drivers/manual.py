@@ -18,6 +18,7 @@ from raftctl.runbook.framework import Run
 from raftctl.text import human_seconds
 
 _UNNAMED: Final = "retired-… in its data directory, as the wipe printed"
+"""Stands in for the directory with the old data, whose name only the person who wiped the node has seen."""
 POLLS_UNTIL_DOWN: Final = 3
 """The node counts as stopped after this many polls without a reply, as a single reply may get
 lost.
@@ -34,14 +35,14 @@ class ManualDriver(Driver):
         self._site = run.site_of(node)
 
     def _stop(self) -> None:
-        polls = 0
+        polls_down_in_a_row = 0
 
         def seen() -> bool:
-            nonlocal polls
-            polls = 0 if self._is_up() else polls + 1
-            return polls >= POLLS_UNTIL_DOWN
+            nonlocal polls_down_in_a_row
+            polls_down_in_a_row = 0 if self._is_up() else polls_down_in_a_row + 1
+            return polls_down_in_a_row >= POLLS_UNTIL_DOWN
 
-        # A process with a stopped engine still locks the directory.
+        # The person is asked even if the engine is stopped already, because its process still locks the directory.
         is_gone = status_if_answering(self.run.client, self.node) is None
         self._ask(f"stop the process of node {self.node}", seen, "stop", is_done=is_gone)
 
@@ -58,6 +59,7 @@ class ManualDriver(Driver):
             recovering = status.recovering
             if recovering is not None and recovering.until is not None:
                 return recovering.until >= order.recover_until
+            # The node may have caught up between two polls. The runbook checks afterwards that it was wiped.
             return order.engine_run is not None and status.boot_count > order.engine_run.boot_count
 
         self._ask(f"wipe node {self.node}, then start it", seen, "start", first=command, is_done=seen())
@@ -66,6 +68,7 @@ class ManualDriver(Driver):
     def _restore(self, retired: str) -> None:
         def seen() -> bool:
             status = status_if_answering(self.run.client, self.node)
+            # A node with its old data no longer recovers. If that data is damaged, only its process can start.
             return status is not None and (not status.stopped or status.cannot_start) and status.recovering is None
 
         name = PurePosixPath(retired).name

@@ -33,6 +33,10 @@ _COMMANDS: Final = {
 }
 _LOGIN_S: Final = 10.0
 """The time that may pass until a command begins on the machine."""
+
+# The constants below make up the script `_IF_THIS_NODE`, which wraps every command. The script reads the node's id and
+# the cluster's name from node.toml, and the cluster's id from identity.json in the data directory. It compares them with
+# its arguments: `$1` is "node N of cluster NAME", and `$2` is the cluster id. It has two exit statuses of its own.
 _NOT_INSTALLED = 97
 _OTHER_NODE = 98
 
@@ -119,7 +123,8 @@ class SshDriver(CommandDriver):
             has_failed_to_start = verb == "start" and error.code == "command_failed"
             logged = self._error_since(began) if has_failed_to_start else ""
             message = f"node {self.node} on {self.host} did not start{logged}" if logged else error.message
-            # To a step, other codes would mean that the node itself has refused, or cannot be reached.
+            # A failure of ssh must not keep its code: a step would take `unreachable` or `login_failed` as coming from
+            # the node itself.
             raise CtlError("command_failed", message, hint=error.hint) from error
 
     def _error_since(self, began: float) -> str:
