@@ -8,7 +8,8 @@ A person has to act (`Machine.needs_person`) with the driver `manual`, and also 
 can only print (`Machine.has_typed_commands`).
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
-are observed at the member's addresses, and a member that answers with the wrong identity is stopped.
+are observed at the member's addresses, and a *stranger*, which is a member that answers with the wrong identity, is
+stopped. `Place.old_id` is the id that the member had when the run was planned. It is the right id until a rebuild.
 """
 
 from __future__ import annotations
@@ -84,6 +85,7 @@ class MemberDriver:
 
     Args:
         limit_s: How long to wait until a stop or a start is observed.
+        needs: What the run does with the member. The machine's report must show that this is possible.
 
     Attributes:
         has_stopped: Whether this process has seen the member stopped.
@@ -163,9 +165,10 @@ class MemberDriver:
             self._stop(request, guarded=machine.needs_person)
 
     def _undo_wrong_stop(self, members: Mapping[int, Member], whose_start: int) -> None:
-        """Try to bring back another member that this member's `stop` has hit.
+        """Run the `start` of the node `whose_start`, to bring back another member that this member's `stop` has hit.
 
-        `sparing_others` first tries the `start` of the member that went down, and then that of this member.
+        `sparing_others` calls this first with the member that went down. If that does not help, it calls this with
+        the member that was meant to stop.
         """
         values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
         if whose_start == self.machine.node:
@@ -185,6 +188,7 @@ class MemberDriver:
 
         Both are checked because a hanging member does not answer, but still accepts connections. If the
         wait is `guarded`, the rules of the step are checked during it, as a person may act at any moment.
+        `check_others` is called right after the command, and raises if another member has gone down.
         """
         place = self.machine.place
 
@@ -249,11 +253,16 @@ class MemberDriver:
             self._until(lambda: self.answers(self.machine.place.old_id), self._start_request)
 
     def start_as_before(self, initial_cluster: str) -> None:
-        """Undo a stop. The member may still be running, and may be unable to answer because there is no quorum."""
+        """Undo a stop, which may or may not have taken effect.
+
+        Unlike `start`, this waits only until the member listens, because it may be unable to answer without a quorum.
+        It does not wait for a person at all.
+        """
         self._ask_person(self._start_request)
         self._start_with_old_options(initial_cluster)
         if not self.machine.needs_person:
             self._until(self.machine.listens, self._start_request)
+        # A member that has started empty is recognised by the earlier commit index, which a restore does not record.
         knows_earlier_commit_index = self._state.committed != 0
         if knows_earlier_commit_index:
             self._stop_if_stranger()
@@ -363,7 +372,10 @@ class MemberDriver:
         return CtlError("not_observed", message, hint=hint)
 
     def _do_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
-        """Carry out one verb: print its command for a person, run its command, or act on a local process."""
+        """Carry out one verb: print its command for a person, run its command, or act on a local process.
+
+        `values` fills the placeholders of the command, such as `{retired}`.
+        """
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.needs_person:
             redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
@@ -401,7 +413,7 @@ class MemberDriver:
         say = self._run.output.say
         if pod is not None and verb in {"check", "stop"} and self._report is None:
             say(printable(f"  $ {pod.copy_command}"))
-        if pod is not None or verb in {"load", "restore"}:
+        if pod is not None or verb in {"load", "restore"}:  # the driver `manual` has a script only for these two
             words = self.machine.words(self._run.session, verb, values, self._report)
             say(printable(f"  $ {pod.over_ssh(words) if pod else shlex.join(words)}{redirection}"))
 

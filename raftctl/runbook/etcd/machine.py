@@ -9,6 +9,8 @@ The drivers are:
 - `kubeadm`: The member is a static pod. On this machine, raftctl runs `kubeadm.sh`. For another machine, it prints
   the commands, and a person types them.
 - `manual`: raftctl asks a person to act.
+
+`wipe` and `load` rename the member's old data, and `restore` puts it back. The placeholder `retired` has that name.
 """
 
 from __future__ import annotations
@@ -62,6 +64,7 @@ class EtcdState(State, kw_only=True):
 
     initial_cluster: str = ""
     committed: int = 0
+    # A journal appends the node's number to each `name`, as in `process_2` (`runbook/state.py`).
     processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
     pods: dict[int, StaticPod] = msgspec.field(default={}, name="process_pod_")
     strangers: dict[int, bool] = msgspec.field(default={}, name="stranger_")
@@ -86,6 +89,7 @@ class EtcdRestartState(RestartState, kw_only=True):
 
 
 DrivenState = EtcdState | EtcdRestartState
+"""The state of any run that uses the drivers."""
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -182,11 +186,15 @@ class Machine(msgspec.Struct, frozen=True):
             argument = "--quiet"
         if not self.has_typed_commands:
             return pod.words(verb, argument)
+        # raftctl cannot read a manifest on another machine, so the directories come from the reported one.
         reported = report.manifest if report is not None else None
         return pod.words(verb, argument, reported, self._member_variables())
 
     def _words_for_ssh(self, session: Session, verb: str, argument: str, *, has_data: bool) -> list[str]:
-        """Return a command that needs no installed scripts: `ssh.sh` gets the other scripts as arguments."""
+        """Return a command that needs no installed scripts: `ssh.sh` gets the other scripts as arguments.
+
+        The command is `env VARIABLE=VALUE… sh -c TEXT-OF-SSH.SH sh NAME TEXT NAME TEXT… -- VERB ARGUMENT`.
+        """
         scripts = {path.name: _COMMENT.sub("", path.read_text("utf-8")) for path in DATA_SCRIPT.parent.glob("*.sh")}
         main_script = scripts.pop("ssh.sh")
         names_and_texts = itertools.chain.from_iterable(scripts.items())

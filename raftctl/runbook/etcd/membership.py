@@ -1,4 +1,9 @@
-"""The steps that `rejoin-node` and `replace-node` on etcd share: remove a member, add one, and compare the data."""
+"""The steps that `rejoin-node` and `replace-node` on etcd share: remove a member, add one, and compare the data.
+
+etcd knows a member by its *id*, and raftctl's polls know it by a *node number*. The new member has neither until it is
+added. So the steps select a member with a predicate `is_meant`, such as `state.is_old` or `state.has_url`, and
+`number_of` looks that member up in the latest poll.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,7 @@ from raftctl.text import counted, node_list
 
 _SETTLED_S: Final = 30.0
 """etcd refuses a new member for 5 s after another member has returned."""
-_PASSING: Final = frozenset({"refused", "node_not_found"})
+_TRANSIENT: Final = frozenset({"refused", "node_not_found"})
 """The errors with which etcd says that it is not ready for a change of members, or has just carried out the change."""
 
 
@@ -124,12 +129,14 @@ def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
     def is_gone(observed: Observation) -> bool:
         return observed.leader is not None and not _is_listed(run, is_meant)
 
-    reach(run, is_gone, act, f"the removal of {what} is not confirmed", within_s=_SETTLED_S, passing=_PASSING)
+    reach(run, is_gone, act, f"the removal of {what} is not confirmed", within_s=_SETTLED_S, passing=_TRANSIENT)
 
 
 def clear_alarms(run: Run, is_to_clear: Callable[[int, str], bool]) -> None:
     """Clear some alarms. `is_to_clear` selects them, as for `EtcdClient.clear_alarms_if`."""
-    retry_on_leader_change(run, lambda: run.session.etcd.clear_alarms_if(is_to_clear), within_s=_SETTLED_S, passing=_PASSING)
+    retry_on_leader_change(
+        run, lambda: run.session.etcd.clear_alarms_if(is_to_clear), within_s=_SETTLED_S, passing=_TRANSIENT
+    )
 
 
 def remove_old(run: Run, state: ExchangeState) -> str:
@@ -157,7 +164,7 @@ def add_new(run: Run, state: ExchangeState) -> str:
     def add(_observed: Observation) -> None:
         client.add_urls(state.peer_urls or [state.peer_url], as_learner=state.as_learner)
 
-    reach(run, is_added, add, f"the addition of {state.name} is not confirmed", within_s=_SETTLED_S, passing=_PASSING)
+    reach(run, is_added, add, f"the addition of {state.name} is not confirmed", within_s=_SETTLED_S, passing=_TRANSIENT)
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
     has_started = bool(member.name)  # a member publishes its name when it starts
@@ -184,7 +191,7 @@ def await_listed(run: Run, state: ExchangeState, timeout_s: float) -> None:
     while True:
         observed = run.client.observe(full_timeout_for=ALL_NODES)
         behind = _voters_without_new_id(run, state, observed)
-        if not behind or number_of(run, state.has_started):
+        if not behind or _is_listed(run, state.has_started):
             return
         if not again():
             message = f"{state.name} must not start yet, because {node_list(behind, 'does', 'do')} not list its new id"
@@ -211,11 +218,14 @@ def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | N
 
     def promote(observed: Observation) -> None:
         if is_close(observed, Role.LEARNER):
+            # On etcd, this promotes the named learner, and leaves the other voters as they are.
             run.client.set_voters([number_of(run, state.is_new)], retain=False, expect=None, wait_s=0.0)
 
     def wait() -> Observation:
         late = f"{state.name} has not caught up"
-        return reach(run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=limit.timeout_s, passing=_PASSING)
+        return reach(
+            run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=limit.timeout_s, passing=_TRANSIENT
+        )
 
     observed = while_progressing(run, state.new_id, limit, wait)
     node = number_of(run, state.is_new)

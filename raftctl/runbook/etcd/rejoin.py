@@ -63,7 +63,7 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
         ran: Whether the member ran before the stop; None if that is not known.
         retired: The name that the old data gets when a person types the wipe. A second wipe with that name
             does nothing.
-        start_failed: Whether a start has shown that the wipe is in doubt.
+        start_failed: Whether a start has failed in such a way that the old data may still be there.
         needs: What the machine must be able to do.
     """
 
@@ -89,6 +89,10 @@ class EtcdRejoin(Runbook):
     - With a driver that raftctl runs, the step `wipe` does. After a failed start, the step `start` wipes again.
     - With the driver `manual`, the step `wipe` asks a person to do it.
     - If a person types commands that raftctl prints, the step `start` prints the wipe together with the start.
+      These are *typed* commands, which a static pod on another machine needs.
+
+    etcd lists an added member without a name until that member has started and reached a quorum. So the name tells
+    whether the directory may hold data of the new id, which must not be wiped.
     """
 
     name = "etcd-rejoin-node"
@@ -120,7 +124,7 @@ class EtcdRejoin(Runbook):
             )
             hint = f'use the same node numbers as that run: member = "{state.name}" in [{table}]'
             raise CtlError("refused", printable(message), hint=printable(hint))
-        locate(session, state, self.node, self.params.driver, state.place, wipes=True)
+        locate(session, state, self.node, self.params.driver, state.place, wipes=True)  # adds its pod or process to `state`
         return msgspec.structs.replace(progress, facts=facts_of(state))
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
@@ -133,6 +137,7 @@ class EtcdRejoin(Runbook):
         # With an even number of voters, a new voter that has not started would raise the quorum, so it joins as a learner.
         state = EtcdRejoinState(cluster=observed.cluster, as_learner=len(observed.membership.voters) % 2 == 0)
         if observed.leader is None or not observed.quorum.reached:  # a leader may not know yet that it lost its quorum
+            # The rules refuse this run, so the plan need not examine the member's machine.
             return Plan(what=what, findings=findings, steps=self._sentences(state, "with its driver"), notes=[], state=state)
 
         place = session.etcd.place_of(node)
@@ -281,7 +286,7 @@ class EtcdRejoin(Runbook):
             # raftctl cannot observe a wipe that a person types, so the wipe is printed together with the start.
             _wait_for_new_id(run)
             return "you empty the directory when you start the member"
-        if not driver.has_stopped:
+        if not driver.has_stopped:  # the run was resumed, so the member may have been started since the step `stop`
             driver.stop()
         what = f"move the data directory of {driver.machine} away, and also its --wal-dir if it has one"
         driver.act("wipe", f"{what} (raftctl does not wait for this)")
@@ -314,7 +319,8 @@ class EtcdRejoin(Runbook):
         elif self.state.start_failed:
             self._stop_and_wipe_again(run, driver)
         elif not driver.has_stopped and not driver.machine.listens():
-            # The member is down already. But the start of a static pod needs the manifest, which the stop reports.
+            # A resumed run finds the member down, but has no report of its machine. The start of a static pod needs
+            # the manifest from that report, so the stop is repeated to get one.
             driver.stop()
 
     def _stop_and_wipe_again(self, run: Run, driver: MemberDriver) -> None:
@@ -347,8 +353,9 @@ class EtcdRejoin(Runbook):
             return False
         if has_leader:
             return True
-        # Without a leader, the member may have voted in an election. Only a typed wipe is safe then, and only until a
-        # start has failed: it is either the first wipe, or it repeats the name `state.retired` and does nothing.
+        # Without a leader, even a nameless member may have started and voted, and a second wipe would erase that vote.
+        # A typed wipe cannot do that: if the person has run it before, `state.retired` exists, and it does nothing.
+        # A failed start ends this protection, because the next wipe gets a new name.
         return driver.machine.has_typed_commands and not state.start_failed
 
     def _catch_up(self, run: Run) -> str:

@@ -6,17 +6,22 @@ is renamed, and is put back if the run is undone. An undo is possible until a ma
 runs.
 
 A member is *driven* if raftctl stops and starts it without a person. For any other member, raftctl prints the
-commands that a person must run. A *sighting* is a note that a URL has answered for a cluster id. While a restore is
-unfinished, every command on this machine records its sightings (`client/etcd/sightings.py`). A *stranger* is a
-member that the run has started, and has stopped again because it answered for the wrong cluster.
+commands that a person must run. A member is *given up* if the restore leaves it out or moves it to other addresses.
+A member has *returned* if it answers for any cluster but the new one after the step `stop`.
+
+A *sighting* is a note that a URL has answered for a cluster id. While a restore is unfinished, every command on this
+machine records its sightings (`client/etcd/sightings.py`). A *stranger* is a member that the run has started, and has
+stopped again because it answered for the wrong cluster.
 
 Machines that were off may return at any time, and their old cluster may then acknowledge writes. So once a member
 has answered for any cluster other than the new one, the run neither loads a member nor tells a person to load one.
 
 Members that are already down are stopped first, so a machine that is off ends the run before a working member
 is stopped. If the old cluster had no quorum at the plan, it may regain one. So before each stop, the run checks
-that the quorum is still lost, and that no write is newer than the plan and the saved snapshot know of. The second
-check uses the highest revision that any command with the same state directory and context has recorded.
+that the quorum is still lost, and that the cluster has accepted no writes since.
+
+A run may be resumed long after another restore, its *successor*, has replaced the members' data. The run then leaves the
+members alone, even in an undo. `EtcdRestoreState` in `restore_plan.py` describes the fields of the state.
 
 Source: etcd's guide to disaster recovery.
 """
@@ -24,7 +29,6 @@ Source: etcd's guide to disaster recovery.
 from __future__ import annotations
 
 import hashlib
-import itertools
 import shutil
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -120,6 +124,7 @@ class EtcdRestore(Runbook):
         self._nodes = sorted(params.members)
         self._drivers: dict[int, MemberDriver] = {}
         self._has_begun_to_put_back = False
+        """Whether this process has begun the undo of the step `stop`, which gives the members their old data back."""
         self._loaded: set[int] = set()
         """The members that this process has loaded."""
 
@@ -170,24 +175,28 @@ class EtcdRestore(Runbook):
 
     def _check_old_cluster_stopped(self, run: Run) -> None:
         """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep."""
-        if self._successor(run) is None:
+        if self._successor(run) is None:  # otherwise the rule `latest-restore` refuses the step
             self._check_members(run)
 
     def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
         state = self.state
         rules = [self._latest_restore_rule(run), left_out_stopped(listening(self.params.given_up))]
+        # The quorum must still be lost if the plan relied on that: it restores a survivor, or it saw no quorum.
         has_regained_quorum = observed.quorum.reached and not state.had_quorum
         if observed.statuses and (self.params.is_from_survivor or has_regained_quorum):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.
         if not state.had_quorum and state.known_revision is not None:
-            revision = max(run.session.etcd.identity.known.revision, highest_revision(observed))
-            rules.append(no_new_writes(revision, max(state.known_revision, state.saved_revision), run.run_id))
+            # Any command with the same state directory and context may have recorded a revision.
+            recorded_revision = run.session.etcd.identity.known.revision
+            latest_revision = max(recorded_revision, highest_revision(observed))
+            planned_or_saved_revision = max(state.known_revision, state.saved_revision)
+            rules.append(no_new_writes(latest_revision, planned_or_saved_revision, run.run_id))
         return rules
 
     def _rules_to_load(self, run: Run, _observed: Observation) -> list[Finding]:
-        returned = self._returned(run, self._clusters(run))
+        returned = self._returned(run, self._ask_cluster_ids(run))
         return [self._latest_restore_rule(run), old_cluster_stopped(returned, run.run_id, can_undo=not self.state.serves)]
 
     def _rules_to_prove(self, run: Run, _observed: Observation) -> list[Finding]:
@@ -197,7 +206,7 @@ class EtcdRestore(Runbook):
         """Return the rule that stops an undo if the new cluster forms while the members are being put back."""
         if not self._has_begun_to_put_back:
             return [_not_serving(has_formed=False)]  # whether an undo may begin is for `why_no_undo` to decide
-        return [_not_serving(has_formed=self._cluster_id in self._clusters(run).values())]
+        return [_not_serving(has_formed=self._new_cluster_id in self._ask_cluster_ids(run).values())]
 
     def _latest_restore_rule(self, run: Run) -> Finding:
         successor = self._successor(run)
@@ -215,8 +224,9 @@ class EtcdRestore(Runbook):
 
     def _later_run(self, run: Run) -> str | None:
         """Return the id of a later restore from this machine that has reached its step `stop`, and was not undone."""
-        later = itertools.takewhile(lambda one: one.run_id != run.run_id, restores(self.state.cluster))
-        for one in later:
+        for one in restores(self.state.cluster):  # the latest first
+            if one.run_id == run.run_id:
+                break
             if one.outcome != "undone" and any(record.get("step") == "stop" for record in one.records):
                 return one.run_id
         return None
@@ -229,7 +239,7 @@ class EtcdRestore(Runbook):
         sighted = self._sighted(run)
         if not self.state.old_id:
             return None  # any other cluster may be the old one
-        old_and_new = {self.state.old_id, self._cluster_id}
+        old_and_new = {self.state.old_id, self._new_cluster_id}
         members_by_cluster = Counter(
             cluster for node, cluster in sighted if cluster not in old_and_new and node not in self.state.strangers
         )
@@ -371,6 +381,10 @@ class EtcdRestore(Runbook):
         self._loaded.add(node)
 
     def _start(self, run: Run) -> str:
+        """Start the members that do not serve the new cluster yet, and wait until all of them do.
+
+        A resumed run loads its driven members again first, because anything may have happened to them meanwhile.
+        """
         waiting = self._not_in_new_cluster(self._check_members(run))
         driven = self._driven(run)
         self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
@@ -388,7 +402,7 @@ class EtcdRestore(Runbook):
             return self._not_in_new_cluster(self._check_members(run, started=to_start))
 
         self._await(run, "running with the new data", waiting, still_waiting)
-        return f"all members belong to the new cluster {self._cluster_id}"
+        return f"all members belong to the new cluster {self._new_cluster_id}"
 
     def _prove(self, run: Run) -> str:
         client = run.session.etcd
@@ -412,8 +426,8 @@ class EtcdRestore(Runbook):
     def _switch_to_new_cluster(self, run: Run) -> None:
         """Make the context, and this command's client, expect the new cluster."""
         member_urls = [member.client_urls[0] for member in self.params.members.values()]
-        _update_context(run.session, self._cluster_id, member_urls)
-        run.session.etcd.follow(self._cluster_id, member_urls)
+        _update_context(run.session, self._new_cluster_id, member_urls)
+        run.session.etcd.follow(self._new_cluster_id, member_urls)
 
     # -- undo --------------------------------------------------------------------------------------
 
@@ -421,8 +435,8 @@ class EtcdRestore(Runbook):
         return "load" in progress.begun
 
     def why_final(self, run: Run) -> str:
-        """Like `why_no_undo`, but from the records alone, without asking a member. An empty string means no reason."""
-        has_served = self.state.serves or any(cluster == self._cluster_id for _node, cluster in self._sighted(run))
+        """Return why no undo is possible, from the records alone and without asking a member, or an empty string."""
+        has_served = self.state.serves or any(cluster == self._new_cluster_id for _node, cluster in self._sighted(run))
         if has_served and run.has_begun("start") and self._successor(run) is None:
             return _SERVES
         return ""
@@ -439,7 +453,7 @@ class EtcdRestore(Runbook):
             return None
         again = run.poll(_ELECTS_S, every_s=0.5)
         while True:
-            clusters = self._clusters(run)
+            clusters = self._ask_cluster_ids(run)
             self._note_serving(run, clusters)
             if self.state.serves:
                 return _SERVES
@@ -462,7 +476,7 @@ class EtcdRestore(Runbook):
         """
         state = self.state
         driven = self._driven(run)
-        answering = self._clusters(run)
+        answering = self._ask_cluster_ids(run)
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
@@ -474,16 +488,19 @@ class EtcdRestore(Runbook):
         self._report_put_back(run, failed, left_to_person=plan.left_to_person)
 
     def _undo_plan(self, run: Run, driven: Sequence[int], answering: Mapping[int, str]) -> _UndoPlan:
+        """Sort the members for an undo. `answering` has the cluster id of each member that answers now."""
         state = self.state
         should_run = {*state.running, *self._returned(run, answering)}
         driven_stopped = [node for node in driven if node in state.stopping and node not in state.back]
         by_hand = self._changed_by_hand(run, answering)
+        by_hand_to_start = [node for node in by_hand.stopped if node in should_run]
+        driven_to_start = [node for node in driven_stopped if node in should_run]
         return _UndoPlan(
             driven_stopped=driven_stopped,
             driven_to_restore=driven_stopped if run.has_begun("load") else [],
             by_hand_to_restore=by_hand.loaded,
-            to_start=[node for node in (*driven_stopped, *by_hand.stopped) if node in should_run],
-            left_to_person={*by_hand.loaded, *should_run.intersection(by_hand.stopped)},
+            to_start=[*driven_to_start, *by_hand_to_start],
+            left_to_person={*by_hand.loaded, *by_hand_to_start},
         )
 
     def _phases_of(self, run: Run, plan: _UndoPlan) -> list[_Phase]:
@@ -498,6 +515,10 @@ class EtcdRestore(Runbook):
         ]
 
     def _changed_by_hand(self, run: Run, answering: Collection[int]) -> _ChangedByHand:
+        """Infer what a person may have done, which no journal records.
+
+        An undo begins only if no member has answered for the new cluster. So a member that answers needs no undo.
+        """
         driven = self._driven(run)
         silent = [node for node in self._nodes if node not in driven and node not in answering]
         if run.has_begun("start"):  # that step asks a person to stop, load and start
@@ -519,8 +540,8 @@ class EtcdRestore(Runbook):
                 try:
                     act(node)
                 except CtlError as error:
-                    if "not-serving" in error.rule_ids:
-                        self._note_serving(run, self._clusters(run))
+                    if "not-serving" in error.rule_ids:  # the driver has checked `_rules_to_put_back`
+                        self._note_serving(run, self._ask_cluster_ids(run))
                         raise point_of_no_return(_SERVES) from error
                     failed[node] = error
         return failed
@@ -539,7 +560,7 @@ class EtcdRestore(Runbook):
     # -- members -----------------------------------------------------------------------------------
 
     @property
-    def _cluster_id(self) -> str:
+    def _new_cluster_id(self) -> str:
         return new_cluster_id(self.params.members.values(), self.state.token)
 
     @property
@@ -571,7 +592,9 @@ class EtcdRestore(Runbook):
     ) -> None:
         """Wait until `nodes` have reached a goal.
 
-        While a person has to act, neither the time limit nor Ctrl-C undoes the run.
+        If the time runs out or Ctrl-C is pressed, the outcome depends on the members that are still pending:
+        - If all of them are driven, the step fails as usual, and the run is undone if possible.
+        - Otherwise the run stops with `needs_operator`, and is not undone, because a person may be acting on one.
 
         Args:
             goal: The goal as it appears in the error message, such as "stopped".
@@ -586,7 +609,7 @@ class EtcdRestore(Runbook):
         def waits_for_person(pending: list[int]) -> bool:
             return not driven.issuperset(pending)
 
-        pending = nodes
+        pending = nodes  # until the first poll, which Ctrl-C may interrupt
         try:
             if waits_for_person(pending):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
@@ -603,7 +626,7 @@ class EtcdRestore(Runbook):
             raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
         raise CtlError("not_observed", f"{message} after {limit}", hint=READ_THE_LOG)
 
-    def _clusters(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
+    def _ask_cluster_ids(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
         """Return the id of the cluster for which each member answers. By default, the restored members are asked.
 
         Raises:
@@ -618,8 +641,9 @@ class EtcdRestore(Runbook):
         """Return the members that answer for a cluster other than the new cluster, or have done so since the stop."""
         if "stop" not in run.progress.done:
             return []
-        answers = [*clusters.items(), *self._clusters(run, self.params.given_up).items(), *self._sighted(run)]
-        in_other_cluster = {node for node, cluster in answers if cluster != self._cluster_id}
+        clusters_of_given_up = self._ask_cluster_ids(run, self.params.given_up)
+        answers = [*clusters.items(), *clusters_of_given_up.items(), *self._sighted(run)]
+        in_other_cluster = {node for node, cluster in answers if cluster != self._new_cluster_id}
         return sorted(in_other_cluster.union(self.state.returned))
 
     def _sighted(self, run: Run) -> set[tuple[int, str]]:
@@ -633,7 +657,7 @@ class EtcdRestore(Runbook):
     def _note_serving(self, run: Run, clusters: Mapping[int, str]) -> None:
         """Record that the new cluster serves, and switch the context to it, once any member has answered for it."""
         answered = {*clusters.values(), *(cluster for _node, cluster in self._sighted(run))}
-        if self._cluster_id in answered and not self.state.serves:
+        if self._new_cluster_id in answered and not self.state.serves:
             self.state.serves = True
             run.save()
             self._switch_to_new_cluster(run)
@@ -650,7 +674,7 @@ class EtcdRestore(Runbook):
             CtlError: `needs_operator` if the old cluster is back; `needs_attention` if a member in `started`
                 belongs to the old cluster.
         """
-        clusters = self._clusters(run)
+        clusters = self._ask_cluster_ids(run)
         self._note_serving(run, clusters)
         self._check_started_members(run, clusters, started)
         self._refuse_if_old_cluster_is_back(run, clusters)
@@ -661,11 +685,11 @@ class EtcdRestore(Runbook):
         for node in started:
             driver = self._driver(run, node)
             driver.check_still_running()
-            if node in clusters and clusters[node] != self._cluster_id:
+            if node in clusters and clusters[node] != self._new_cluster_id:
                 driver.stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
 
     def _not_in_new_cluster(self, clusters: Mapping[int, str]) -> list[int]:
-        return [node for node in self._nodes if clusters.get(node) != self._cluster_id]
+        return [node for node in self._nodes if clusters.get(node) != self._new_cluster_id]
 
     def _refuse_if_old_cluster_is_back(self, run: Run, clusters: Mapping[int, str]) -> None:
         """Record the members that have returned. If there are any, stop for the operator, unless the rule is overridden."""
@@ -679,7 +703,7 @@ class EtcdRestore(Runbook):
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         state = self.state
         return {
-            "cluster_id": self._cluster_id,
+            "cluster_id": self._new_cluster_id,
             "snapshot": state.snapshot,
             "snapshot_revision": state.snapshot_revision,
             "backup": state.backup,
