@@ -3,19 +3,18 @@
 The journal exists before the lock is taken, so the holder of a lock always has a run. To resume a run, the
 completed steps are read from the journal, and the runbook carries out or rolls back the remaining steps.
 
-A command learns of other runs from three sources:
+A script may repeat its command whatever happened to the last attempt. So `start` first looks for unfinished runs
+with the same *goal*, which is a digest of the runbook's name and of what its parameters ask for:
 
-- This machine's journals. A *dead run* is an unfinished run whose journal is here, and whose process is gone.
-- The cluster's lock. If it has the steps of an unfinished run with the same goal, a new run may continue these
-  steps. That run is `Planned.earlier`.
-- The cluster's record of the run that is in progress or has stopped, whatever its goal. That is the `cluster_run`.
+- A *dead run* has its journal on this machine, and its process is gone. It is resumed in that journal if the command
+  allows that. Otherwise a new run *takes it over*: the new run does the work, and closes the old journal.
+- A run on any machine may have taken a dead run over already. The cluster remembers this *successor*
+  (`past_runs.py`). If the successor has finished and its result still holds, nothing is left to do.
+- If only the cluster's lock knows of the run, planning finds it there (`takeover.py`). If the new run continues the
+  steps of the run in the lock, that run is `Planned.earlier`.
 
-A script may repeat its command whatever happened to the last attempt. So `start` first looks for
-an unfinished run with the same goal, and `decide` says what follows:
-
-- If the run's journal is on this machine and its process is gone, the run is resumed at once.
-- If another run has finished the work (`past_runs.py`), the journal is closed and nothing is changed.
-- If only the cluster's lock knows of the run, see `takeover.py`.
+`cluster_run` is the run that `status` shows as in progress or stopped, whatever its goal. It serves only to word
+warnings and refusals.
 
 Source: docs/runbooks.md.
 """
@@ -166,12 +165,7 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
             _close_taken_over(dead, past)
         session.members_before_run = dead[0].began.addresses if dead else {}
 
-        without_successor = not_taken_over(dead, past)
-        # Only the latest of these runs is ever resumed.
-        resumable = [file.run_id for file in without_successor[:1] if _can_be_resumed_by(session, runbook, observed, file)]
-        holds = bool(past) and runbook.still_holds(observed)
-        course, run_id, why = decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
-
+        course, run_id, why = _decide_on_dead_runs(session, runbook, dead, observed, past)
         if course is Course.NOTHING:
             if not session.flags.dry_run:
                 _release_lock_of(session, observed, run_id)
@@ -182,10 +176,23 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
         elif course is Course.RESUME:
             _continue_run(session, run_id, is_abort=False, typed=runbook)
         else:
-            replaced = without_successor if course is Course.TAKE_OVER else []
+            replaced = not_taken_over(dead, past) if course is Course.TAKE_OVER else []
             planned = approve(session, runbook, replaced)
             if planned is not None:
                 _carry_out(session, runbook, planned, [file.run_id for file in replaced])
+
+
+def _decide_on_dead_runs(
+    session: Session, runbook: Runbook, dead: Sequence[RunFile], observed: Observation, past: Sequence[PastRun]
+) -> Decision:
+    """Find out what `decide` needs to know, and return its decision."""
+    resumable = []
+    if without_successor := not_taken_over(dead, past):
+        latest = without_successor[0]  # an older run is never resumed
+        if _can_be_resumed_by(session, runbook, observed, latest):
+            resumable.append(latest.run_id)
+    holds = bool(past) and runbook.still_holds(observed)
+    return decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
 
 
 def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
@@ -195,7 +202,8 @@ def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
         with suppress(CtlError):  # the journal may name a runbook of another version
             if file.next_commands and runbook_of(file.began).goal in runbook.goals:
                 with_same_goal.append(file)
-    if session.explains or not (with_same_goal or runbook.happens_once):
+    earlier_run_may_matter = bool(with_same_goal) or runbook.happens_once
+    if session.explains or not earlier_run_may_matter:
         return DeadRuns()
     observed = session.seen or session.client.observe()
     session.check_name(session.cluster_name(observed))
@@ -372,7 +380,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
             facts["repairs"] = True
         earlier_holder = earlier.lock.holder if earlier else None
         lock_type = _lock_type(runbook, facts, observed)
-        lock = lock_type(session.client, journal.run_id, runbook.name, earlier_holder, replaced_ids)
+        lock = lock_type(session.client, journal.run_id, runbook.name, predecessor=earlier_holder, dead=replaced_ids)
         run = Run(session, runbook, RunProgress(facts), session.flags.override, journal, lock)
         run.write("run_begun", **msgspec.structs.asdict(_first_record(run, planned)))
         if earlier is not None:
@@ -381,6 +389,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
             _try_tools(run)
             _take_lock(session, lock, observed, resuming=earlier is not None)
         except (CtlError, KeyboardInterrupt) as trouble:
+            # The lock may have been written without a reply. This call releases it by the run's id.
             lock.release_for_dead_process()
             ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted", unchanged=True)
             raise run.ended(ended) from trouble
@@ -458,34 +467,15 @@ def _close(run_id: str, ending: _Ending) -> None:
 
 
 def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned:
-    """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`.
-
-    A slow node must not be mistaken for a dead one. So if a rule fails while a node is silent, the plan is made
-    again at once, and from then on every poll waits for the full timeout.
-    """
-    starting = Starting(session)
-    settling = None  # its time begins with the first wait
-    with_full_timeout = False
-    # The command may have polled already.
-    observed = session.seen or _observe(session, runbook, starting, None, with_full_timeout=False)
-    planned = _first_plan(session, runbook, observed, replaced)
-
-    while (failed := _failed_rules(planned.plan)) and not session.deadline.is_over:
-        with_full_timeout = with_full_timeout or _took_full_timeout(session, observed)
-        has_silent_node = any(node.status is None for node in observed.nodes)
-        if has_silent_node and not with_full_timeout:
-            with_full_timeout = True  # the node may only be slow, so poll again without a pause
-        elif session.flags.dry_run:
-            return planned  # a dry run does not wait for its rules
-        else:
-            settling = settling or Settling(session, observed)
-            if not _wait_for_rules(runbook, failed, observed, settling, starting):
-                return planned
-
-        observed = _observe(session, runbook, starting, planned.observed, with_full_timeout=with_full_timeout)
+    """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`."""
+    polls = _PlanningPolls(session, runbook)
+    first_poll = session.seen or polls.observe(previous=None)  # the command may have polled already
+    planned = _first_plan(session, runbook, first_poll, replaced)
+    while polls.wait_for_retry(planned):
+        observed = polls.observe(previous=planned.observed)
         next_plan = _next_plan(session, runbook, observed, planned, replaced)
         if next_plan is None:  # the time has run out
-            return planned
+            break
         planned = next_plan
     return planned
 
@@ -494,46 +484,70 @@ def _failed_rules(plan: Plan) -> list[Finding]:
     return [item for item in plan.findings if item.verdict.refuses]
 
 
+class _PlanningPolls:
+    """Polls the cluster for a plan, and decides when to retry. A refused plan is made again in three cases:
+
+    1. A node is silent, but the poll did not give it the full timeout, so it may only be slow. The next poll follows
+       at once, and all further polls wait for the full timeout.
+    2. Only transient rules fail, as during an election. `Settling` limits this wait.
+    3. Only the rules in `Runbook.awaits` fail, as while nodes start. `Starting` limits this wait.
+    """
+
+    def __init__(self, session: Session, runbook: Runbook) -> None:
+        self._session = session
+        self._runbook = runbook
+        self._with_full_timeout = False
+        self._settling: Settling | None = None  # its time begins with the first wait
+        self._starting = Starting(session)
+
+    def wait_for_retry(self, planned: Planned) -> bool:
+        """Return whether to poll and plan again. In cases 2 and 3, wait a moment first."""
+        session = self._session
+        observed = planned.observed
+        failed = _failed_rules(planned.plan)
+        if not failed or session.deadline.is_over:
+            return False
+
+        if _took_full_timeout(session, observed):
+            self._with_full_timeout = True
+        has_silent_node = any(node.status is None for node in observed.nodes)
+        if has_silent_node and not self._with_full_timeout:  # case 1
+            self._with_full_timeout = True
+            return True
+
+        if session.flags.dry_run:  # a dry run does not wait for its rules
+            return False
+        self._settling = self._settling or Settling(session, observed)
+        rules = {item.rule for item in failed}
+        if rules <= TRANSIENT_RULES and self._settling.again(observed):  # case 2
+            return True
+        missing = "; ".join(item.measured for item in failed)
+        return rules <= self._runbook.awaits and self._starting.again(f": {missing}")  # case 3
+
+    def observe(self, previous: Observation | None) -> Observation:
+        """Poll all nodes. If none answers, a runbook that awaits starting nodes polls again, within the limit of case 3.
+
+        If the deadline cuts the new poll short, the `previous` poll itself is returned.
+
+        Raises:
+            CtlError: No node answers, and the runbook needs a node that answers.
+        """
+        session = self._session
+        full_timeout_for = ALL_NODES if self._with_full_timeout else ()
+        while True:
+            try:
+                if self._runbook.needs_nodes:
+                    return session.observe(full_timeout_for=full_timeout_for, last=previous)
+                return session.unless_cut_short(session.client.observe(full_timeout_for=full_timeout_for), previous)
+            except CtlError as error:
+                may_start = error.code == "unreachable" and bool(self._runbook.awaits) and not session.flags.dry_run
+                if not may_start or not self._starting.again():
+                    raise
+
+
 def _took_full_timeout(session: Session, observed: Observation) -> bool:
     """Return whether a poll took the full timeout unasked, as it does if no node of raft_engine answers."""
     return not observed.statuses and session.settings.engine is not Engine.ETCD
-
-
-def _wait_for_rules(
-    runbook: Runbook, failed: Sequence[Finding], observed: Observation, settling: Settling, starting: Starting
-) -> bool:
-    """Wait a moment if the failed rules may come to hold, and return whether to plan again.
-
-    `settling` limits the wait for transient rules, such as those that fail during an election. `starting` limits
-    the wait for the rules in `Runbook.awaits`.
-    """
-    rules = {item.rule for item in failed}
-    if rules <= TRANSIENT_RULES and settling.again(observed):
-        return True
-    missing = "; ".join(item.measured for item in failed)
-    return rules <= runbook.awaits and starting.again(f": {missing}")
-
-
-def _observe(
-    session: Session, runbook: Runbook, starting: Starting, previous: Observation | None, *, with_full_timeout: bool
-) -> Observation:
-    """Poll all nodes. If none answers, a runbook that awaits starting nodes polls again while `starting` has time.
-
-    If the deadline cuts the new poll short, the `previous` poll itself is returned.
-
-    Raises:
-        CtlError: No node answers, and the runbook needs a node that answers.
-    """
-    full_timeout_for = ALL_NODES if with_full_timeout else ()
-    while True:
-        try:
-            if runbook.needs_nodes:
-                return session.observe(full_timeout_for=full_timeout_for, last=previous)
-            return session.unless_cut_short(session.client.observe(full_timeout_for=full_timeout_for), previous)
-        except CtlError as error:
-            may_start = error.code == "unreachable" and bool(runbook.awaits) and not session.flags.dry_run
-            if not may_start or not starting.again():
-                raise
 
 
 def _first_plan(session: Session, runbook: Runbook, observed: Observation, replaced: Sequence[RunFile]) -> Planned:
@@ -731,6 +745,8 @@ def abort(session: Session, run_id: str) -> None:
 def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | None = None) -> None:
     """Show the remaining steps of a run and their rules, and change nothing.
 
+    `typed` is the runbook if the run's own command was typed again. Otherwise the runbook comes from the journal.
+
     Raises:
         CtlError: The run would be refused now.
     """
@@ -741,13 +757,14 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     run = Run(session, runbook, file.progress, _overrides(session, file), run_id=file.run_id)
     goes_back = undo or run.progress.undoing
     what = _what(runbook, file, undo=goes_back)
-    plan = Plan(cluster=file.began.cluster, what=what, findings=[], steps=[], tier=_tier(file), node=runbook.node)
+    empty_plan = Plan(cluster=file.began.cluster, what=what, findings=[], steps=[], tier=_tier(file), node=runbook.node)
     if not file.next_commands:
-        _show_rehearsal(run, file, plan)
+        _show_rehearsal(run, file, empty_plan)
         return
 
-    # If the cluster does not answer, the steps are shown without their rules.
-    plan = msgspec.structs.replace(plan, steps=sentences(steps_left(run, undo=goes_back), undo=goes_back))
+    # The plan begins with the bare steps, and then gains its rules and the check of its tools. If the cluster stops
+    # answering on the way, the plan is shown as far as it has got.
+    plan = msgspec.structs.replace(empty_plan, steps=sentences(steps_left(run, undo=goes_back), undo=goes_back))
     try:
         observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
         ending = _ending_elsewhere(run, observed)
@@ -762,7 +779,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
         raise
 
     if ending is not None:
-        _show_rehearsal(run, file, msgspec.structs.replace(plan, steps=[f"close the run, because {ending.message}"]))
+        _show_rehearsal(run, file, msgspec.structs.replace(empty_plan, steps=[f"close the run, because {ending.message}"]))
         return
     _show_rehearsal(run, file, plan)
     _check_role(session, runbook, observed, what)
@@ -807,6 +824,7 @@ def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbo
     with closing(journal):
         runbook = typed or runbook_of(file.began)
         _require_matching_receipt(file)
+        # The cluster has not been polled yet, so the recorded facts alone decide whether the run has a lock.
         lock_type = _lock_type(runbook, file.progress.facts, Observation(nodes=()))
         if file.outcome not in RESUMABLE:  # the run has ended, but may have died before it released its lock
             lock_type(session.client, journal.run_id, runbook.name).release_for_dead_process()
@@ -816,7 +834,7 @@ def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbo
         observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
         session.members_before_run = file.began.addresses
         progress = file.progress
-        lock = lock_type(session.client, journal.run_id, runbook.name, None, progress.facts.get("took_over", ()))
+        lock = lock_type(session.client, journal.run_id, runbook.name, dead=progress.facts.get("took_over", ()))
         run = Run(session, runbook, progress, _overrides(session, file), journal, lock)
         _check_steps(run, file)
         if (ending := _ending_elsewhere(run, observed)) is not None:
