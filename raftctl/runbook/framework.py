@@ -32,7 +32,12 @@ How to write one (`runbook/builtin/rejoin.py` is an example):
 A command creates the runbook and calls `runner.start(session, Drain(params))`, which shows the
 plan, checks the rules, asks for confirmation, takes the lock of the cluster, runs the steps, rolls
 them back after a failure, and writes the receipt. `runs resume` and `runs abort` create the runbook
-again from its journal. An *undo* is the rollback of one step. Rules for steps:
+again from its journal.
+
+An *undo* is the rollback of one step. A *driver* stops, wipes and starts a node, for example over ssh. *Facts* are
+the fields of the runbook's state, as the journal stores them. A *repair* is the rebuild of a faulty node.
+
+Rules for steps:
 
 1. Everything that must survive a crash is in the runbook's `state`, which is rebuilt from the
    journal. The end of a step saves the state. `run.save()` does so in the middle of a step, *before* a
@@ -407,7 +412,8 @@ class Run:
             self.progress.take({"event": event, **plain})
             if "facts" in plain:  # a record with the field `facts` contains all unsaved state
                 self._saved = facts_of(self.runbook.state)
-        if event != "step_done":  # the next record follows at once
+        # Passing on a finished step would cost a write to the cluster, and the next record passes it on anyway.
+        if event != "step_done":
             self.show_progress()
 
     def show_progress(self) -> None:
@@ -485,7 +491,10 @@ class Run:
             self.output.note(self.output.tone(title, Tone.STRONG))
 
     def remember(self, outcome: str = _UNFINISHED) -> None:
-        """Record the run in the cluster, if it has taken over another run or counts as a repair (see `past_runs.py`).
+        """Add the run to the cluster's list of past runs (`past_runs.py`), if other machines need to know of it.
+
+        They need to know of a takeover, so that they do not resume the older run. They also need to know of a repair,
+        because `doctor --fix` limits the attempts.
 
         Args:
             outcome: How the run has ended. A run that is still in progress leaves it out, and its final record
@@ -514,6 +523,7 @@ class Run:
         """Return whether the record names the run as a repair, which is the rebuild of a faulty node."""
         if self.state.is_attempt:  # the repair has changed something, so it counts however it ends
             return True
+        # Otherwise a repair counts only if it has got as far as a result, be the data right or wrong.
         return self.state.repairs and outcome in {"done", "digest_mismatch"}
 
     def _may_record(self, outcome: str) -> bool:
@@ -544,14 +554,18 @@ class Run:
         next_guard = Deadline(_GUARD_EVERY_S)
 
         def again_with_lock() -> bool:
-            if self._lock.has_tried_to_take:
-                self._lock.keep()
+            self._keep_lock_while_waiting()
             if guarded and next_guard.is_over:
                 self._guard_request()
                 next_guard.restart()
             return again()
 
         return again_with_lock
+
+    def _keep_lock_while_waiting(self) -> None:
+        """Renew the lock if that is due. A run also waits before it takes the lock, when `keep` would take it too early."""
+        if self._lock.has_tried_to_take:
+            self._lock.keep()
 
     def _guard_request(self) -> None:
         """Check the rules while a person is asked to act, and withdraw the request if that fails."""
@@ -584,14 +598,13 @@ class Run:
         observed = self._observe_replication(full_timeout_for=())
         settling = Settling(self.session, observed)
         findings = self.overridden(rules(self, observed))
-        if refusal(findings, "") is None:
+        if not _is_refused(findings):
             return findings
         # The first retry follows at once, as a node may only have been slow.
         observed = self._observe_replication(full_timeout_for=ALL_NODES)
         findings = self.overridden(rules(self, observed))
-        while refusal(findings, "") is not None and settling.again(observed):
-            if self._lock.has_tried_to_take:
-                self._lock.keep()
+        while _is_refused(findings) and settling.again(observed):
+            self._keep_lock_while_waiting()
             observed = self._observe_replication(full_timeout_for=ALL_NODES)
             findings = self.overridden(rules(self, observed))
         return findings
@@ -606,10 +619,12 @@ class Run:
         observe = functools.partial(self.client.observe, full_timeout_for=full_timeout_for)
         observed = observe()
         quorum = observed.quorum
-        has_spare_voter = quorum.reachable + quorum.heard > quorum.needed
+        live_voters = quorum.reachable + quorum.heard  # `heard` counts those that answer only the leader
+        has_spare_voter = live_voters > quorum.needed
         if not self._lock.has_tried_to_take or not has_spare_voter:
             return observed
         self._lock.renew()
+        # The next poll shows the fresh entry. Further polls wait for the members to store it.
         return await_last_entry(observe(), observe)
 
     def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
@@ -708,6 +723,12 @@ class Run:
         """Undo the started steps in reverse order, and return how the run ended. The method must not be interrupted.
 
         `error` is the cause of the rollback, and `lead_in` introduces it in the message: "the step '…' failed".
+
+        The run ends in one of three ways:
+
+        - Rolled back: every undo has succeeded, or was skipped because its node no longer exists.
+        - Not rolled back: a check or an undo has failed. The operator can try again later.
+        - Past the point of no return: the runbook or an undo says that it is too late. The run can only be finished.
         """
         begun = [step for step in reversed(self.runbook.steps()) if step.name in self.progress.begun]
         undoable = [step for step in begun if step.undo is not None]
@@ -716,6 +737,7 @@ class Run:
 
         try:
             gone_steps = self._why_gone_by_step(undoable)
+            # A run whose node is gone cannot be finished either, so the runbook is not asked whether it is too late.
             why_no_undo = self.runbook.why_no_undo(self) if undoable and not gone_steps else None
         except CtlError as check_error:
             obstacle = f"it is unknown whether a rollback is possible: {check_error.message}"
@@ -725,8 +747,10 @@ class Run:
 
         to_undo = [step for step in undoable if step.name not in gone_steps]
         if to_undo and not self.progress.undoing:
+            # After the record `undoing`, even a resume goes backwards. So check the rules of the first undo before
+            # that record: if they refuse, the operator can still choose either direction.
             try:
-                self._enter(to_undo[0], undo=True)  # if the undo is refused, the run can still be resumed or aborted
+                self._enter(to_undo[0], undo=True)
             except CtlError as guard_error:
                 return self._end_not_rolled_back(lead_in, error, guard_error.message)
 
@@ -758,7 +782,8 @@ class Run:
         """
         failures: list[_FailedUndo] = []
         for step in steps:
-            if not all(self._are_independent(step, failure.step) for failure in failures):
+            depends_on_failed_undo = any(self._may_share_a_node(step, failure.step) for failure in failures)
+            if depends_on_failed_undo:
                 continue
             error = self._try_undo(step)
             if error is None:
@@ -795,11 +820,11 @@ class Run:
         else:
             self.write("undo_done", step=step.name)
 
-    def _are_independent(self, one: Step, other: Step) -> bool:
-        """Return whether two steps are known to work on different nodes."""
+    def _may_share_a_node(self, one: Step, other: Step) -> bool:
+        """Return whether two steps may work on the same node. A step that names no nodes may work on any."""
         if self.runbook.node is not None or not one.nodes or not other.nodes:
-            return False
-        return set(one.nodes).isdisjoint(other.nodes)
+            return True
+        return any(node in other.nodes for node in one.nodes)
 
     def _why_gone_by_step(self, steps: Sequence[Step]) -> dict[str, str]:
         """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
@@ -893,6 +918,10 @@ class Run:
         """Record in the journal that the run ends with `error`, and return that error."""
         self.write("run_ended", outcome=error.code, exit_code=int(error.exit_code), message=error.message)
         return error
+
+
+def _is_refused(findings: Sequence[Finding]) -> bool:
+    return refusal(findings, "") is not None
 
 
 def _is_requested_abort(cause: CtlError) -> bool:

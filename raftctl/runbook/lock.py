@@ -182,6 +182,14 @@ def is_over(run_id: str) -> bool:
 class ClusterLock:
     """The lock of one run. Not thread-safe.
 
+    A run calls `take` once, then `keep` as often as it likes, and at last `release` or `expire_keeping_progress`. Each
+    write also publishes the run's `Stage`, which is its plan and progress. A write can end in three ways:
+
+    - It is confirmed. The run holds the lock, and the next write expects the key's new revision.
+    - The revision does not match, or the reply is lost. The key is then read. If it has the random *token* of this
+      process, one of its writes has taken effect, and the lock is held after all.
+    - The cluster accepts no writes. A run that is under way continues, and `keep` tries again (rule 2).
+
     Args:
         predecessor: If this run takes over an unfinished run, the lock's value that the plan was made from. The
             lock is then taken only if that value is unchanged, even with `force`.
@@ -202,15 +210,16 @@ class ClusterLock:
         self._revision: int | None = None
         """The revision of the lock's key, or None while this run does not hold the lock."""
         self._renewed_at = 0.0
+        """The monotonic time from which the interval to the next renewal counts. `_renew_soon` backdates it."""
         self._predecessor = predecessor
         self._dead_runs = dead
         self._stage: Stage | None = None
-        self._must_write_soon = False
-        """Whether the next `keep` writes the lock even if no renewal is due."""
+        self._must_publish_stage = False
+        """Whether the next `keep` writes the lock even if no renewal is due, because the stage has changed."""
         self.has_tried_to_take = False
         """Whether `take` has returned. It may do so without the lock if the cluster accepts no writes: see `is_held`."""
         self._unknown_outcome: CtlError | None = None
-        """The error of the last write if its outcome is unknown."""
+        """The error of the last unconfirmed write, if that write may have taken effect. `_take` reports it."""
 
     def take(self, *, force: bool = False, resuming: bool = False) -> None:
         """Take the lock.
@@ -245,7 +254,7 @@ class ClusterLock:
         """
         for _ in range(_TAKE_TRIES):
             stored = self._read()
-            if stored is not None and stored.holder.token == self._token:
+            if stored is not None and self._is_of_this_process(stored.holder):
                 self._revision = stored.revision  # an earlier write succeeded, but its reply was lost
                 return
             self._check_may_take(stored, force=force, resuming=resuming)
@@ -325,7 +334,7 @@ class ClusterLock:
             return False  # the next read shows the holder
         self._revision = reply.revision
         self._renewed_at = begun
-        self._must_write_soon = False
+        self._must_publish_stage = False
         return True
 
     def set_stage(self, stage: Stage, *, can_wait: bool = False) -> None:
@@ -335,9 +344,9 @@ class ClusterLock:
         regular renewal.
         """
         if can_wait:
-            self._must_write_soon = False
+            self._must_publish_stage = False
         elif stage != self._stage:
-            self._must_write_soon = True
+            self._must_publish_stage = True
         self._stage = stage
 
     def keep(self) -> None:
@@ -347,7 +356,7 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if another run has taken the lock. The message names the new holder.
         """
-        if self._must_write_soon or not self.is_held or self._is_renewal_due():
+        if self._must_publish_stage or not self.is_held or self._is_renewal_due():
             self.renew()
 
     def _is_renewal_due(self) -> bool:
@@ -359,14 +368,14 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if the run has lost the lock.
         """
-        self._must_write_soon = False
+        self._must_publish_stage = False
         try:
             is_renewed = self._put(self._revision) if self.is_held else self._take_late()
             if is_renewed:
                 return
             # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
             stored = self._read()
-            if stored is not None and stored.holder.token == self._token:
+            if stored is not None and self._is_of_this_process(stored.holder):
                 self._adopt(stored)
                 return
         except CtlError as error:
@@ -385,11 +394,11 @@ class ClusterLock:
         """Continue with a value that this process has written, although no reply has confirmed the write."""
         self._revision = stored.revision
         self._renew_soon()  # the key was written at an unknown time
-        if stored.holder.stage != self._stage:  # an earlier write took effect late
+        if stored.holder.stage != self._stage:  # the value is from an older write, so its progress is out of date
             self._put(stored.revision)
 
     def _renew_soon(self) -> None:
-        """Make the next renewal due after a tenth of the usual interval."""
+        """Make the next renewal due after a tenth of the usual interval, by counting nine tenths as passed."""
         self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9
 
     def _take_late(self) -> bool:
@@ -400,10 +409,11 @@ class ClusterLock:
 
     def release(self) -> None:
         """Release the lock if it is still ours. If the release fails, the lock expires."""
-        if self._revision is None:  # there was no quorum to take over the lock of the dead process
+        if not self.is_held:
+            # A run that was resumed without a quorum never got the lock. Its earlier process may still be the holder.
             self.release_for_dead_process()
         else:
-            self._release(lambda holder: holder.token == self._token)
+            self._release(self._is_of_this_process)
 
     def expire_keeping_progress(self) -> None:
         """Free the lock by making it expire, so that its key keeps the progress of the unfinished run (rule 4)."""
@@ -416,6 +426,9 @@ class ClusterLock:
     def release_for_dead_process(self) -> None:
         """Release the lock that a dead process of this run left on this machine."""
         self._release(self._is_of_this_run)
+
+    def _is_of_this_process(self, holder: Holder) -> bool:
+        return holder.token == self._token
 
     def _is_of_this_run(self, holder: Holder) -> bool:
         """Return whether a process of this run on this machine wrote the lock, be it this process or a dead one."""

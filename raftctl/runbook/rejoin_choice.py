@@ -4,15 +4,16 @@
     its directory is empty, or is an older copy           `RejoinBlank`
     its process is down, and its driver can start it      start it, and then choose
 
-`_must_start_first` recognises the last case. `_must_continue_admission` and `_must_begin_admission` decide between
-the other two.
+`Rejoin` wipes the node's data, but keeps its vote and its *incarnation*, the id of its data directory. A node that
+has lost its vote could vote twice in one term. So `RejoinBlank` *admits* it: the membership accepts the node with a
+new incarnation. `--blank` asks for that procedure.
 
 An unfinished run keeps its procedure, because its own steps change how the node looks: an admitted node is no
 longer empty, and a wiped node may be fenced like an older copy. The choice protects no data. Each procedure
 has its own rules, which refuse a node that has changed since the choice.
 
 If an earlier run has rebuilt the node, its result is accepted only if the node can still read its whole log and
-all its data. Otherwise the node is rebuilt again.
+all its data. A reason not to accept the result is called a *doubt*.
 
 Source: docs/rejoin.md.
 """
@@ -60,7 +61,10 @@ _ENDPOINT_ONLY: Final = "http"
 
 
 class _UnfinishedRun(NamedTuple):
-    """The latest unfinished run on the node. Both fields are empty if there is no such run."""
+    """The latest unfinished run on the node. Both fields are empty if there is no such run.
+
+    `goal` is its `Runbook.goal`, a digest of its parameters, which tells the two procedures apart.
+    """
 
     goal: str
     progress: RunProgress
@@ -76,13 +80,14 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     observed = _observe(session, node, start_driver)
     keeping_vote = Rejoin(replace(params, blank=False))
     admitting = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
-    # Either runbook finds the runs of both procedures, because `goals` has the `goal` of each.
+    # Dead runs are this machine's unfinished runs whose process is gone. The `goals` of either runbook cover both
+    # procedures, so these two calls find a run of either kind.
     dead = runner.dead_runs(session, admitting if params.blank else keeping_vote)
     unfinished = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
 
     if _must_start_first(observed, params, start_driver, unfinished.progress):
         first = _StartFirst(replace(params, driver=start_driver))
-        if runner.approve(session, first, dead.files) is None:
+        if runner.approve(session, first, dead.files) is None:  # the plan was only to be shown
             return
         observed = first.start_process(session, observed.cluster)
 
@@ -90,9 +95,10 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     if _may_have_been_rebuilt(params, unfinished, dead.files):
         doubt = printable(_doubt(session, observed, params, unfinished.progress))
 
+    has_admission_to_continue = unfinished.goal == admitting.goal and not doubt
     if params.blank:
         must_admit = True
-    elif unfinished.goal == admitting.goal and not doubt:
+    elif has_admission_to_continue:
         must_admit = _must_continue_admission(observed, node, unfinished.progress)
     else:
         must_admit = _must_begin_admission(observed, node, unfinished.progress)
@@ -114,8 +120,9 @@ def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, dea
 def _observe(session: Session, node: int, start_driver: str) -> Observation:
     """Return the poll on which the choice is based.
 
-    A silent node may only be slow, or may have led until a moment ago. If the choice depends on that, the node
-    is polled again.
+    A silent node may only be slow, or may have led until a moment ago. It is polled again with the full timeout
+    if its silence would change the choice: if the driver would start it, or if the leader has fenced it for coming
+    back with less data, so that it may need an admission.
     """
     observed = session.seen or session.observe()
     session.check_name(observed.cluster or session.settings.context_name or "")

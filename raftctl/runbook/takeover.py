@@ -12,6 +12,11 @@ the first step if the command's rules hold. If the rules fail only because of th
 command continues from that run's progress, with a journal of its own. Parameters and commands always come
 from the command line and the context, never from the cluster.
 
+The lock's `Stage` has the run's steps, its progress and its *goal*, a digest of what its command asks for. A new run
+*replaces* an unfinished run whose goal is among `Runbook.goals`, whether or not it keeps that run's progress. It can
+keep the progress only if the goals are equal. For example, either procedure of a rejoin replaces the other, but
+cannot continue its steps.
+
 There are three limits:
 
 - A run that has left the cluster without a quorum needs `--override no-lock`, because raftctl cannot see whether
@@ -190,8 +195,9 @@ def _may_start_anew(session: Session, runbook: Runbook, fresh: Plan) -> bool:
     """Return whether to start from the first step although an earlier run could be continued."""
     if runbook.rebuilds and session.flags.is_fix:
         return False  # that would be one more attempt, and `doctor --fix` limits them
+    # An overridden rule no longer refuses. But `no-lock` has found signs of an unfinished run, and these remain.
     if any(item.rule == "no-lock" and item.verdict is Verdict.OVERRIDDEN for item in fresh.findings):
-        return False  # the rule has found signs of an unfinished run, and an override does not remove them
+        return False
     return not any(item.verdict.refuses for item in fresh.findings)
 
 
@@ -216,6 +222,7 @@ def _finishing_plan(
     kept = [] if fresh is None else [item for item in fresh.findings if item.rule not in broken]
     remaining = steps_left(Run(session, runbook, progress), undo=progress.undoing)
     findings = [*kept, *_changed_driver_findings(runbook, observed, stage, remaining), lock_rule]
+    # `--override` may name a rule that was dropped above, so only the overrides of the remaining rules are applied.
     rules = {item.rule for item in findings}
     overrides = [rule for rule in session.flags.override if rule in rules]
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
