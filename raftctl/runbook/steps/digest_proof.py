@@ -83,9 +83,10 @@ def prove_equal(run: Run, target: int) -> Proof:
     Raises:
         CtlError: `digest_mismatch` if the data differs, or the log is damaged; `needs_attention` if no digest could be obtained.
     """
-    if run.inherited_steps:
+    was_resumed = bool(run.inherited_steps)
+    if was_resumed:
         _check_log(run, target)
-    proof = _first_proof(run, target)
+    proof = _first_proof(run, target, was_resumed=was_resumed)
     if proof is None:
         message = (
             f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
@@ -96,13 +97,13 @@ def prove_equal(run: Run, target: int) -> Proof:
     return proof
 
 
-def _first_proof(run: Run, target: int) -> Proof | None:
+def _first_proof(run: Run, target: int, *, was_resumed: bool) -> Proof | None:
     """Return the first proof that a comparison gives, or None if `MARKS_MAX` retries give none.
 
     The first comparison uses the installed database, unless the run was resumed. Each retry uses a marker entry.
     """
     renew_lock_and_pause = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
-    proof = _compare_at_marker(run, target) if run.inherited_steps else _compare_installed(run, target)
+    proof = _compare_at_marker(run, target) if was_resumed else _compare_installed(run, target)
     if proof is not None:
         return proof
     for _ in range(MARKS_MAX):

@@ -167,20 +167,23 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
     sides = {}
     status = observed.status(target)
     has_new_incarnation = status is not None and observed.is_new_incarnation(status)
+    # A node that is new, or has a new data directory, is rebuilt through a change of the membership.
     keeps_members = target in voters and not has_new_incarnation
     will_send_snapshot = leader.purged is not None  # otherwise the target can catch up from the log
     if keeps_members and will_send_snapshot:
         sides[leader.node_id] = "source"
-    if target in intact and len(intact) - 1 >= majority(len(voters)):
+    other_intact = [node for node in intact if node != target]
+    if target in intact and len(other_intact) >= majority(len(voters)):
         sides[target] = "target"
     return sides
 
 
 def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
-    """Return digests at a new entry.
+    """Return digests of the leader and of witnesses, all at the same position.
 
-    `mark_for_digests` appends that entry. etcd has no such entries, so there a single call must ask all nodes, and
-    an error of any node fails the call. The target is then left out, so that it cannot block its own repair.
+    - raft_engine appends a marker entry, at which each node computes its digest. The digests are fetched one by one.
+    - etcd has no such entries. A single call must ask all nodes, and an error of any node fails the call. The target
+      is left out, so that it cannot block its own repair.
     """
     index = run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)
     if index is None:  # etcd

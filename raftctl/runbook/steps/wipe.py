@@ -14,7 +14,11 @@ opposite answer, to assume that the wipe happened, reports a rejoin of a node th
 The design: the wipe is an *order* that is valid for one run of the engine, that is, until the engine is started
 again. Only the node itself is believed about the result.
 
-A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*.
+A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*. The wiped node
+then reports that it is *recovering*, until its log holds the barrier again.
+
+The driver's reply to an order names the retired data. The exception is the driver that asks a person to wipe: its
+`reports_retired_path` is false.
 
 1. The order is in the journal before it is sent. An order that is sent twice wipes once, and gets
    the same reply twice.
@@ -91,7 +95,12 @@ class WipeState(RebuildState, kw_only=True):
 
 
 def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Callable[[], WipeOrder]) -> str:
-    """Send the wipe order. If there is no valid order, `prepare` stops the node and creates the order."""
+    """Wipe the node, and return a summary. An earlier attempt may have left an order in `state`:
+
+    - There is no order. `prepare` stops the node and creates one, which is sent.
+    - The engine is not known to have run since the order. The same order is sent again.
+    - The engine has run since. If the node shows the wipe, nothing is left to do. Otherwise a new order is needed.
+    """
     if state.wipe_order is not None and _has_run_since(run, target, state.wipe_order):
         if look_for_wipe(run, state, target):
             run.note(f"node {target} was wiped, and has been started since")
@@ -281,7 +290,9 @@ def discard_retired(run: Run, target: int) -> None:
 def why_undo_is_impossible(run: Run, state: WipeState, target: int) -> str | None:
     """Return why the wipe can no longer be undone, None if no reason is known.
 
-    A reason is saved in the state, because the node may go down and then cannot show the reason again.
+    It is too late once the wiped node has new data, which a restore would lose. Such a reason is saved in
+    `state.recovered`, because the node may go down and then cannot show it again. If the node turns out not to be
+    wiped, the order is dropped, so that the undo leaves the data alone.
     """
     order = state.wipe_order
     if order is None or state.restore_asked:
@@ -315,49 +326,53 @@ def take_back(run: Run, state: WipeState, target: int, driver: Driver, *, may_wi
     if order is None:
         return
     driver.stop()  # earlier requests to the node have no effect afterwards
-    if state.retired_to or _find_retired(run, state, target, driver, may_wipe=may_wipe):
-        _restore_data(run, state, target, driver, order)
+    if not state.retired_to:  # no reply has told whether the order was carried out
+        was_wiped = _find_retired(run, state, target, driver, order, may_wipe=may_wipe)
+        if not was_wiped:
+            return
+        run.save()
+    _restore_data(run, state, target, driver, order)
 
 
-def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, *, may_wipe: bool) -> bool:
-    """Return whether the stopped node was wiped, and record where its old data is.
+def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder, *, may_wipe: bool) -> bool:
+    """Return whether the stopped node was wiped. If it was, set `state.retired_to` to the place of its old data.
+
+    There are three ways to find out, which are tried in this order:
+
+    1. Repeat the order, whose reply names the old data.
+    2. Ask the node, if its process still answers.
+    3. Start the node, and ask it. This comes last, because a running node may catch up too far for an undo.
 
     Raises:
         CtlError: `point_of_no_return` if the node was wiped and the place of the old data is unknown.
     """
-    order = state.wipe_order
-    assert order is not None
     status = status_if_answering(run.client, target)
     if _may_repeat_order(state, order, status, driver, may_wipe=may_wipe):
-        # If the node were started, it might catch up too far for an undo. So repeat the order, whose reply names the
-        # old data.
         try:
             state.retired_to = driver.wipe(order)
         except CtlError as error:
             if error.code != "command_failed":
                 raise
             run.note(error.message)
-    if not state.retired_to:
-        if status is None:
-            was_wiped = _start_node_and_ask(run, state, target, driver)
-        else:
-            was_wiped = _ask_node(run, state, target)
-        if not was_wiped:
-            return False
-    run.save()
-    return True
+    if state.retired_to:
+        return True
+    if status is not None:
+        return _ask_node(run, state, target)
+    return _start_node_and_ask(run, state, target, driver)
 
 
 def _may_repeat_order(
     state: WipeState, order: WipeOrder, status: NodeStatus | None, driver: Driver, *, may_wipe: bool
 ) -> bool:
     """Return whether an undo may send the order again to learn where the old data is."""
-    if not driver.reports_retired_path or state.ran_wiped:
+    if not driver.reports_retired_path:
+        return False
+    if state.ran_wiped:  # the order expires when the engine runs again
         return False
     if status is None:
         # The node may not be wiped yet. The repeated order would then wipe it, which must be allowed and reversible.
         return may_wipe and driver.undoes_wipes
-    return recovers(status, order)
+    return recovers(status, order)  # this order has wiped the node already, so it changes nothing
 
 
 def _ask_node(run: Run, state: WipeState, target: int) -> bool:
@@ -389,7 +404,7 @@ def _require_place_of_old_data(state: WipeState, target: int) -> None:
 def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
     """Start the node, and return whether its engine runs. With damaged data, only its process may start."""
     if (status := status_if_answering(run.client, target)) is not None and status.cannot_start:
-        return False  # a person has started it already
+        return False  # a start has been tried already, and has failed on damaged data
     try:
         start()
     except CtlError as error:
@@ -403,6 +418,7 @@ def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
 
 
 def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder) -> None:
+    """Put the retired data back. The request is recorded first, so that a repeated undo knows that it may have succeeded."""
     if not driver.undoes_wipes:
         raise point_of_no_return(f"the context has no command to restore the data of node {target}")
     was_asked_before = state.restore_asked == state.retired_to
@@ -415,7 +431,7 @@ def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order
             raise
         driver.start()
         # A refusal means that the node has newer entries, or that an earlier request succeeded and its reply was
-        # lost. The node's status tells which.
+        # lost. A node that has its old data back no longer recovers up to the barrier.
         is_restored_already = was_asked_before and not recovers(run.client.status(target), order)
         if not is_restored_already:
             state.restore_asked = None
@@ -427,7 +443,7 @@ def _has_node_refused(error: CtlError) -> bool:
     """Return whether a failed restore counts as the node's refusal, rather than as a failure to ask the node."""
     if error.outcome_unknown or error.code in {"unreachable", "lock_lost"}:
         return False
-    return "quorum-stays" not in error.rule_ids  # that rule is raftctl's own
+    return "quorum-stays" not in error.rule_ids  # if that rule has failed, raftctl never sent the request
 
 
 def _log_position(log_id: LogId | None) -> tuple[int, int]:
