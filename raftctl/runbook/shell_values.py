@@ -12,7 +12,8 @@ What becomes of a value in a script depends on where its placeholder stands, and
 "As at a prompt" means that `curl vim` is two packages, and that `~` and `*` are expanded. A word that could begin
 another command is quoted. So only a parameter that is the whole script can add commands of its own.
 
-The row for two shells also covers scripts whose quoting this module cannot follow (see `_NESTED`).
+Two shells read a value in `ssh HOST sh -c '… {name}'`: the login shell of the host, and then `sh`. That row also covers
+scripts whose quoting this module cannot follow (see `_NESTED`).
 
 Source: POSIX.1-2017, Shell Command Language, 2.2 (quoting).
 """
@@ -68,8 +69,8 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
         CtlError: `config` if two shells would read a value and interpret it.
     """
     filled = fill(words, values, lambda text: _ParameterQuoter(text, where))
-    # A parameter that is the whole command of `ssh` is a script, so it is not quoted. For `sh -c`,
-    # `_ParameterQuoter._unquoted` does the same.
+    # In `ssh HOST {script}`, the parameter is the whole script, and must not be quoted. The quoter recognises that in
+    # `sh -c {script}`, but here it has seen `HOST {script}`. So the last word is filled again, without quoting.
     is_remote_command_one_word = len(_remote_command(words)) == 1
     if is_remote_command_one_word and _PLACEHOLDER.fullmatch(words[-1]):
         filled[-1] = words[-1].format_map(values)
@@ -82,7 +83,8 @@ def fill(
     """Return the words of a command with their values.
 
     Args:
-        make_quoter: Makes the `_Quoter` for the text of a script.
+        make_quoter: Makes the object that quotes the values in one script, given the script's text. It selects the
+            column of the module's table. The default is that for a driver's command.
 
     Raises:
         KeyError: A placeholder has no value.
@@ -121,12 +123,15 @@ def _first_joined_word(words: Sequence[str]) -> int:
 
 def _is_script(words: Sequence[str], at: int) -> bool:
     """Return whether the word at a position is the script of a program such as `sh -c`."""
+    # Any earlier word may be the program, as in `sudo -u raft /bin/sh -c SCRIPT`.
     programs = [word.rpartition("/")[2] for word in words[:at]]
     if _TAKES_SCRIPT.isdisjoint(programs):
         return False
     if _SCRIPT_OPTION.fullmatch(words[at - 1]) or words[at].startswith("--command="):
         return True
-    return any(_script_of_shell(words, position) == at for position, name in enumerate(programs) if name in _SHELLS)
+    # A shell also accepts further options between `-c` and its script.
+    shell_positions = [position for position, name in enumerate(programs) if name in _SHELLS]
+    return any(_script_of_shell(words, shell_at) == at for shell_at in shell_positions)
 
 
 def _script_of_shell(words: Sequence[str], shell_at: int) -> int | None:
@@ -186,7 +191,8 @@ class _Quoter:
         letters = iter(text)
         for letter in letters:
             if letter == "\\" and self._quote != "'":
-                if next(letters, None) is None:  # a trailing backslash would escape the first character of the value
+                escaped = next(letters, None)  # skipped, because an escaped quote opens and closes nothing
+                if escaped is None:  # a trailing backslash would escape the first character of the value
                     self._is_quoting_known = False
             elif letter == self._quote:
                 self._quote = ""
@@ -198,6 +204,7 @@ class _Quoter:
             return self._for_two_shells(name, value)
         match self._quote:
             case "'":
+                # Nothing can be escaped in single quotes. So close them, add a ' in double quotes, and open them again.
                 return value.replace("'", "'\"'\"'")
             case '"':
                 return _SPECIAL_IN_DOUBLE.sub(r"\\\1", value)
@@ -224,6 +231,7 @@ class _ParameterQuoter(_Quoter):
         """
 
     def _for_two_shells(self, name: str, value: str) -> str:
+        # An operator may mean a parameter as an option, so leading dashes are allowed.
         if found := _INTERPRETED.search(value.lstrip("-")):
             raise CtlError(
                 "config",

@@ -53,6 +53,7 @@ class FileParams(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         text: The whole file.
+        where: The name of the file, for messages and for the command that repeats the run.
         values: The values of the file's parameters.
         drivers: The driver of each node, for restarts.
     """
@@ -105,7 +106,7 @@ class FileRunbook(Runbook):
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         """Return the rules that the interrupted run may itself have broken.
 
-        The run may have stopped the node of its last step. That explains `all-healthy` if all other nodes are healthy.
+        The run may have stopped the node of its last step. So `all-healthy` need not hold if all other nodes are healthy.
         """
         if not progress.begun:
             return ()
@@ -305,7 +306,7 @@ class FileRunbook(Runbook):
                 return election.elect(run.session, observed, node, pre_vote=True)
             case "transfer-leader":
                 return triggers.transfer_leader(run.session, observed, node)
-            case _:
+            case _:  # purge-log
                 upto = upto_index(file_step, self._values_for_plan(observed.cluster), f"step {number}")
                 return purge.purge_log(run.session, observed, node, upto, strict=False)
 
@@ -340,6 +341,7 @@ class FileRunbook(Runbook):
         return str(step.do(run))
 
     def _restart_step(self, file_step: FileStep, node: int) -> Step:
+        """Borrow the step of `rolling-restart` for one node. It records what it must remember in this run's state."""
         driver = self._driver(file_step, node, self.state.cluster)
         params = RestartParams(only=[node], drivers={node: driver}, timeout_s=self._limit_s(file_step))
         restart = RollingRestart(params)
@@ -350,6 +352,7 @@ class FileRunbook(Runbook):
         if file_step.do == "command" and file_step.undo:
             return partial(self._command, template=file_step.undo, file_step=file_step, node=node)
         if file_step.do == "drain":
+            # A drain keeps a node from campaigning in elections. The undo puts that switch back as the run found it.
             return partial(set_campaigns, node=node, campaigns=node not in self.state.drained)
         if file_step.do == "restart":
             return self._restart_step(file_step, node).undo
