@@ -1,4 +1,10 @@
-"""What a command works with: settings, output, deadline, and the client of the cluster."""
+"""What a command works with: settings, output, deadline, and the client of the cluster.
+
+A *context* is a named entry of the configuration file, with the endpoints and credentials of one cluster. A
+*cluster's directory* is the folder with its certificates and tokens file, which also lists its machines. If nothing
+else names a cluster, a context is derived from that directory. A *poll* asks every node for its status, and its
+result is an `Observation`.
+"""
 
 from __future__ import annotations
 
@@ -83,15 +89,17 @@ class Session:
         """
         self.timeout_meaning = TimeoutMeaning()
         self.seen_lock: tuple[Observation | None, object] = None, None
-        """A cache of the cluster's lock: the poll with which the lock was read, and the lock."""
+        """A cache of the cluster's lock: the poll with which `runbook/lock.py` has read it, and the lock."""
         self.seen: Observation | None = None
         """The last observation."""
         self.run_nested: Callable[[Command, Flags], tuple[Session, CtlError | None]]
-        """`Invocation.run_nested`, which is set when the command is called."""
+        """Runs another command from within this one. It is set to `Invocation.run_nested` when the command is called."""
         self.described_cluster = ""
         """The cluster's name according to its directory, if the context has another name or none."""
         self._assumed_context: ContextEntry | None = None
+        """The context that was derived from a cluster's directory, if the command uses one."""
         self._first_seen: Observation | None = None
+        """The first observation, which shows the members before the command has changed them."""
         self.members_before_run: Mapping[str, str] = {}
         """The members' addresses at the start of the interrupted run that this command continues."""
 
@@ -150,13 +158,13 @@ class Session:
     @property
     def has_timeout(self) -> bool:
         """Whether `--timeout`, its variable or the context sets a time limit."""
-        return self.settings.timeout_s(math.inf) < math.inf
+        return self.settings.timeout_s(math.inf) < math.inf  # the argument is the default, if nothing sets a limit
 
     @functools.cached_property
     def deadline(self) -> Deadline:
         """The deadline of all requests. The clock starts with the first request."""
         if self.timeout_meaning.seconds is None:
-            return Deadline(0.0)
+            return Deadline(0.0)  # no limit, as `--timeout` has no effect on this command
         return Deadline(self.timeout_s, is_default=not self.has_timeout)
 
     @functools.cached_property
@@ -205,7 +213,6 @@ class Session:
     def update_context(self) -> None:
         """Store the members' addresses in the context and the cluster's directory after a change of members.
 
-        The cluster's directory is the folder with its certificates and tokens file (`CertificateFolder`).
         The command has already succeeded, so a failure is only a warning.
         """
         name = self.settings.context_name
@@ -355,6 +362,7 @@ class Session:
         return HttpClusterClient(http, endpoints, identity)
 
     def _own_engine_tls(self, endpoints: Sequence[str]) -> Tls:
+        """Return the TLS files of the settings. If one endpoint uses TLS, every node is asked over TLS (`always`)."""
         settings = self.settings
         always = settings.always_tls or not all(map(is_plain, endpoints))
         return Tls(settings.cacert, settings.cert, settings.key, always=always)
@@ -364,13 +372,13 @@ class Session:
         from raftctl.client.etcd.connecting import connect  # noqa: PLC0415 (the client that wraps grpc)
 
         row = COMMANDS[self.command]
-        if row.etcd is None or row.instead:
+        if row.etcd is None or row.instead:  # `instead` names what replaces the command on etcd
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
         settings = self.settings
         is_first_client = "client" not in self.__dict__  # `cached_property` stores the client there
         if settings.has_default_endpoint and is_first_client:
             self.output.note(f"there is no context and no endpoint, so this command uses {settings.endpoints[0]}")
-        # A member may advertise an http URL. A login that began over TLS never goes there.
+        # A member may advertise an http URL. `always` forbids such a URL, so that a login stays encrypted.
         logs_in_over_tls = settings.user is not None and all(url.startswith("https:") for url in endpoints)
         always = settings.always_tls or logs_in_over_tls
         tls = other_cluster_tls or Tls(settings.cacert, settings.cert, settings.key, always=always, direct=True)
@@ -419,7 +427,11 @@ class Session:
         return observed
 
     def unless_cut_short(self, observed: Observation, last: Observation | None) -> Observation:
-        """Return the new poll, or the previous poll if the deadline cut the new one short."""
+        """Return the new poll, or the previous poll, `last`, if the deadline cut the new one short.
+
+        A poll that runs into the deadline makes healthy nodes look silent. There are two signs of that: the time is
+        over and fewer nodes have answered than before, or no time was left to poll some node.
+        """
         if last is None:
             return observed
         answers = len(observed.statuses)
@@ -448,9 +460,9 @@ class Session:
             if time_to_elect.is_over or not self.deadline.again():
                 break
             polled = self.client.observe(full_timeout_for=full_timeout_for)
-            says_less = not polled.statuses or (polled.leader is None and polled.quorum.unknown)
-            if says_less:
-                break  # keep the previous poll
+            may_have_missed_leader = polled.leader is None and polled.quorum.unknown  # voters that were not polled in time
+            if not polled.statuses or may_have_missed_leader:
+                break  # the previous poll says more
             observed = polled
             self.seen = polled
         return observed
@@ -469,6 +481,7 @@ class Session:
         return self._etcd_node_id(typed)
 
     def _etcd_node_id(self, typed: str) -> int:
+        """Look a member up in the cluster's list, or else in the context. If the poll fails, accept only a number."""
         try:
             self.observe()
         except CtlError:
