@@ -33,9 +33,9 @@ STATE_TONES = {
     "superseded": Tone.BAD,
     "unknown": Tone.WARN,
 }
-_POSITIONS: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7, "LAG": 0}
-_ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0, "LAG": 0}
-"""The columns of `status` that follow the term, each with its `Column.spare`: a narrow terminal drops the
+_POSITIONS: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7}
+_ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0}
+"""The columns of `status` between TERM and LAG, each with its `Column.spare`: a narrow terminal drops the
 column with the highest number first, and never one with 0.
 """
 
@@ -80,11 +80,15 @@ def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:
         Column("STATE"),
         Column("TERM", right=True, spare=4),
     ]
-    positions = _ETCD_POSITIONS if observed.is_etcd else _POSITIONS
-    columns += [Column(title, right=True, spare=spare) for title, spare in positions.items()]
+    columns += [Column(title, right=True, spare=spare) for title, spare in _position_columns(observed).items()]
+    columns.append(Column("LAG", right=True, spare=0))
     if wide:
         columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
     return columns
+
+
+def _position_columns(observed: Observation) -> Mapping[str, int]:
+    return _ETCD_POSITIONS if observed.is_etcd else _POSITIONS
 
 
 def _replication_to(observed: Observation, node: NodeReport) -> Replication | None:
@@ -117,7 +121,12 @@ def _sizes(status: NodeStatus | None) -> list[str]:
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
     status = node.status
     row: list[Cell | str] = [*_node_cells(observed, node), observed.role(node.node_id), _state(observed, node)]
-    row += _positions(status) if status is not None else ["-"] * len(_POSITIONS)  # with TERM, but without LAG
+    if status is None:
+        row.append("-")  # the term
+        row += ["-" for _title in _position_columns(observed)]
+    else:
+        row.append(str(status.term))
+        row += _positions(status)
     row.append(_lag(observed, node))
     if wide:
         replication = _replication_to(observed, node)
@@ -127,11 +136,12 @@ def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[
 
 
 def _positions(status: NodeStatus) -> list[str]:
+    """Return the cells for `_position_columns`."""
     if (etcd := status.etcd) is None:
         log_ids = (status.last_log, status.committed, status.applied, status.snapshot, status.purged)
-        return [str(status.term), *map(_index, log_ids)]
+        return [_index(log_id) for log_id in log_ids]
     sizes = [human_bytes(etcd.size_bytes), human_bytes(etcd.quota_bytes) if etcd.quota_bytes else "-"]
-    return [str(status.term), _index(status.last_log), _index(status.applied), str(etcd.revision), *sizes]
+    return [_index(status.last_log), _index(status.applied), str(etcd.revision), *sizes]
 
 
 def _name_column(observed: Observation) -> list[Column]:
@@ -152,9 +162,9 @@ def _lag(observed: Observation, node: NodeReport) -> str:
     """
     lag = observed.lag(node.node_id) if node.node_id is not None else None
     replication = _replication_to(observed, node)
-    if replication is None or replication.is_measured:
-        return "-" if lag is None else str(lag)
-    return "all" if replication.state == Flow.SNAPSHOT else "-"
+    if replication is not None and not replication.is_measured:  # the leader knows no entry that the node holds
+        return "all" if replication.state == Flow.SNAPSHOT else "-"
+    return "-" if lag is None else str(lag)
 
 
 def _state(observed: Observation, node: NodeReport) -> Cell:
@@ -304,7 +314,10 @@ def run_lines(run: RunSummary | None, observed: Observation, dead_run: str | Non
 
 
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:
-    """Return a line for each alarm and for the attributes that are set aside, followed by its fix."""
+    """Return a line for each alarm, followed by its fix. Alarms that a step of `run` is expected to cause are left out.
+
+    The last lines name the attributes of a replicated class that are *set aside*: a deploy discards their changes.
+    """
     lines: list[Part] = []
     for status in observed.statuses:
         for alarm in status.alarms:
