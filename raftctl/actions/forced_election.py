@@ -53,7 +53,11 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
 
 
 def _try_handovers(session: Session, observed: Observation, node: int) -> ActionReply | _FailedHandover:
-    """Ask the leader up to `HANDOVERS` times to hand over. Return the reply, or the failure that calls for a campaign."""
+    """Ask the leader up to `HANDOVERS` times to hand over. Return the reply, or the failure that calls for a campaign.
+
+    Each attempt waits until the node has caught up, and then requests the handover. A failure that is not raised is
+    followed by a fresh poll, on which the next attempt or the campaign relies.
+    """
     elected = ActionReply(action="elect", node=node, requested={"pre_vote": False}, changed=True)
     attempt = 1
     while True:
@@ -70,12 +74,13 @@ def _try_handovers(session: Session, observed: Observation, node: int) -> Action
         if next_step == "raise" or session.deadline.is_over:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
-        will_retry = next_step == "retry" and session.deadline.again(_PAUSE_S)  # pauses before the next poll
+        if next_step == "retry" and not session.deadline.again(_PAUSE_S):  # `again` pauses if there is time left
+            next_step = "campaign"
 
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
             return elected
-        if not will_retry or observed.leader is None or attempt == HANDOVERS:
+        if next_step == "campaign" or observed.leader is None or attempt == HANDOVERS:
             return _FailedHandover(failure, observed)
         attempt += 1
 
@@ -125,7 +130,8 @@ def _await_catch_up(session: Session, observed: Observation, node: int) -> Obser
                 hint = Advice("repeat the command when the node has caught up", see("doctor"))
                 raise CtlError("target_lagging", message, hint=hint)
             observed = session.observe(full_timeout_for=[node], last=observed)
-            if headway.note(observed, node) and not session.has_timeout:
+            has_advanced = headway.note(observed, node)
+            if has_advanced and not session.has_timeout:
                 session.deadline.restart()
         bar.finish()
     return observed

@@ -1,13 +1,19 @@
 """Compares the machines of a cluster's directory with the members, for `cluster apply` and `doctor`.
 
-A machine that is not a member is either new or removed. The directory does not record a removal that was made in
-another copy of it, or by an earlier release. So four more things count as evidence of a removal: the context has seen
-the node as a member, the node itself has this cluster's log, a later member has its address, or the members' history
-records the removal.
-
 The *directory* is the folder with the cluster's certificates, and it knows a *machine* for each node's certificate.
 A machine is *in use* unless the local files show that it is a former member's, or a node with a higher id has its
-host and port (`machines_in_use`). A *former* node has once been a member. It is *removed* if it is none now.
+host and port (`machines_in_use`). The *context* is the cluster's entry in raftctl's configuration.
+
+A machine that is not a member is either *removed* (it has once been one) or waits to join. The directory records
+former members, but misses a removal that was made in another copy of it, or by an earlier release. So each of these
+facts also proves that a node has been a member:
+
+- The context has seen the node in this cluster.
+- The node itself has this cluster's log.
+- A member with a higher id has the node's URL.
+- The members' history records the removal.
+
+Without such proof, a machine is *new* only if there is a sign of that (`_may_be_new`). Otherwise it is *unclear*.
 """
 
 from __future__ import annotations
@@ -155,7 +161,8 @@ def _is_answer_of(node: int, answer: NodeStatus | CtlError, observed: Observatio
 def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
     """Return whether a node's answer shows that it was once a member.
 
-    Such a node has this cluster's log, and its membership is no newer than the cluster's, which lacks the node.
+    Only a member receives this cluster's log. But a node whose membership is newer than the observed one may have
+    been added since, so it does not count.
     """
     if isinstance(answer, CtlError) or answer.cluster_id != observed.cluster_id or answer.last_log is None:
         return False

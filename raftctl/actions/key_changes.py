@@ -35,6 +35,7 @@ _BATCH_KEYS_MAX: Final = 2000
 _BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
 """The size of a batch as JSON. An endpoint accepts 1 MiB."""
 _PER_KEY_BYTES: Final = 160
+"""The allowance for the JSON of a key's two operations, without the key and the value."""
 _NO_SUCH_ROUTE: Final = frozenset({403, 404, 405})
 """How an older node, or a proxy that admits only known routes, refuses to delete a prefix."""
 
@@ -88,6 +89,8 @@ class Keys:
 
 class Changes:
     """Changes in a private temporary file.
+
+    Each record of the file is a length in `_LENGTH_BYTES` bytes, followed by a list of changes in msgpack.
 
     Raises:
         CtlError: `target_failed` if the temporary file cannot be written.
@@ -155,7 +158,8 @@ class _PlannedKeys:
 class KeyWriter:
     """Carries out changes, and counts the acknowledged ones.
 
-    A *step* writes one batch, or deletes one part of a prefix. Each step gets its own `--timeout`.
+    A *step* writes one batch, or deletes one part of a prefix. After each step comes a call of `end_step`,
+    which `_reporting` provides. It updates the progress bar, and gives the next step a `--timeout` of its own.
 
     Attributes:
         raced: The keys that were skipped, because a client changed them after the plan was made.
@@ -169,6 +173,7 @@ class KeyWriter:
         self.raced = Keys()
         self.created = Keys()
         self._has_lost_reply = False
+        """Whether a request to delete a part of a prefix got no reply, so that `deleted` may be too low."""
 
     def apply(self, planned: Changes, command: str, participle: str) -> None:
         """Write in atomic batches.
@@ -189,6 +194,10 @@ class KeyWriter:
     def delete_prefix(self, prefix: bytes, upto_revision: int, planned: Changes, command: str) -> None:
         """Delete the keys with a prefix whose revision is at most `upto_revision`.
 
+        The node deletes one part of the prefix for each request. Its reply names the keys that were too new, and the
+        key after which the next part begins. If the node does not support that request, the remaining keys are
+        listed, and deleted by name.
+
         Args:
             planned: The keys that the plan has listed. The listing must be at least as recent as `upto_revision`.
                 Afterwards each of these keys is gone or `raced`.
@@ -207,7 +216,8 @@ class KeyWriter:
                 self._count_kept(part.kept, planned_keys)
                 end_step()
                 after = part.next
-        if self._has_lost_reply:  # the keys of that request are gone too, but no reply has counted them
+        if self._has_lost_reply:
+            # The repeated request does not count the keys that the unanswered one has deleted. So count by the plan.
             self.deleted = planned.count - self.raced.count
 
     def _count_kept(self, kept: Iterable[bytes], planned_keys: _PlannedKeys) -> None:

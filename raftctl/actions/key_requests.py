@@ -31,6 +31,9 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
     """Retry until the answer is final. Repeating a write is safe, because its request id makes it take effect
     only once.
 
+    If the reply to an attempt is lost, that attempt may have taken effect, and a later refusal does not disprove
+    that. So its error is remembered as `unknown_outcome`, and from then on refusals are retried too.
+
     Raises:
         CtlError: The final error, or the last error at the deadline. An attempt that may have been carried
             out takes precedence over a later attempt that was not.
@@ -101,7 +104,7 @@ def pages(
     own.
 
     Args:
-        content: As in `HttpClusterClient.kv_list`.
+        content: What a page has: `rows`, `revisions` (rows without values), `keys` or `count`.
         after: Begin after this key.
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.

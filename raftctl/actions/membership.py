@@ -1,6 +1,8 @@
 """Membership changes as actions: their plan, their rules, and how their effect is observed.
 
-Every plan shows quorum and failure tolerance before and after.
+Every plan shows quorum and failure tolerance before and after. `_change` builds what all plans share, from the
+request (`send`), a test of a later poll for the effect (`is_done`), and the sentence that reports it (`done`).
+A call of `leader_of` or `check_member` on a line of its own raises if there is no leader, or no such member.
 Source: dissertation 4.
 """
 
@@ -91,7 +93,11 @@ def _receives_snapshot(observed: Observation, node: int) -> bool:
 
 
 def add_all(session: Session, observed: Observation, members: Mapping[int, Address], *, as_voters: bool) -> Action:
-    """Return the plan of several additions, and of the promotion of all new nodes in one change."""
+    """Return the plan of several additions, and of the promotion of all new nodes in one change.
+
+    The result is the action of the first addition, reworded so that the operator confirms the whole plan at once.
+    Its request still adds only the first node, so the caller plans and sends each change in turn.
+    """
     actions = [add(session, observed, node, address) for node, address in members.items()]
     old_voters = observed.membership.voters
     new_voters = {*old_voters, *members} if as_voters else {*old_voters}
@@ -101,10 +107,11 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     role = Role.VOTER if as_voters else Role.LEARNER
     roles = by_count(len(members), f"a {role}", f"{role}s")
     are_all_voters_already = all(node in old_voters for node in members)
+    promotes_any = as_voters and not are_all_voters_already
     return replace(
         actions[0],
         tier=Tier.MILD if are_all_voters_already else actions[0].tier,
-        has_work=new_voters != {*old_voters} or any(action.has_work for action in actions),
+        has_work=promotes_any or any(action.has_work for action in actions),
         what=f"add {node_list(members)} to cluster {observed.cluster} as {roles}",
         findings=findings,
         steps=_steps_of_additions(observed, members, new_voters, as_voters=as_voters),
@@ -171,12 +178,12 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
     membership = observed.membership
     joining = [node for node in nodes if node not in membership.voters]
     lags = [lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))]
-    learners = are("learner", membership.learners)
-    wanted = node_list(nodes, "is a learner", "are learners")
     progress = "; ".join(lags) or f"{node_list(nodes, 'has', 'have')} caught up"
+    present_learners = are("learner", membership.learners)
+    required = node_list(nodes, "is a learner", "are learners")
     are_members = {*nodes} <= {*membership.members}  # a voter passes too, so that the command can be repeated
     rules = [
-        finding("target-learner", are_members, learners, wanted, hint=Command("member add", HOST)),
+        finding("target-learner", are_members, present_learners, required, hint=Command("member add", HOST)),
         finding("target-caught-up", not lags, progress, f"at most {LAG_MAX} entries behind, and receiving entries"),
     ]
     return _change_voters(session, observed, nodes, {*membership.voters, *nodes}, rules, Role.VOTER)
@@ -321,9 +328,6 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
 
     In an idle cluster, a voter whose disk hangs looks healthy. Only a new entry shows that.
 
-    etcd's client detects a change of members by comparing them with its last poll. This function polls again,
-    which would hide a change since the plan, so it compares the members itself.
-
     Raises:
         CtlError: `precondition_failed` if the members of etcd have changed since the plan.
     """
@@ -336,7 +340,10 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
         if not error.outcome_unknown:
             raise
         return unknown("quorum-after", error.message, "a quorum stores a new entry", hint=see("doctor"))
-    now = await_last_entry(observe(), observe, limit_s())
+    first_poll = observe()
+    now = await_last_entry(first_poll, observe, limit_s())
+    # etcd cannot make a change conditional, so its client compares the members with its last poll before it sends one.
+    # The polls above have replaced the plan's poll there, so a change since the plan must be caught here.
     if planned.is_etcd and now.statuses and now.membership.differs_from(planned.membership):
         raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
     return _quorum("quorum-after", now, voters)

@@ -39,6 +39,7 @@ from raftctl.text import for_shell, listed, node_list, printable
 _PART_BYTES: Final = 700 * 1024
 """The largest part that a node accepts."""
 _CHECKSUM_BYTES: Final = 32
+"""The size of the checksum with which a backup file ends."""
 _CHECK_WAIT_S: Final = 600.0
 """The time limit for the last part, after which the node reads the whole backup and writes its state."""
 _RETRY_S: Final = 0.5
@@ -96,8 +97,8 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     findings.append(no_living_cluster(members, signs, cluster_id, session.settings.context_name))
     findings.append(room_for_backup(statuses, first, summary.size_bytes))
 
-    # This differs from `bool(to_add)` only if the first node has another membership than the latest.
-    first_lacks_voters = any(node not in statuses[first].membership.voters for node in to_add)
+    voters_known_to_first = statuses[first].membership.voters
+    is_finished = has_begun and all(node in voters_known_to_first for node in to_add)
     doing = "finish restoring" if has_begun else "create"
     source = f"a backup of {printable(summary.about.cluster)}"
     return RestorePlan(
@@ -113,7 +114,7 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
         first=first,
         cluster_id=cluster_id,
         has_begun=has_begun,
-        has_work=not has_begun or first_lacks_voters,
+        has_work=not is_finished,
     )
 
 
@@ -153,9 +154,10 @@ def _voters_of(cluster_id: str, statuses: Mapping[int, NodeStatus]) -> Sequence[
 
 
 def choose_context(session: Session, urls: Sequence[str]) -> None:
-    """Use the current context only if one of the given nodes is an endpoint of that context.
+    """Use the current context only if `-c` names it, or if one of the given nodes is an endpoint of that context.
 
-    Otherwise the context's token would be sent to the machines of a restore rehearsal.
+    Otherwise the URLs take its place, as if they were given with `--endpoint`. This keeps the context's token away
+    from the machines of a *rehearsal*, which is a trial restore while the real cluster runs elsewhere.
     """
     settings = session.settings
     if session.flags.context is not None:
@@ -172,6 +174,7 @@ def choose_context(session: Session, urls: Sequence[str]) -> None:
 
 
 def _overlap(addresses: Sequence[Address], members: Mapping[int, Address]) -> bool:
+    """Return whether any of the addresses is also a member's."""
     return any(shares_address(address, member) for address in addresses for member in members.values())
 
 
@@ -246,19 +249,28 @@ def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
 
 def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[Finding]:
     """Return a warning if a context knows a cluster that an empty cluster of these members would replace."""
-    settings = session.settings
     with suppress(CtlError):  # --endpoint needs no readable configuration file
         for name, entry in read_config().contexts.items():
-            reached = last_reached(name)
-            is_current = name == settings.context_name and settings.endpoints_are_of_context
-            knows_a_cluster = reached is not None or bool(entry.cluster_id)
-            reached_addresses = [Address(management=url) for url in reached.nodes] if reached else []
-            # The current context leads to these members anyway. Any other context counts only if it has seen one of them.
-            if (is_current and knows_a_cluster) or _overlap(reached_addresses, members):
+            if _knows_earlier_cluster(session, name, members, has_cluster_id=bool(entry.cluster_id)):
                 measured = f"context {printable(name)} knows an earlier cluster here, and the new cluster will be empty"
                 required = "start the nodes on their earlier data directories, or restore a backup"
                 return [warning("first-cluster", measured, required)]
     return []
+
+
+def _knows_earlier_cluster(session: Session, context: str, members: Mapping[int, Address], *, has_cluster_id: bool) -> bool:
+    """Return whether a context knows a cluster at the addresses of these members.
+
+    Args:
+        has_cluster_id: Whether the context's entry in the configuration file names a cluster id.
+    """
+    reached = last_reached(context)
+    is_current = context == session.settings.context_name and session.settings.endpoints_are_of_context
+    if is_current:  # it leads to these members, so any cluster that it knows was here
+        return reached is not None or has_cluster_id
+    if reached is None:
+        return False
+    return _overlap([Address(management=url) for url in reached.nodes], members)
 
 
 def _poll_earlier_clusters(

@@ -2,6 +2,16 @@
 
 A request that was accepted has not necessarily taken effect. If a node answers before the effect, or its
 reply is lost, the cluster is polled until the effect is observed or `--timeout` expires (exit 7).
+
+A plan's *tier* decides how it is confirmed: a mild plan needs no answer, a moderate one needs a yes, and a severe one
+needs the cluster's name. After `approve`, each `perform…` function calls `_do`, which has four stages:
+
+1. Carry out the snapshots that the actions need first.
+2. Send the requests, until a node refuses one.
+3. Await the effects of the requests that were sent, even if a later one was refused.
+4. Raise that refusal.
+
+`_do` collects the results in an `_Outcome` of its caller, which prints them even after an error.
 """
 
 from __future__ import annotations
@@ -59,7 +69,8 @@ def approve(session: Session, *plans: Plan) -> bool:
             enforce(plan.findings, plan.what)
         return False
     _raise_first_refusal(session, judged)
-    # A single mild plan asks no question, so the node's own refusal is enough.
+    # Checking the caller's role in advance saves a needless question, and a change that only some nodes accept.
+    # A single mild plan risks neither, so the node's own check is enough.
     is_single_mild_plan = len(judged) == 1 and judged[0].tier is Tier.MILD
     if not is_single_mild_plan:
         _check_roles(session, judged)
@@ -247,8 +258,6 @@ class _Sent(msgspec.Struct, frozen=True):
 class _Outcome(msgspec.Struct):
     """What has become of some actions so far.
 
-    `_do` adds to an outcome instead of returning one, so that its caller can print the results even after an error.
-
     Attributes:
         skippable: The errors after which the other nodes are still served.
         failed: The nodes that had such an error.
@@ -269,17 +278,14 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
     # The only action that has a preparation is a purge, which may need a snapshot first.
     snapshots = [action.first for action in actions if action.first is not None]
     if snapshots:
-        _prepare(session, snapshots, outcome)
+        # The results of the snapshots are discarded. But both outcomes share the dict `failed`, so that a node
+        # whose snapshot has failed gets no purge.
+        _do(session, snapshots, _Outcome(skippable=outcome.skippable, failed=outcome.failed))
     waiting, refused = _send_all(session, actions, outcome)
     if waiting:
         _await_with_progress(session, waiting, outcome.results)
     if refused is not None:
         _raise_refusal(refused, has_results=bool(outcome.results), took_snapshots=bool(snapshots))
-
-
-def _prepare(session: Session, preparations: Sequence[Action], outcome: _Outcome) -> None:
-    """Carry out preparations, and discard their results. A node at which one fails is added to `outcome.failed`."""
-    _do(session, preparations, _Outcome(skippable=outcome.skippable, failed=outcome.failed))
 
 
 def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
@@ -309,7 +315,10 @@ def _rest_refused(done: str, refused: CtlError) -> CtlError:
 
 
 def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) -> tuple[list[_Sent], CtlError | None]:
-    """Send the requests until one is refused, and add to `outcome`.
+    """Send the requests until one is refused.
+
+    A reply that already reports the effect goes to `outcome.results`. A skippable error goes to `outcome.failed`,
+    and does not count as a refusal.
 
     Returns:
         The requests whose effect is still to be observed, and the refusal.
@@ -348,7 +357,7 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
     Raises:
         CtlError: `not_observed` for the first effect that is not observed in time.
     """
-    last_state = ""
+    last_state = ""  # describes the cluster in the error, if the time runs out
     waiting = list(sent)
     while waiting and not session.deadline.is_over:
         acting = [request.action.node for request in waiting if request.action.node is not None]
@@ -369,7 +378,7 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
         raise _not_observed(waiting[0], session.timeout_s, last_state)
     if bar is not None:
         bar.finish()
-    session.changes.seen()
+    session.changes.seen()  # after a later Ctrl-C, these requests are not reported as unconfirmed
 
 
 def _state_to_report(session: Session, observed: Observation, earlier_state: str) -> str:
@@ -378,9 +387,9 @@ def _state_to_report(session: Session, observed: Observation, earlier_state: str
     A poll is incomplete if the deadline may have cut it short, or if it leaves a node unknown. Such a poll is used
     only if there is no earlier one.
     """
-    is_poll_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
     if not observed.statuses:
         return earlier_state
+    is_poll_complete = not session.deadline.is_over and not any(node.is_unknown for node in observed.nodes)
     if is_poll_complete:
         return condition(observed)
     return earlier_state or condition(observed)

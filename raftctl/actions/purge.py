@@ -19,6 +19,9 @@ from raftctl.text import human_bytes, node_list
 class Extent(msgspec.Struct, frozen=True, kw_only=True):
     """The entries that a purge deletes on one node.
 
+    A node deletes only entries that its snapshot covers. For example, with `purged` 100, `covered` 500 and `coverable`
+    900, `--upto 700` is wanted but only 500 is reachable. After a new snapshot, 700 is reachable too.
+
     Attributes:
         typed_upto: The index that the operator named, or None for all entries that the snapshot covers.
         purged: The last entry that is already deleted.
@@ -104,6 +107,7 @@ def purge_log(
         # A new snapshot may cover more than the plan names, so the request then stops where the plan does.
         sent_upto = extent.wanted_upto if snapshot_action is None else extent.reachable_upto
         reply = session.engine.purge_log(node, sent_upto, strict=strict, expect=expectation(status), wait_s=wait_s(session))
+        # The result names the operator's limit, even if a lower one was sent.
         as_wanted = reply.requested | {"upto": extent.wanted_upto}
         return replace(reply, requested=as_wanted, detail=_result(reply, extent, sent_upto))
 
@@ -141,6 +145,7 @@ def _takes_snapshot(extent: Extent, *, is_requested: bool, may_offer: bool) -> b
         return False
     if is_requested:
         return True
+    # Without `--upto`, the operator asks only for what the snapshot covers. Offer a new one only if all that is gone.
     is_served_by_present_snapshot = extent.typed_upto is None and extent.deletes_entries
     return may_offer and not is_served_by_present_snapshot
 

@@ -73,6 +73,9 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
     highest_index = max(report.last.index for report in choice.survivors)
     term, index = first_numbers(highest_term, highest_index, now_s)
     chosen = choice.chosen
+    # The plan lists the last known start (boot) of each old node. A removed node is left out, so that it is told to
+    # stop if it still runs, and is not taken for a sign that the old majority is alive.
+    starts = tuple(start for start in _starts(choice.survivors) if not choice.was_removed(start.node_id))
     return RecoveryPlan(
         cluster=choice.cluster,
         old_cluster_id=choice.cluster_id,
@@ -88,9 +91,7 @@ def make_plan(choice: Choice, now_s: float) -> RecoveryPlan:
         members=tuple(
             Member(node, address.raft, address.management) for node, address in sorted(choice.configuration.nodes.items())
         ),
-        # A start is one boot of a node. That of a removed node is left out, so that the node is told to stop if it
-        # still runs, and is not taken for a sign that the old majority is alive.
-        starts=tuple(start for start in _starts(choice.survivors) if not choice.was_removed(start.node_id)),
+        starts=starts,
         skips_damaged=chosen.leaves_keys_out,
     )
 

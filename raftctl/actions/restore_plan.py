@@ -5,8 +5,18 @@ Backup and cluster are read side by side, once, in the order of the keys. The ch
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
 
 A recovery keeps the log of the survivors, and so may lose writes that only a lost node had. If that node's disk is
-found, `--after` copies these writes from a backup of the disk. That is a *replay*. `History` says which of the disk's
-writes the cluster can trust:
+found, `--after` copies these writes from a backup of the disk. That is a *replay*.
+
+A revision is a log index. The end of a disk's log may be uncommitted, and the cluster may have other entries at the
+same indexes. So `History` (see `backup_history.py`) has five limits, with which a key's revisions are compared:
+
+    confirmed   The backup's writes up to here were committed.
+    possible    Its further writes up to here may have been, and need `--unconfirmed`. Later ones were discarded.
+    applied     The cluster has had every write up to here, so a replay skips those.
+    shared      The cluster's writes up to here were in the backup's log too.
+    newer       The cluster's writes after this are newer than the backup, so a replay keeps them.
+
+Two kinds of disk are special:
 
 - If the disk's log ends at or before the last entry that the recovery kept, or in an earlier term, it has no
   committed write that the cluster lacks.
@@ -149,7 +159,8 @@ def _fate_of_extra_key(cluster_revision: int, request: Request, history: History
     if not request.is_replay:
         return Fate.DELETED if request.deletes else Fate.NOT_DELETED
 
-    # A replay takes the key for deleted only if the disk once had it.
+    # Either the disk's log has deleted the key, or the cluster has written it on its own. A deletion is certain only
+    # if the disk had the cluster's last write of the key. That write must also precede the range that is replayed.
     precedes_replay = cluster_revision <= _replay_begins_after(request, history)
     was_written_in_both_logs = cluster_revision <= history.shared
     if not (precedes_replay and was_written_in_both_logs):
@@ -177,7 +188,9 @@ class Planner:
         self._history = history
         self._keys = {fate: Keys() for fate in Fate}
         self._not_in_backup = set(request.only)
+        """The named keys that have not been read from the backup so far."""
         self._selected = 0
+        """How many of the keys that were read from the backup so far are selected by the request."""
 
     def plan(self, cluster: str, changes: Changes) -> RestorePlan:
         """Read the whole backup and compare it with the cluster.
@@ -257,7 +270,7 @@ class Planner:
 
     def _findings(self) -> list[Finding]:
         """Return the rule `disk-deletes`, which applies if a backup of a disk is to delete keys outside a replay."""
-        is_of_disk = self._backup.about.committed is not None
+        is_of_disk = self._backup.about.committed is not None  # a backup of a running node lacks this field
         if not is_of_disk or self._request.is_replay or not self._request.deletes:
             return []
         deleted = self._keys[Fate.DELETED].count

@@ -1,6 +1,9 @@
 """The simple triggers, and the start of an engine, as actions: their plan, their rules, and how their effect is observed.
 
 Elections and purges have modules of their own.
+
+Each action has a function `seen`, which gets a poll. It returns the sentence that reports the effect, or None while
+the poll does not show the effect. So `seen(observed) is None` says that the plan has something to do.
 """
 
 from __future__ import annotations
@@ -70,8 +73,8 @@ def heartbeat(session: Session, observed: Observation) -> Action:
             return None
         ages_ms = {node: target.last_ack_ms_ago for node, target in after.targets.items()}
         acked = [node for node, age_ms in ages_ms.items() if age_ms is not None and age_ms < recent_s * 1000]
-        voters = {*acked, after.leader.node_id} & {*after.membership.voters}
-        return f"acknowledged by {listed(acked)}" if len(voters) >= after.quorum.needed else None
+        voters_in_contact = {*acked, after.leader.node_id} & {*after.membership.voters}
+        return f"acknowledged by {listed(acked)}" if len(voters_in_contact) >= after.quorum.needed else None
 
     return Action(
         name="heartbeat",
