@@ -182,9 +182,10 @@ class Advice:
         previous: Hint | Step | None = None
         for part in parts:
             if isinstance(part, Command):
-                follows_sentence = isinstance(previous, str) and previous != ""
-                introduction = steps.pop().text if follows_sentence else ""
-                steps.append(Step(introduction, part))
+                if isinstance(previous, str) and previous != "":
+                    steps[-1] = Step(previous, part)  # the command joins the step of the sentence before it
+                else:
+                    steps.append(Step("", part))
             elif isinstance(part, Advice):
                 steps += part.steps
             elif part:

@@ -42,6 +42,7 @@ def workable(observed: Observation, hint: Hint, run: RunSummary | None = None) -
         if command is None:
             steps.append(Step(text))
             continue
+        # A step without a command, such as "start its process", is work for a person that changes what a poll shows.
         follows_manual_step = any(earlier.command is None for earlier in steps)
         refusing = _refusing(observed, command, run, follows_manual_step=follows_manual_step)
         blocking = [rule for rule in refusing if not _may_advise_override(rule)]
@@ -95,14 +96,18 @@ def _refusing(
 
 
 def _rules_of_rejoin(observed: Observation, command: Command, *, follows_manual_step: bool) -> list[Finding]:
-    """Return the rules of the procedure that the command would choose for its node."""
+    """Return the rules of the procedure that the command would choose for its node.
+
+    A member of etcd is removed and added again (`rebuild_rules`). A node of raft_engine is wiped but keeps its vote
+    (`rejoin_rules`), or else returns blank, with a new incarnation (`blank_rules`).
+    """
     node = next(iter(command.arguments), None)
     if not isinstance(node, int):  # the reader has to fill it in
         return []
     # What a follower reports now says nothing about its state after a person has worked on it.
     after_preparation = observed.without(node) if follows_manual_step and not observed.leads(node) else observed
     if observed.is_etcd:
-        return rebuild_rules(after_preparation, node, {}, None)
+        return rebuild_rules(after_preparation, node, digests={}, lock_holder=None)
     status = observed.status(node)
     keeps_vote = status is not None and not status.directory_gone and not has_lost_vote(observed, node)
     if keeps_vote and not command.options.get("blank"):

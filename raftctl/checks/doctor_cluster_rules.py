@@ -1,4 +1,9 @@
-"""Rules of `raftctl doctor` about the cluster as a whole, and about the connection to it."""
+"""Rules of `raftctl doctor` about the cluster as a whole, and about the connection to it.
+
+A rule gets two polls, `facts.before` and `facts.now`, and yields its findings. `RULES` at the end has the rules' ids.
+A node has *moved* if it advertises another raft address than the membership lists. An address is *misplaced* if the
+wrong node answers there, such as a node of another cluster.
+"""
 
 from __future__ import annotations
 
@@ -171,9 +176,13 @@ def _bring_back(observed: Observation) -> str:
 
     If anything answers at a voter's address, even a different node, another finding gives the remedy.
     """
-    misplaced = [node for node in observed.absences if observed.is_misplaced(node)]
-    silent = [node for node, why in observed.absences.items() if why is Absence.SILENT and node not in misplaced]
-    answering = [node for node in observed.absences if observed.status(node) is not None or node in misplaced]
+    silent = []
+    answering = []
+    for node, why in observed.absences.items():
+        if observed.status(node) is not None or observed.is_misplaced(node):
+            answering.append(node)
+        elif why is Absence.SILENT:
+            silent.append(node)
     parts = []
     if silent:
         parts.append(f"bring back {node_list(silent)}")
@@ -282,16 +291,14 @@ def _lack_of_addresses(facts: DoctorInput) -> str:
         return ""
     member_at = {host_and_port(address.management): node for node, address in facts.now.membership.nodes.items()}
     endpoints = {host_and_port(endpoint) for endpoint in facts.endpoints}
+    listed_members = {node for address, node in member_at.items() if address in endpoints}
     # An endpoint also leads to a member if the member answered there, under an address other than its own.
-    answered = {
-        report.status.node_id
-        for report in facts.now.nodes
-        if report.status and host_and_port(report.management) in endpoints
-    }
-    missing = [node for address, node in member_at.items() if address not in endpoints and node not in answered]
+    at_endpoints = [report for report in facts.now.nodes if host_and_port(report.management) in endpoints]
+    reached_nodes = {report.status.node_id for report in at_endpoints if report.status}
+    missing = set(member_at.values()) - listed_members - reached_nodes
     if not missing:
         return ""
-    if endpoints.isdisjoint(member_at):  # a load balancer may choose which members are reached
+    if not listed_members:  # the endpoint may be a load balancer, so chance decides which members are missing
         return "has no direct address of any member"
     return f"lacks the address of {node_list(sorted(missing))}"
 
@@ -349,6 +356,7 @@ def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _set_aside(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the attributes of a replicated class whose changes are discarded during a deploy."""
     if aside := facts.now.set_aside:
         yield Diagnosis(Severity.WARN, aside.detail, aside.hint)
 

@@ -1,7 +1,15 @@
 """Rules of `raftctl doctor` about single nodes, based on each node's status and on the leader's view of
 it.
 
-A command in a fix is *automatic* if `doctor --fix` may run it.
+A rule gets two polls, `facts.before` and `facts.now`, and yields its findings. `RULES` at the end has the rules' ids.
+One cause often shows in several ways, so a rule skips what another rule explains better.
+
+- A command in a fix is *automatic* if `doctor --fix` may run it.
+- An *incarnation* identifies a node's data directory. The membership names the incarnation that it expects.
+- To *retire* outdated data is to set it aside, so that the node can rejoin empty.
+- A node is *misplaced* if the wrong node answers at its address, such as a node of another cluster.
+- A *target* is the leader's view of its replication to one node.
+- A *site* says where and how a node runs. `site.fit` adapts a command to that machine or pod.
 """
 
 from __future__ import annotations
@@ -80,6 +88,7 @@ class _Cause(NamedTuple):
 
 
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the nodes that gave no status. The error's own hint is the fix if it names a cause."""
     for node in facts.now.nodes:
         if node.error is None or node.is_misplaced or is_former_endpoint(facts.now, node):
             continue
@@ -97,6 +106,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
+    """Return the advice for a node that is silent for an unknown reason."""
     if not facts.now.is_etcd and (pod := pods.pod_at(node.management)):
         return _to_reach_pod(facts, node, pod)
     if _answers_only_leader(facts, node):
@@ -189,7 +199,7 @@ def _unexpected_incarnation(facts: DoctorInput, status: NodeStatus) -> Diagnosis
     """
     observed = facts.now
     node = status.node_id
-    expected = observed.membership.incarnations[node][-1]
+    expected = observed.membership.incarnations[node][-1]  # there are two while the second replaces the first
     which = f"{status.incarnation[:8]}, expected {expected[:8]}"
     fix: Hint
     if must_retire(observed, status):
@@ -255,8 +265,13 @@ def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_
 
     evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {listed_address.raft}"
     evidence += "".join(cause.evidence for cause in (tls, address) if cause is not None)
-    fixes = [cause.fix for cause in (address, tls) if cause is not None and cause.fix is not None]
-    fix = fixes[0] if fixes else _to_check_link(facts, [leader.node_id], listed_address.raft)
+    fix: Hint
+    if address is not None and address.fix is not None:
+        fix = address.fix
+    elif tls is not None and tls.fix is not None:
+        fix = tls.fix
+    else:
+        fix = _to_check_link(facts, [leader.node_id], listed_address.raft)
     return Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
 
 
@@ -318,12 +333,13 @@ def _is_new_incarnation(facts: DoctorInput, node: int | None) -> bool:
 def _recovering(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         if status.cannot_start:
-            continue
+            continue  # the rule `alarms` reports it
         # Waiting does not help a node whose data must be set aside.
         if status.recovering is not None and not must_retire(facts.now, status):
             evidence = f"is recovering up to {status.recovering.until} ({status.recovering.reason})"
             yield Diagnosis(Severity.WARN, evidence, _WAIT, node=status.node_id)
         elif facts.now.absence(status.node_id) is Absence.NOT_ADMITTED and not facts.now.is_new_incarnation(status):
+            # The membership already names this incarnation, but only as the successor of the one that still counts.
             evidence = "its new incarnation is catching up, and does not vote yet"
             yield Diagnosis(Severity.WARN, evidence, _WAIT, node=status.node_id)
 
@@ -418,6 +434,7 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the permissions from `allow-next-revert` that have not been used yet."""
     for node, target in facts.now.targets.items():
         if target.revert_armed:
             fix = _to_end_permission(facts, node)
@@ -457,6 +474,7 @@ def _may_revoke_automatically(facts: DoctorInput, node: int) -> bool:
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report runtime switches that are off. A node is *drained* if it starts no election."""
     for status in facts.now.statuses:
         off = [f"enable_{name}" for name in status.runtime_config.switched_off]
         # A drain is only a remark as long as another voter can start an election.
@@ -489,7 +507,8 @@ def _campaigning(facts: DoctorInput) -> list[int]:
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes that are short of disk space.
 
-    A new snapshot needs space in addition to the snapshot that it replaces, unless it is a checkpoint.
+    A new snapshot needs space in addition to the snapshot that it replaces, unless it is a checkpoint, which
+    refers to the database instead of copying it.
     """
     for status in facts.now.statuses:
         if status.free_bytes is None:
@@ -541,16 +560,15 @@ def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> bool:
     """Return whether another rule reports the cause of a node's alarm.
 
-    These rules are `engine`, `life` (see `_incarnation`), `strangers`, `one-cluster`, `one-node-per-id` and the rules
-    about TLS.
+    `status` is of the node that has raised the alarm. `alarm.node` may be another node, which the alarm is about.
     """
-    if alarm.code in _OF_CERTIFICATES:
+    if alarm.code in _OF_CERTIFICATES:  # the rules about TLS
         return status.tls is not None
-    if alarm.code == "engine_failed":
+    if alarm.code == "engine_failed":  # the rule `engine`
         return alarm.detail == status.fatal
-    if alarm.code == "removed":
+    if alarm.code == "removed":  # `strangers` for a non-member, and `life` for a new incarnation
         return facts.now.role(status.node_id) == Role.NONE or facts.now.is_new_incarnation(status)
-    if alarm.code in _OF_INCARNATION:
+    if alarm.code in _OF_INCARNATION:  # `life`, and `one-cluster` or `one-node-per-id` for a misplaced node
         return _is_new_incarnation(facts, alarm.node) or facts.now.is_misplaced(alarm.node or _NO_NODE)
     return False
 

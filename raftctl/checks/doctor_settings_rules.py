@@ -33,21 +33,26 @@ their own.
 
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report nodes whose clients differ from those of other nodes, or from those in the admin's tokens file."""
-    all_clients = {client for reported in _reported_settings(facts).values() for client in reported.clients}
-    if all_clients:
+    """Report nodes whose clients differ from those of other nodes, or from those in the admin's tokens file.
+
+    For example, let node 1 be up to date and node 2 outdated. If the file has gained a client, node 2 is reported
+    for lacking that client. If the file has lost a client, node 2 is reported for still accepting it. In both cases,
+    node 1 is not reported.
+    """
+    accepted_by_any_node = {client for reported in _reported_settings(facts).values() for client in reported.clients}
+    if accepted_by_any_node:
         yield from _open_to_everyone(facts)
 
-    outdated_nodes = _outdated_nodes(facts)
-    missing_clients = list(_missing_clients(facts, all_clients))
-    yield from missing_clients
+    about_missing_clients = list(_missing_clients(facts, accepted_by_any_node))
+    yield from about_missing_clients
 
-    # A finding about missing clients already advises copying the file. Another finding is worth adding only if
-    # a revocation has reached some nodes, but not all.
-    revoked_names = sorted({client.name for client in all_clients - {*facts.own_clients}})
-    is_revocation_partial = bool(revoked_names) and _is_any_node_up_to_date(facts)
-    if outdated_nodes and (is_revocation_partial or not missing_clients):
-        yield _outdated_tokens(facts, outdated_nodes, revoked_names)
+    if outdated_nodes := _outdated_nodes(facts):
+        revoked_names = sorted({client.name for client in accepted_by_any_node if client not in facts.own_clients})
+        is_revocation_partial = bool(revoked_names) and _is_any_node_up_to_date(facts)
+        # A finding about missing clients already advises copying the file. Another finding is then worth adding
+        # only if a revocation has reached some nodes, but not all.
+        if not about_missing_clients or is_revocation_partial:
+            yield _outdated_tokens(facts, outdated_nodes, revoked_names)
 
     yield from _admitted_by_owner_name(facts)
 
@@ -73,7 +78,7 @@ def _missing_clients(facts: DoctorInput, all_clients: set[Client]) -> Iterator[D
     """Report the nodes that lack some of `all_clients`, which are the clients that any node accepts."""
     for missing, nodes in _nodes_by_missing_clients(facts, all_clients).items():
         evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
-        nodes_to_update = _outdated_nodes(facts) or _reported_settings(facts)
+        nodes_to_update = _outdated_nodes(facts) or list(_reported_settings(facts))  # if none is known, name all
         yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, nodes_to_update))
 
 
@@ -86,7 +91,8 @@ def _nodes_by_missing_clients(facts: DoctorInput, all_clients: set[Client]) -> d
             continue
         if is_any_node_outdated and facts.uses_admins_tokens.get(node):
             continue  # the node is up to date, so any client that the node lacks was revoked
-        missing = tuple(sorted(f"{client.name} ({client.role})" for client in all_clients - {*reported.clients}))
+        accepted_only_elsewhere = all_clients - {*reported.clients}
+        missing = tuple(sorted(f"{client.name} ({client.role})" for client in accepted_only_elsewhere))
         if missing:
             lacking.setdefault(missing, []).append(node)
     return lacking
@@ -197,7 +203,7 @@ def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
 
 
 def are_services(facts: DoctorInput) -> bool:
-    """Return whether the shipped unit runs the nodes."""
+    """Return whether the nodes run under the systemd unit that `cluster apply` installs, which is the *shipped* unit."""
     deployments = {status.deployment for status in facts.now.statuses}
     if SHIPPED in deployments:
         return True

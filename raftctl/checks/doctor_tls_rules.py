@@ -4,6 +4,14 @@ plaintext to TLS or to another CA. Each finding names the next step.
 A certificate is *due* once the time for its renewal has come, and a CA that is not due is *lasting*. A node's
 `own_authorities` are the CAs of `raftctl cert` among those that it trusts.
 
+Such a CA is replaced in three steps. Each begins only when the one before is complete on all nodes:
+
+1. Every node trusts the successor.
+2. Every node gets a certificate from the successor.
+3. The earlier CAs are dropped.
+
+`_ca_rotation` reports the next step as a remark. Once the old CA is due, `_late_for_successor` warns of steps 1 and 2.
+
 Source: docs/security.md.
 """
 
@@ -82,7 +90,7 @@ def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
             reissue = "if the CA has a new name or key, issue new certificates for the nodes"
             fix = Advice(_ELSEWHERE, "then add the new CA certificate to the tls.ca file of every node", reissue)
             yield _expiring_certificate(f"the CA {authority.subject}", authority, fix)
-        elif not _has_lasting(made_by_raftctl):
+        elif not _has_lasting(made_by_raftctl):  # no node trusts a successor yet
             deliver = to_deliver(facts, "then copy ca.crt to every machine", "tls.ca")
             renew = Advice(_renewal_command(facts, "ca"), deliver)
             yield _expiring_certificate(f"the CA {authority.subject}", authority, renew)
@@ -93,7 +101,7 @@ def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _late_for_successor(facts: DoctorInput, authority: Certificate) -> Iterator[Diagnosis]:
     """Report the nodes that still depend on an expiring CA of `raftctl cert`, although that CA has a successor.
 
-    These are the first two steps of `_ca_rotation`, which have become urgent.
+    Either they do not trust the successor yet, or their certificate is still from the old CA.
     """
     secure = _with_tls(facts)
     lacking = [status.node_id for status, tls in secure if not _has_lasting(tls.own_authorities)]
@@ -175,7 +183,10 @@ def _renew_and_deliver(facts: DoctorInput, node: int) -> Advice:
 
 
 def _transition(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the next steps from plaintext to TLS."""
+    """Report the next step from plaintext to TLS.
+
+    First every node gets TLS in the mode `allow`. Then all links switch to TLS, and every node gets the mode `require`.
+    """
     secure = _with_tls(facts)
     if not secure:
         return
@@ -231,11 +242,7 @@ def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _ca_rotation(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report the next step from one CA of `raftctl cert` to its successor. These findings are only remarks.
-
-    First every node must trust the newest CA. Then each gets a certificate from it. Last, the earlier CAs are dropped.
-    Once the old CA is due for renewal, `_late_for_successor` reports the first two steps as warnings.
-    """
+    """Report the next step from one CA of `raftctl cert` to its successor."""
     by_subject = _generations(facts)
     if len(by_subject) < 2:
         return
@@ -283,8 +290,9 @@ def _generations(facts: DoctorInput) -> dict[str, Certificate]:
         return {}
     newest_of_nodes = max(authority.not_before for authority in of_nodes.values())
     # A CA of `raftctl cert` has the cluster's domain as its only name.
-    cluster_names = {(tls.domain,) for _status, tls in secure}
-    of_this_cluster = [authority for authority in facts.authorities if authority.names in cluster_names]
+    domains = {tls.domain for _status, tls in secure}
+    trusted_by_raftctl = facts.authorities
+    of_this_cluster = [one for one in trusted_by_raftctl if len(one.names) == 1 and one.names[0] in domains]
     newer = {authority.subject: authority for authority in of_this_cluster if authority.not_before > newest_of_nodes}
     return of_nodes | newer
 

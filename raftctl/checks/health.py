@@ -114,6 +114,12 @@ def _leader(observed: Observation) -> Check:
 
 
 def _quorum(observed: Observation) -> Check:
+    """Check that a quorum is up. raftctl may not reach every running voter, so the voters are counted in three ways.
+
+    - `reached`: The voters that raftctl has seen to be up are a quorum.
+    - `takes_writes`: They are a quorum together with the voters that only the leader hears.
+    - `is_lost`: There is no quorum, even if the voters that were not polled in time count too.
+    """
     quorum = observed.quorum
     if not quorum.voters and not observed.is_uninitialised:
         return Check("quorum", Condition.DEGRADED, "no node that answers knows the voters", is_unknown=True)
@@ -139,7 +145,8 @@ def _quorum(observed: Observation) -> Check:
 def _absences(observed: Observation) -> list[str]:
     """Describe each member that is not up, and each endpoint that fails the check of the members."""
     unidentified = [report for report in observed.nodes if report.node_id is None]
-    # An endpoint whose node id is unknown fails the check only if it is misplaced, or if the members are unknown too.
+    # An endpoint without a node id may merely be outdated. It fails the check only if the wrong node answers there
+    # (it is *misplaced*), or if the members are unknown, so that it may belong to one of them.
     failing_endpoints = [report for report in unidentified if report.is_misplaced or not observed.knows_members]
     absent = [f"node {node_id} {_member_absence(observed, node_id, why)}" for node_id, why in observed.absences.items()]
     return absent + [f"{report.management} {_endpoint_absence(report)}" for report in failing_endpoints]

@@ -1,5 +1,10 @@
 """Rules that several runbooks check before they take a member down: one leader, healthy voters, no
 other run.
+
+`target` is the member that the runbook works on. `observed.targets` is unrelated: it has the leader's replication to
+each other member. A node is *blank* if its data directory is empty, and *fenced* if it is excluded from every quorum.
+A *revert* is a node's return with less data than it has acknowledged. The leader accepts a revert only with a
+permission (`revert_armed`).
 """
 
 from __future__ import annotations
@@ -97,16 +102,17 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.FENCED}}
     members = {*membership.members} - {target} - unreached
     asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
-    log_ids = {status.membership.order for status in asked}
+    reported_versions = {status.membership.order for status in asked}  # the log ids of their memberships
+    is_known_by_all = len(reported_versions) == 1
     committed = "committed" if membership.committed else "not committed"
-    if not log_ids:
+    if not asked:
         known = "known by no running member"
-    elif len(log_ids) == 1:
+    elif is_known_by_all:
         known = "known by all"
     else:
         known = "not yet known by all"
     measured = f"{voter_sets(membership.configs)}; {committed}, {known}"
-    settled = len(membership.configs) == 1 and membership.committed and len(log_ids) == 1
+    settled = len(membership.configs) == 1 and membership.committed and is_known_by_all
     return finding("config-settled", settled, measured, "one voter set, committed, known by all")
 
 
@@ -188,6 +194,7 @@ def _reverts_reported_by_leader(observed: Observation, target: int, excused: Col
 
 
 def _awaits_admission(observed: Observation, status: NodeStatus) -> bool:
+    """Return whether a node runs on a directory that the membership does not name, or is fenced for having lost entries."""
     is_fenced = observed.absence(status.node_id) is Absence.FENCED
     return observed.is_new_incarnation(status) or (is_fenced and lacks_acknowledged_entries(observed, status))
 
@@ -203,7 +210,7 @@ def snapshot_or_log(observed: Observation, target: int) -> Finding:
     if leader.is_damaged and others and not has_intact_voter:
         hint = Advice("do not wipe any node, because each may have data that the others lack; see", Command("doctor"))
         return finding("snapshot-or-log", False, "no other voter that answers has intact data", required, hint=hint)
-    if leader.is_damaged and leader.node_id != target:
+    if leader.is_damaged and leader.node_id != target:  # the target's own data is replaced anyway
         measured = f"node {leader.node_id} is the leader, and its data is {leader.data_fault}"
         hint = Advice("let another node lead", Command("trigger transfer-leader"))
         return finding("snapshot-or-log", False, measured, required, hint=hint)
@@ -230,6 +237,9 @@ class _SignOfRun(NamedTuple):
 
 def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, *, retires: bool = False) -> Finding:
     """Check that no other run is in progress.
+
+    Besides the lock, two traces of a rejoin count as signs of a run: the target has an unused permission to rejoin
+    with less data, or it is recovering.
 
     Args:
         retires: The caller's runbook retires the target's data, which means that it sets outdated data aside.

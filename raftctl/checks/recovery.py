@@ -6,6 +6,15 @@ chosen log is the one whose last readable entry has the highest term and, within
 By the election rule every later leader held everything that was committed before, and within a term the
 longer log contains the shorter log. The length of a log alone, or the number of applied entries, would not be
 a safe criterion.
+
+A node with a report is a *survivor*. Its data may be damaged, so `Report` answers three questions:
+
+    has_state          Can the new cluster start from this directory?
+    has_vote_and_log   Does its log still have every entry that the node acknowledged?
+    is_sound           Could the node simply be started again, and count towards a quorum?
+
+An *incarnation* identifies a data directory. A survivor counts as a voter only if the membership names its incarnation.
+
 Source: Raft paper 5.4.1 and figure 8; docs/disaster.md.
 """
 
@@ -32,7 +41,10 @@ TO_REPORT: Final = Advice(
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):
-    """The membership as of one log entry: voters and learners with their incarnations."""
+    """The membership as of one log entry: voters and learners with their incarnations.
+
+    `configs` has one set of voters, or two during a joint change. Each set maps node ids to incarnations.
+    """
 
     configs: tuple[dict[int, str], ...] = ()
     learners: dict[int, str] = {}
@@ -70,7 +82,9 @@ class _Identity(msgspec.Struct, frozen=True, kw_only=True):
     boot_count: int
     membership: Configuration
     excluded: str | None = None
+    """Why the node counts in no quorum, for example because its directory is a copy."""
     start: tuple[int, str] | None = None
+    """The number and the random name of the node's last start."""
     known_starts: tuple[KnownStart, ...] = ()
 
 
@@ -84,6 +98,7 @@ class _LeaderSpan(msgspec.Struct, frozen=True):
 
 class _HardState(msgspec.Struct, frozen=True):
     recovery: dict[str, object] | None = None
+    """Present while the node is still catching up after a loss of its log, such as a wipe."""
 
 
 class _Log(msgspec.Struct, frozen=True, kw_only=True):
@@ -103,6 +118,7 @@ class _Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 class _Machine(msgspec.Struct, frozen=True):
     applied: LogId | None = None
     is_salvageable: bool = False
+    """Whether the readable keys of the database may be used, even if other keys are damaged."""
 
 
 class _Problem(msgspec.Struct, frozen=True):
@@ -302,7 +318,10 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
     chosen = _newest_log(reports, committed)
+    # A quorum has stored each acknowledged write. So the chosen log has them all if every quorum includes a survivor
+    # whose log it covers. For example, that takes two survivors of four voters.
     covered_survivors = _covered_by(chosen, reports)
+    loses_nothing = all(_holds_one_of_each_quorum(config, covered_survivors) for config in configuration.configs)
     forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
         cluster=chosen.identity.cluster,
@@ -313,7 +332,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         lost=dict(lost),
         committed=committed,
         level_until=_last_up_to_date_at(chosen, reports),
-        loses_nothing=all(_holds_one_of_each_quorum(config, covered_survivors) for config in configuration.configs),
+        loses_nothing=loses_nothing,
         forks={node: fork for node, fork in forks.items() if fork is not None},
     )
 
@@ -432,11 +451,12 @@ def rules(choice: Choice, signs: SignsOfLife) -> list[Finding]:
         signs: What runs at the addresses of the cluster's members and at the context's endpoints.
     """
     of_cluster = [status for status in signs.statuses.values() if status.cluster_id == choice.cluster_id]
+    # A node that answers counts as alive, unless a fatal error has stopped its engine.
     alive = {status.node_id for status in of_cluster if not (status.stopped and status.fatal)}
     running_survivors = [
         report.node_id for report in choice.survivors if report.running_process is not None or report.node_id in alive
     ]
-    alive_without_report = sorted(alive.difference(running_survivors))
+    alive_without_report = sorted(node for node in alive if choice.survivor(node) is None)
     return [
         _majority_lost(choice),
         _all_accounted(choice),

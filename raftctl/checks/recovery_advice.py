@@ -5,6 +5,17 @@ A node that was only stopped still has its vote, and is simply started. A node w
 directory rejoins with a new incarnation, which only a quorum of the other voters can admit. Without
 that quorum the old directories are needed.
 
+An *incarnation* identifies a data directory. A node can lack its data in these ways:
+
+- Its directory is not the one that the membership names (`is_new_incarnation`). That directory is either empty, or
+  left from an earlier incarnation.
+- Its directory is an *older copy*, such as a restored disk image, so its vote cannot be trusted. Either the node
+  reports that, or the leader sees a *revert*: the node's log lacks entries that the node has acknowledged.
+- It was *wiped*, which keeps its vote, and is `recovering`. To the leader, this looks like a revert too.
+- Its directory was removed while it ran (`directory_gone`).
+
+A *recovery* (`recover plan`) is the last resort: it makes a new cluster from the surviving directories.
+
 A function named `to_…` returns the steps to a goal, and one named `for_…` returns the advice for a condition.
 Source: docs/rejoin.md.
 """
@@ -213,6 +224,7 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     status = observed.status(node)
     if node not in observed.membership.voters or status is None:
         return Advice(emptied, "then", readmit)
+    # For a voter that answers, `rejoin-node` sets the old data aside itself.
     # A recovering node without the alarm `older_copy` may have been wiped by hand, and then still has its vote. A
     # person must decide in that case, so the command is not marked as `automatic`, which `doctor --fix` would run.
     has_certainly_lost_vote = status.recovering is None or status.is_older_copy
@@ -323,7 +335,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     down = [node for node in others if _is_known_down(observed, node)]
     silent = [node for node in down if observed.status(node) is None]
     leader_hears_all = bool(silent) and all(map(observed.answers_only_leader, silent))
-    if observed.doubt_of_lost_quorum or leader_hears_all:
+    if observed.doubt_of_lost_quorum or leader_hears_all:  # the voters may be up, and only hidden from raftctl
         start = f"if the nodes are down, {_start_with_old_data(silent)}" if silent else ""
         return Advice(_CHECK_ENDPOINTS, start, _LOOK_AGAIN if observed.is_etcd else "")
     if observed.is_etcd:

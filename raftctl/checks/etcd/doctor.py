@@ -1,4 +1,7 @@
-"""Rules of `raftctl doctor` for etcd clusters; some are shared with raft_engine."""
+"""Rules of `raftctl doctor` for etcd clusters; some are shared with raft_engine.
+
+The *manifest* is that of the static pod in which kubeadm runs a member on this machine, if there is one.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +53,7 @@ _ALERT_LEADER_CHANGES: Final = 4
 """etcd's alerting rules warn at this number of leader changes within `_ALERT_PERIOD_S`."""
 _ALERT_PERIOD_S: Final = 900.0
 _LAST_DAY_S: Final = 86400.0
+"""A certificate is reported at least this long before it expires, however short its lifetime is."""
 _UPDATE: Final = "update to the latest patch release"
 _COMPARE: Final = Command("verify digest", timeout="10m")
 _KNOWN_FAULTS: Final[Mapping[Fault, tuple[Severity, str, Hint]]] = {
@@ -81,6 +85,8 @@ _KNOWN_FAULTS: Final[Mapping[Fault, tuple[Severity, str, Hint]]] = {
 def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """Return how to shrink the databases.
 
+    That takes up to three steps: a compaction deletes old revisions, a defragmentation shrinks the files by the space
+    that is unused, and clearing the alarm allows writes again.
     A compaction deletes history that clients may need, so the fix is automatic only if it needs no compaction.
 
     Args:
@@ -113,7 +119,10 @@ def _is_defragmenting_enough(facts: DoctorInput) -> bool:
 
 
 def _to_repair_divergence(facts: DoctorInput) -> Advice:
-    """Return the fix for data that differs, or that etcd says differs."""
+    """Return the fix for data that differs, or that etcd says differs.
+
+    A member is *confirmed* if it has the same hash as a majority of the voters.
+    """
     hashes = facts.etcd.hashes
     if not (confirmed := agreeing(facts.now, hashes)):
         start = "start the members that do not answer, so that a majority decides" if facts.now.down else ""
@@ -123,6 +132,7 @@ def _to_repair_divergence(facts: DoctorInput) -> Advice:
         rebuild = Command("rejoin-node", differing[0])
         removals = [Command("member remove", node) for node in differing[1:]]
         return Advice(*removals, rebuild if removals else rebuild.automatic())
+    # All known hashes are equal. But the alarm may be about a member whose hash is missing.
     if facts.now.down:
         return Advice(f"the hashes of {node_list(confirmed)} are equal, so first start or remove the silent members")
     if facts.etcd.hashes_error:

@@ -23,9 +23,11 @@ A time limit would not bound the load, because a member finishes a hash even if 
 
 def is_in_doubt(observed: Observation) -> bool:
     """Return whether the alarm `corrupt` is raised, or members report different revisions at one log entry."""
-    positions = {(index_of(one.applied), one.etcd.revision) for one in observed.statuses if one.etcd}
-    entries = {applied for applied, _revision in positions}
-    revisions_differ = len(positions) > len(entries)
+    revisions_at_entry: dict[int, set[int]] = {}
+    for status in observed.statuses:
+        if status.etcd:
+            revisions_at_entry.setdefault(index_of(status.applied), set()).add(status.etcd.revision)
+    revisions_differ = any(len(revisions) > 1 for revisions in revisions_at_entry.values())
     return observed.has_alarm("corrupt") or revisions_differ
 
 
