@@ -248,8 +248,9 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
     answer_covered_writes(state, upto, out)
     _advance_to_snapshot(state, meta)
     state.when_flushed(PurgeFlushed(upto))
-    # The snapshot's configuration replaces those of the entries that it covers.
-    later = [stored for stored in state.memberships if stored.log_id.index > upto.index]
+    # The snapshot's configuration replaces those of the entries that it covers. A later configuration stays in
+    # effect only with its entry, which a reset has dropped.
+    later = [stored for stored in state.memberships if upto.index < stored.log_id.index <= state.log.last.index]
     state.memberships = [meta.membership, *later]
     set_peers(state, out)
     end_recovery(state, out)

@@ -22,6 +22,9 @@ def check(state: RaftState) -> None:
     assert state.vote.term >= state.flushed_vote.term
     assert state.vote.term >= state.log.last.term
     assert state.memberships
+    for stored in state.memberships:
+        is_purged = stored.log_id.index <= state.log.purged.index
+        assert is_purged or state.log.has(stored.log_id), "a configuration has outlived its entry"
     if state.commit_waiters:
         oldest_waiting_index = state.commit_waiters[0][0]
         assert oldest_waiting_index > state.committed, "a caller got no answer to a committed write"

@@ -324,3 +324,13 @@ def test_the_snapshots_configuration_is_in_force_afterwards():
     node.do(stored(snapshot))
     node.do(SnapshotInstalled(snapshot))
     assert members(1, 2, 3, 4, 5) == node.state.membership
+
+
+@pytest.mark.parametrize(("term_of_log", "voters"), [(3, (1, 2)), (2, (1, 2, 3))], ids=["kept", "replaced"])
+def test_a_configuration_after_the_snapshot_stays_only_with_its_entry(term_of_log, voters):
+    node = follower(term_of_log, term_of_log)
+    node.hear(2, append(leads(3), at(term_of_log, 3), membership_entry(term_of_log, 4, members(1, 2))))
+    snapshot = meta(3, 3)
+    node.do(stored(snapshot))
+    node.do(SnapshotInstalled(snapshot))
+    assert members(*voters) == node.state.membership

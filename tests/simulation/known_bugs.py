@@ -590,6 +590,14 @@ SNAPSHOTS = (
         "entries that follow on nothing stay behind the snapshot (openraft 1892)",
     ),
     bug(
+        "configuration_outlives_a_replaced_log",
+        "scenario snapshots/configuration_in_a_replaced_log",
+        "core.following",
+        "if upto.index < stored.log_id.index <= state.log.last.index]",
+        "if upto.index < stored.log_id.index]",
+        "a node finishes a change of members that no log holds, and the cluster splits",
+    ),
+    bug(
         "snapshot_before_its_term_is_durable",
         "test tests/core/test_following.py::test_a_snapshot_is_not_installed_before_the_term_of_its_leader_is_durable",
         "core.following",
