@@ -327,11 +327,11 @@ async def read_body(receive: Receive, fields: Fields, bytes_max: int) -> bytes:
         message = await receive()
         if message["type"] == "http.disconnect":
             raise ClientGoneError
-        part: bytes = message["body"]
+        part: bytes = message.get("body", b"")
         size += len(part)
         if size > bytes_max:
             raise _too_large(bytes_max)
-        if not message["more_body"]:
+        if not message.get("more_body"):
             break
         earlier_parts.append(part)
     if declared is not None and int(declared) != size:

@@ -131,3 +131,8 @@ async def test_a_body_is_refused_as_soon_as_it_is_known_to_be_too_long(length, p
 async def test_a_client_that_hangs_up_in_the_middle_of_its_body_gets_no_answer():
     with pytest.raises(ClientGoneError):
         await read_body(receiving(part(b"ab", True), {"type": "http.disconnect"}), Fields(), 3)
+
+
+async def test_the_optional_fields_of_an_asgi_message_may_be_missing():
+    messages = [{"type": "http.request", "more_body": True}, {"type": "http.request", "body": b"ab"}]
+    assert await read_body(receiving(*messages), Fields(), 3) == b"ab"
