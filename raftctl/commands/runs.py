@@ -18,7 +18,6 @@ from raftctl.commands.options import argument, option
 from raftctl.config.file import read_config
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT
-from raftctl.config.settings import OutputFormat
 from raftctl.config.writable import check_writable
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, os_errors_as
@@ -174,7 +173,7 @@ def export(
         _write_export(path, data, dry_run=session.flags.dry_run)
     if session.flags.dry_run:
         _show_export_plan(session, journal, len(data), path)
-    elif path is None and session.settings.output is OutputFormat.TABLE:
+    elif path is None and session.output.for_people:
         session.output.raw(data)
     else:
         _show_export(session, journal, data, path)

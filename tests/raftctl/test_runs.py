@@ -217,6 +217,11 @@ def test_a_journal_is_read_however_it_was_copied(raftctl, stuck, monkeypatch, tm
     assert [stuck] == [run.run_id for run in read_runs() if run.broken_at is None]
 
 
+def test_wide_output_exports_the_journal_too(raftctl, stuck):
+    (run,) = read_runs()
+    assert run.path.read_text() == raftctl(f"runs export {stuck} -o wide").out
+
+
 def test_a_journal_is_exported_as_it_is(raftctl, stuck, tmp_path):
     (run,) = read_runs()
     target = tmp_path / "copy.jsonl"
