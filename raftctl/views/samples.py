@@ -86,7 +86,7 @@ class Sampler:
             up=quorum.reachable,
             failure_tolerance=quorum.tolerance,
             condition=health_of(observed).condition.value,
-            committed=committed,
+            committed=committed or 0,
             committed_per_s=rate,
             last_quorum_acked_ms_ago=leader.last_quorum_acked_ms_ago if leader is not None else None,
             nodes=nodes,
@@ -139,9 +139,9 @@ def _note(observed: Observation, report: NodeReport) -> str:
     return text
 
 
-def _committed(observed: Observation) -> int:
-    """The highest committed index that any node reports."""
-    return max((index_of(status.committed) for status in observed.statuses), default=0)
+def _committed(observed: Observation) -> int | None:
+    """The highest committed index that any node reports, or None if no node answers."""
+    return max((index_of(status.committed) for status in observed.statuses), default=None)
 
 
 def _rate(before: int | None, now: int | None, passed_s: float) -> float | None:

@@ -40,6 +40,16 @@ def test_rates_are_entries_per_second_since_the_last_poll(cluster, observe):
     assert [150.0] * 3 == [node.applied_per_s for node in second.nodes]
 
 
+def test_the_rate_is_unknown_around_a_poll_that_no_node_answers(cluster, observe):
+    sampler = Sampler()
+    sampler.take(10.0, observe())
+    cluster.down |= dict.fromkeys((1, 2, 3), REFUSED)
+    during = sampler.take(11.0, observe())
+    cluster.down.clear()
+    after = sampler.take(12.0, observe())
+    assert (None, None) == (during.committed_per_s, after.committed_per_s)
+
+
 def test_a_run_is_on_the_screen_in_full(observe):
     sampler, run = Sampler(), "drain of node 1 has stopped (alice@ci, step 1 of 2); to finish it: raftctl drain 1"
     shown = lines(sampler.take(1.0, observe()), sampler, [], width=60, height=20, unicode=True, runs=[run])
