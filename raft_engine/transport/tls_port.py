@@ -109,7 +109,8 @@ class TlsPort:
         """Add a connection. Beyond the limit, close the oldest one that has sent nothing, or else this one."""
         self._arrivals[arrival] = None
         if len(self._arrivals) > self.arrivals_max:
-            silent = (other for other in self._arrivals if other.is_silent)
+            # An aborted connection stays listed until the next pass of the event loop.
+            silent = (other for other in self._arrivals if other.is_silent and not other.socket.is_closing())
             next(silent, arrival).socket.abort()
 
     def gone(self, arrival: _Arrival) -> None:

@@ -331,6 +331,19 @@ async def test_of_too_many_silent_connections_the_oldest_is_closed(listening, au
         writer.transport.abort()
 
 
+async def test_silent_connections_that_arrive_together_obey_the_limit(listening, monkeypatch):
+    port = await listening()
+    monkeypatch.setattr(port.port, "arrivals_max", 3)
+    sockets = [socket.create_connection(port.address) for _ in range(6)]  # the event loop does not run meanwhile
+    silent = [await asyncio.open_connection(sock=one) for one in sockets]
+    try:
+        await until(lambda: sum(reader.at_eof() for reader, _ in silent) >= 3)
+        assert [True] * 3 + [False] * 3 == [reader.at_eof() for reader, _ in silent]
+    finally:
+        for _, writer in silent:
+            writer.transport.abort()
+
+
 async def test_plaintext_is_refused_with_a_reply_or_allowed(listening):
     reader, writer = await asyncio.open_connection(*(await listening()).address)
     writer.write(b"GET / HTTP/1.1\r\n\r\n")
