@@ -178,6 +178,7 @@ class Link:
                 frame_bytes_max=HELLO_BYTES_MAX,
                 queue_bytes_max=self.queue_bytes_max,
             )
+            self._forget_unconnected(dialed)  # an earlier IP address of the peer may have refused
             self._dialed[connection] = dialed
             if self._is_link_ended:  # the link ended while `renew` was connecting
                 connection.abort("no longer needed")
@@ -196,7 +197,7 @@ class Link:
         return dialed
 
     def _forget_unconnected(self, failed: _Dialed) -> None:
-        """Forget the `Connection` objects of a dial that has failed.
+        """Forget the `Connection` objects of a dial's failed attempts to connect.
 
         The event loop may create such an object before its socket is connected. If connecting then
         fails, `_on_lost` is never called for it, and `_connect` would wait forever for it to close.
