@@ -38,6 +38,7 @@ import pytest
 
 from raft_engine.testing.scenario import difference, main, parse, replay
 from raft_engine.testing.scenarios.commands import COMMANDS, ScenarioError, usages
+from raft_engine.testing.scenarios.disk import DiskImage
 from raft_engine.testing.scenarios.safety import Safety
 from tests.core.builder import Node, append, at, elected, entry, leader, leads, vote
 
@@ -205,3 +206,8 @@ def test_a_file_that_is_not_there_is_named_once(tmp_path, capsys):
     path = tmp_path / "none.txt"
     assert main([str(path)]) == 1
     assert capsys.readouterr().out == f"{path}: No such file or directory\n"
+
+
+def test_a_purged_entry_is_not_mistaken_for_a_later_one():
+    disk = DiskImage(purged=at(1, 5), entries=[entry(1, index) for index in (6, 7, 8)])
+    assert ([], [entry(1, 6)]) == (disk.read(3, 4), disk.read(3, 6))

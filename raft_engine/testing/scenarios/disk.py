@@ -50,8 +50,10 @@ class DiskImage:
             self.purged = command.upto
 
     def read(self, after: int, upto: int) -> list[Entry]:
-        """Return the entries `after + 1` … `upto`, as far as they exist. `after` must not be before `purged`."""
-        return self.entries[after - self.purged.index : upto - self.purged.index]
+        """Return the entries `after + 1` … `upto`, as far as they exist."""
+        start = max(0, after - self.purged.index)
+        end = max(0, upto - self.purged.index)
+        return self.entries[start:end]
 
     def holds(self, log_id: LogId) -> bool:
         """Return whether the log has this entry. A purged entry counts as held."""
