@@ -225,7 +225,8 @@ class Writes(Requests):
         """Write a command and never learn the result ("fire and forget").
 
         The command is committed if this node is the leader and remains the leader. Otherwise it may
-        be lost silently.
+        be lost silently. A call from another thread does not wait for the engine, so there an overloaded
+        or stopped engine loses the command without an error.
 
         Args:
             data: The command for the state machine.

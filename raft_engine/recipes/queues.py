@@ -99,7 +99,8 @@ class SharedQueue(Recipe[Owner_co]):
             wait_s: How long to wait for an item. None waits without a limit.
 
         Returns:
-            The item, or None if the queue is empty. An item that is None gives the same result.
+            The item, or None if the queue is empty. An item that is None looks like an empty queue, so a
+                waiting call removes it and goes on waiting. Use `claim` for such items.
         """
         if wait_s == 0:
             return self._shared.queue_take(self.name)

@@ -48,6 +48,13 @@ def test_a_command_takes_items_until_the_queue_is_empty(shared, jobs):
     assert ["a", None] == [shared.take_job(0), shared.take_job(0)]
 
 
+def test_a_waiting_take_passes_over_none(shared):
+    jobs = shared.queue("jobs")
+    jobs.put(None)
+    jobs.put("a")
+    assert ("a", 0) == (jobs.take(wait_s=1), jobs.size())
+
+
 def test_a_command_cannot_wait_for_an_item(shared):
     with pytest.raises(RuntimeError, match="wait_s"):
         shared.take_job(1)
