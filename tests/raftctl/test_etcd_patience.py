@@ -11,6 +11,8 @@ from raftctl.errors import CtlError
 from raftctl.runbook.etcd.patience import while_progressing
 from tests.raftctl.etcd_replies import Replies, client_of
 
+pytestmark = pytest.mark.usefixtures("clock")
+
 NEW_ID = "d"
 WAITS_NEEDED = 5
 
