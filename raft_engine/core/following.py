@@ -215,16 +215,19 @@ def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, no
     if chunk.meta.last_log_id.index <= state.committed:
         _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, installed=True)
     elif state.installing is None:
+        state.receiving = chunk.meta
         out.push(StoreSnapshotChunk(sender, chunk))
 
 
 def on_snapshot_chunk_stored(state: RaftState, event: SnapshotChunkStored) -> None:
     """Answer the leader; install the snapshot when it is complete."""
+    # The store keeps one transfer. So the first chunk of a new leader's snapshot discards this one, even if it is complete.
+    is_discarded = state.receiving is not None and state.receiving != event.meta
     if not event.complete:
         _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, installed=False)
     elif event.meta.last_log_id.index <= state.committed:
         _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, installed=True)
-    elif state.installing is None:
+    elif state.installing is None and not is_discarded:
         state.installing = event.meta
         state.installing_for = (event.sender, event.session, event.round)
         # The term must be saved first: otherwise a crash could leave a log later than the term.

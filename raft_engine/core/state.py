@@ -288,6 +288,8 @@ class RaftState:
     snapshot_pause_until: Millis = 0.0
     """The policy builds no snapshot before this time (`snapshotting`, rule 4)."""
     snapshot_waiters: list[SnapshotWaiter] = field(default_factory=list)
+    receiving: SnapshotMeta | None = None
+    """The snapshot whose chunk was last passed to the store."""
     installing: SnapshotMeta | None = None
     installing_for: tuple[PeerId, int, int] | None = None
     """(leader, session, round) to answer when the snapshot in `installing` is in place."""

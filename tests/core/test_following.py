@@ -255,6 +255,15 @@ def test_a_whole_snapshot_is_installed():
     assert [InstallSnapshot(snapshot)] == follower().do(stored(snapshot))
 
 
+def test_a_snapshot_is_not_installed_once_a_chunk_of_another_is_on_its_way_to_the_store():
+    node = follower()
+    older, newer = meta(3, 9), meta(3, 12)
+    node.hear(2, chunk(older))
+    node.hear(2, chunk(newer))
+    assert [] == node.do(stored(older))
+    assert [InstallSnapshot(newer)] == node.do(stored(newer))
+
+
 def test_a_snapshot_is_not_installed_before_the_term_of_its_leader_is_durable():
     """Else a crash in between leaves a log whose last term is later than the node's own (seed
     3491).
