@@ -321,7 +321,8 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     # A quorum has stored each acknowledged write. So the chosen log has them all if every quorum includes a survivor
     # whose log it covers. For example, that takes two survivors of four voters.
     covered_survivors = _covered_by(chosen, reports)
-    loses_nothing = all(_holds_one_of_each_quorum(config, covered_survivors) for config in configuration.configs)
+    configs = configuration.configs  # empty if no survivor knows the members
+    loses_nothing = bool(configs) and all(_holds_one_of_each_quorum(config, covered_survivors) for config in configs)
     forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
         cluster=chosen.identity.cluster,

@@ -153,6 +153,8 @@ def _losses(choice: Choice) -> list[str]:
         return [
             f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
         ]
+    if not choice.configuration.configs:
+        return ["At risk   every write, because none of these nodes knows the cluster's members"]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]
     last_up_to_date_at = choice.level_until
     if last_up_to_date_at is None:

@@ -128,6 +128,14 @@ def test_a_survivor_that_lacks_what_it_had_promised_proves_nothing():
     assert not choose(read(*reports), {3: "x", 4: "x"}).loses_nothing
 
 
+def test_a_survivor_that_knows_no_members_proves_nothing(raftctl, reported):
+    blank = report(1, entry(0, 0), log=None, state_machine=None)
+    blank["identity"]["membership"] = {"configs": [], "learners": {}, "nodes": {}}
+    assert not choose(read(blank), {2: "x", 3: "x"}).loses_nothing
+    (reported / "n1.json").write_text(json.dumps(blank))
+    assert "every write" in raftctl(f"recover plan {reported}/n1.json --lost 2=burnt --lost 3=burnt").out
+
+
 def test_the_log_was_level_when_any_survivor_that_it_covers_was():
     choice = choose(read(report(1, entry(5, 40), contact="2026-01-01T00:00:07Z"), report(2, entry(5, 41))), {3: "x"})
     assert choice.level_until == "2026-01-01T00:00:07Z"
