@@ -279,6 +279,11 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
         members = self.configuration.members
         return [node for node in self.configuration.voters if self.sound_incarnations.get(node) == members[node]]
 
+    @property
+    def keeps_committed(self) -> bool:
+        """Whether the chosen log goes as far as the last entry that is known to be committed."""
+        return _reaches(self.chosen, self.committed)
+
     def was_removed(self, node: int) -> bool:
         """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
         if not all(report.has_vote_and_log for report in self.survivors):  # a lost entry may have added the node
@@ -511,9 +516,9 @@ def _state_rules(choice: Choice) -> list[Finding]:
         measured = "the snapshot or the database of each survivor is damaged, and their logs are purged"
         hint = Advice(skip, "to restore a backup instead", Command("backup restore", FILE))
         return [finding("has-state", False, measured, "a survivor with readable data", hint=hint)]
-    if chosen.last >= choice.committed:
+    if choice.keeps_committed:
         return []
-    ahead = [report.node_id for report in choice.survivors if report.committed > chosen.last]
+    ahead = [report.node_id for report in choice.survivors if not _reaches(chosen, report.committed)]
     measured = (
         f"{node_list(ahead, 'has', 'have')} committed entries up to {choice.committed.index} in damaged data; "
         f"the newest intact data ends with entry {chosen.last.index}"
@@ -523,12 +528,12 @@ def _state_rules(choice: Choice) -> list[Finding]:
 
 
 def _skipping_helps(choice: Choice) -> bool:
-    """Return whether `--skip-damaged` would give a readable state where there is none, or newer data than the chosen."""
+    """Return whether `--skip-damaged` would give what the chosen log lacks: a state, newer data or committed entries."""
     salvaged = [report.skipping_damaged() for report in choice.survivors]
     readable = [report for report in salvaged if report.has_state]
     if not choice.chosen.has_state:
         return bool(readable)
-    return any(report.last > choice.chosen.last for report in readable)
+    return any(report.last > choice.chosen.last or _reaches(report, choice.committed) for report in readable)
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:

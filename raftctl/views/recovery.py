@@ -149,7 +149,7 @@ def _losses(choice: Choice) -> list[str]:
     if choice.loses_nothing:
         nothing = "nothing else" if choice.chosen.leaves_keys_out else "nothing"
         return [f"Lost      {nothing} that was acknowledged, because every quorum included one of these nodes"]
-    if choice.chosen.last < choice.committed:
+    if not choice.keeps_committed:
         return [
             f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
         ]

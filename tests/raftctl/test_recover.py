@@ -86,6 +86,16 @@ def test_a_damaged_survivor_still_names_the_newest_members_and_the_committed_ent
     assert failed(choice) == ["all-accounted", "keeps-committed"]
 
 
+def test_a_shorter_log_of_a_later_term_does_not_keep_what_is_committed():
+    """Paper figure 8: node 2 led term 6 in vain, and the leader of term 7 committed the entries of term 5."""
+    voters = (1, 2, 3, 4, 5)
+    choice = choose(read(damaged(1, entry(5, 40), voters), report(2, entry(6, 10, 2), voters)), {3: "x", 4: "x", 5: "x"})
+    assert failed(choice) == ["keeps-committed"]
+    refused = rules(choice, SignsOfLife({}))[-1]
+    assert "node 1 has committed entries up to 40" in refused.measured
+    assert "--skip-damaged" in refused.hint
+
+
 def test_the_log_of_a_survivor_with_damaged_data_shows_whether_writes_are_lost():
     assert choose(read(damaged(1, entry(5, 40)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
     assert not choose(read(damaged(1, entry(5, 41)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
