@@ -265,21 +265,21 @@ def _endpoints(facts: DoctorInput) -> Iterator[Diagnosis]:
     """
     if not facts.now.membership.nodes:
         return
-    retired = [node.management for node in facts.now.nodes if is_former_endpoint(facts.now, node)]
+    former_endpoints = [node.management for node in facts.now.nodes if is_former_endpoint(facts.now, node)]
     if facts.context is not None and not facts.are_endpoints_typed:
-        yield from _outdated_context(facts, retired)
-    elif retired:
-        evidence = f"{listed(retired)} {_no_longer_members(retired)}"
+        yield from _outdated_context(facts, former_endpoints)
+    elif former_endpoints:
+        evidence = f"{listed(former_endpoints)} {_no_longer_members(former_endpoints)}"
         yield Diagnosis(Severity.INFO, evidence, Advice("pass the addresses of the current members", see("nodes")))
 
 
-def _outdated_context(facts: DoctorInput, retired: Sequence[str]) -> Iterator[Diagnosis]:
-    """Report a context that lacks the address of a member, or that has the `retired` addresses of former members."""
+def _outdated_context(facts: DoctorInput, former_endpoints: Sequence[str]) -> Iterator[Diagnosis]:
+    """Report a context that lacks the address of a member, or that still has those of former members."""
     faults = []
     if lack := _lack_of_addresses(facts):
         faults.append(lack)
-    if retired:
-        faults.append(f"still lists {listed(retired)}, which {_no_longer_members(retired)}")
+    if former_endpoints:
+        faults.append(f"still lists {listed(former_endpoints)}, which {_no_longer_members(former_endpoints)}")
     if faults:
         evidence = f"context {facts.context} {' and '.join(faults)}"
         yield Diagnosis(Severity.INFO, evidence, Command("context refresh", c=facts.context))
@@ -292,15 +292,19 @@ def _lack_of_addresses(facts: DoctorInput) -> str:
     member_at = {host_and_port(address.management): node for node, address in facts.now.membership.nodes.items()}
     endpoints = {host_and_port(endpoint) for endpoint in facts.endpoints}
     listed_members = {node for address, node in member_at.items() if address in endpoints}
-    # An endpoint also leads to a member if the member answered there, under an address other than its own.
-    at_endpoints = [report for report in facts.now.nodes if host_and_port(report.management) in endpoints]
-    reached_nodes = {report.status.node_id for report in at_endpoints if report.status}
-    missing = set(member_at.values()) - listed_members - reached_nodes
+    missing = set(member_at.values()) - listed_members - _nodes_answering_at_endpoints(facts)
     if not missing:
         return ""
     if not listed_members:  # the endpoint may be a load balancer, so chance decides which members are missing
         return "has no direct address of any member"
     return f"lacks the address of {node_list(sorted(missing))}"
+
+
+def _nodes_answering_at_endpoints(facts: DoctorInput) -> set[int]:
+    """Return the nodes that answered at an endpoint, even if the membership lists them under another address."""
+    endpoints = {host_and_port(endpoint) for endpoint in facts.endpoints}
+    at_endpoints = [report for report in facts.now.nodes if host_and_port(report.management) in endpoints]
+    return {report.status.node_id for report in at_endpoints if report.status}
 
 
 def _no_longer_members(urls: Sequence[str]) -> str:

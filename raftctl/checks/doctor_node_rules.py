@@ -80,13 +80,6 @@ class _Fixes(NamedTuple):
     others: Advice
 
 
-class _Cause(NamedTuple):
-    """A reason why the leader cannot reach a node. `evidence` continues the sentence of the finding."""
-
-    evidence: str
-    fix: Hint | None
-
-
 def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the nodes that gave no status. The error's own hint is the fix if it names a cause."""
     for node in facts.now.nodes:
@@ -256,48 +249,42 @@ def _other_raft_address(facts: DoctorInput, status: NodeStatus, listed_address: 
 
 
 def _cut_off(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_address: Address) -> Diagnosis:
-    """Return the finding about a node that the leader cannot reach at `listed_address`.
-
-    The evidence names every cause that was found. The fix for a wrong address takes precedence over that for TLS.
-    """
-    tls = _tls_failure(facts, leader, status.node_id)
-    address = _node_has_moved(facts, status, listed_address) or _node_missed_leaders_move(facts, leader, status)
-
+    """Return the finding about a node that the leader cannot reach at `listed_address`, with every cause that is known."""
     evidence = f"answers raftctl, but the leader, node {leader.node_id}, cannot reach it at {listed_address.raft}"
-    evidence += "".join(cause.evidence for cause in (tls, address) if cause is not None)
-    fix: Hint
-    if address is not None and address.fix is not None:
-        fix = address.fix
-    elif tls is not None and tls.fix is not None:
-        fix = tls.fix
-    else:
-        fix = _to_check_link(facts, [leader.node_id], listed_address.raft)
-    return Diagnosis(Severity.BAD, evidence, fix, node=status.node_id)
+    if (failure := _tls_failure(leader, status.node_id)) is not None:
+        evidence += f": {failure.detail}"
+    if facts.now.moved_from(status.node_id) is not None:
+        evidence += f"; the node advertises {status.advertised.raft}"
+    elif (old_address := _outdated_address_of_leader(facts.now, leader, status)) is not None:
+        evidence += f"; the node accepts the leader only after reaching it at its old address, {old_address}"
+    return Diagnosis(Severity.BAD, evidence, _to_reconnect(facts, leader, status, listed_address), node=status.node_id)
 
 
-def _tls_failure(facts: DoctorInput, leader: NodeStatus, node: int) -> _Cause | None:
-    if leader.tls is None or node not in leader.tls.failures:
-        return None
-    failure = leader.tls.failures[node]
-    return _Cause(f": {failure.detail}", _after_failure(facts, node, failure))
+def _to_reconnect(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, listed_address: Address) -> Hint:
+    """Return the fix for a node that the leader cannot reach."""
+    observed = facts.now
+    node = status.node_id
+    if observed.moved_from(node) is not None:
+        return _move_back(facts, listed_address, status)
+    node_lacks_leaders_address = _outdated_address_of_leader(observed, leader, status) is not None
+    cluster_lacks_leaders_address = observed.moved_from(leader.node_id) is not None  # `_other_raft_address` has that fix
+    if node_lacks_leaders_address and not cluster_lacks_leaders_address:
+        return to_tell(observed, node, leader)
+    if (failure := _tls_failure(leader, node)) is not None:
+        return _for_tls_failure(facts, node, failure)
+    return _to_check_link(facts, [leader.node_id], listed_address.raft)
 
 
-def _node_has_moved(facts: DoctorInput, status: NodeStatus, listed_address: Address) -> _Cause | None:
-    if facts.now.moved_from(status.node_id) is None:
-        return None
-    return _Cause(f"; the node advertises {status.advertised.raft}", _move_back(facts, listed_address, status))
+def _tls_failure(leader: NodeStatus, node: int) -> TlsFailure | None:
+    return leader.tls.failures.get(node) if leader.tls is not None else None
 
 
-def _node_missed_leaders_move(facts: DoctorInput, leader: NodeStatus, status: NodeStatus) -> _Cause | None:
-    """Return the cause if the node's own membership has an outdated address of the leader."""
+def _outdated_address_of_leader(observed: Observation, leader: NodeStatus, status: NodeStatus) -> str | None:
+    """Return the leader's raft address in the node's own membership, if the leader no longer listens there."""
     known_to_node = status.membership.nodes.get(leader.node_id)
-    if known_to_node is None or not facts.now.listens_elsewhere(leader.node_id, known_to_node.raft):
+    if known_to_node is None or not observed.listens_elsewhere(leader.node_id, known_to_node.raft):
         return None
-    evidence = f"; the node accepts the leader only after reaching it at its old address, {known_to_node.raft}"
-    if facts.now.moved_from(leader.node_id) is not None:
-        # The cluster's membership lacks the new address too. The finding about the leader has the fix for that.
-        return _Cause(evidence, fix=None)
-    return _Cause(evidence, to_tell(facts.now, status.node_id, leader))
+    return known_to_node.raft
 
 
 def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -309,7 +296,7 @@ def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
-def _after_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
+def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
     """Return what to do if a node cannot be reached because of a certificate."""
     certificate = known_certificates(facts).get(node)
     if certificate is not None:
@@ -574,18 +561,10 @@ def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> boo
 
 
 def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
-    """Return the fix for an alarm: raftctl's own fix if there is one, otherwise the node's hint."""
+    """Return the fix for an alarm about `node`. That is the alarm's own hint, unless raftctl knows a better way."""
     status = facts.now.status(node)
     if status is None:
         return _with_automatic_rebuild(alarm.advice, node, alarm)
-    own_fix = _own_fix(facts, node, status, alarm)
-    if own_fix is not None:
-        return own_fix
-    return _with_automatic_rebuild(_fitted_to_pod(alarm.advice, status), node, alarm)
-
-
-def _own_fix(facts: DoctorInput, node: int, status: NodeStatus, alarm: Alarm) -> Advice | None:
-    """Return the advice that replaces the hint of an alarm, or None if the hint is good enough."""
     can_be_admitted = has_quorum_without(facts.now, node)
     has_older_copy = alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status)
     if has_older_copy and can_be_admitted:
@@ -597,7 +576,7 @@ def _own_fix(facts: DoctorInput, node: int, status: NodeStatus, alarm: Alarm) ->
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
     if site.pod and _has_damaged_vote(alarm) and can_be_admitted:
         return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
-    return None
+    return _with_automatic_rebuild(_fitted_to_pod(alarm.advice, status), node, alarm)
 
 
 def _fitted_to_pod(advice: Advice, status: NodeStatus) -> Advice:

@@ -46,13 +46,12 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     about_missing_clients = list(_missing_clients(facts, accepted_by_any_node))
     yield from about_missing_clients
 
-    if outdated_nodes := _outdated_nodes(facts):
-        revoked_names = sorted({client.name for client in accepted_by_any_node if client not in facts.own_clients})
-        is_revocation_partial = bool(revoked_names) and _is_any_node_up_to_date(facts)
-        # A finding about missing clients already advises copying the file. Another finding is then worth adding
-        # only if a revocation has reached some nodes, but not all.
-        if not about_missing_clients or is_revocation_partial:
-            yield _outdated_tokens(facts, outdated_nodes, revoked_names)
+    revoked_names = sorted({client.name for client in accepted_by_any_node if client not in facts.own_clients})
+    is_revocation_half_done = bool(revoked_names) and _is_any_node_up_to_date(facts)
+    is_copying_already_advised = bool(about_missing_clients)
+    outdated_nodes = _outdated_nodes(facts)
+    if outdated_nodes and (is_revocation_half_done or not is_copying_already_advised):
+        yield _outdated_tokens(facts, outdated_nodes, revoked_names)
 
     yield from _admitted_by_owner_name(facts)
 
@@ -104,11 +103,14 @@ def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence
     That file may be unrelated to these nodes, so the finding is only `info`. It is a warning if some node already uses
     the file, or if the file has an admin and so could serve to run the cluster.
     """
-    is_for_nodes = _is_any_node_up_to_date(facts) or any(client.role == "admin" for client in facts.own_clients)
+    is_file_of_this_cluster = _is_any_node_up_to_date(facts) or any(client.role == "admin" for client in facts.own_clients)
     evidence = f"the tokens on {node_list(nodes)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
-    if is_for_nodes and revoked:
+    fix = _to_copy_tokens(facts, nodes)
+    if not is_file_of_this_cluster:
+        return Diagnosis(Severity.INFO, evidence, fix)
+    if revoked:
         evidence += f", and still include {listed(revoked)}"
-    return Diagnosis(Severity.WARN if is_for_nodes else Severity.INFO, evidence, _to_copy_tokens(facts, nodes))
+    return Diagnosis(Severity.WARN, evidence, fix)
 
 
 def _admitted_by_owner_name(facts: DoctorInput) -> Iterator[Diagnosis]:

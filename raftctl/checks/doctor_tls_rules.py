@@ -44,8 +44,8 @@ def _certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the certificates of the nodes. The certificate of an unreachable node is known from its
     peers.
     """
-    yield from _ending_intermediates(facts)
-    yield from _ending_authorities(facts)
+    yield from _expiring_intermediates(facts)
+    yield from _expiring_authorities(facts)
     for node, certificate in sorted(known_certificates(facts).items()):
         if _is_due(certificate):
             yield _expiring_certificate("its certificate", certificate, renewing_of_node(facts, node, certificate), node)
@@ -69,7 +69,7 @@ def _undelivered_certificates(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, "does not use its latest certificate", fix, node=node)
 
 
-def _ending_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
+def _expiring_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the expiring intermediate certificates that the certificates of nodes depend on."""
     secure = _with_tls(facts)
     intermediates = dict.fromkeys(certificate for _status, tls in secure for certificate in tls.intermediates)
@@ -79,10 +79,10 @@ def _ending_intermediates(facts: DoctorInput) -> Iterator[Diagnosis]:
         yield _expiring_certificate(f"the intermediate certificate {intermediate.subject} of {nodes}", intermediate, fix)
 
 
-def _ending_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
+def _expiring_authorities(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the expiring CAs that have issued the certificates of nodes."""
     secure = _with_tls(facts)
-    made_by_raftctl = [one for _status, tls in secure for one in tls.own_authorities]
+    made_by_raftctl = _raftctl_cas_of_nodes(facts)
     for authority in dict.fromkeys(_authority_in_use(tls) for _status, tls in secure):
         if authority is None or not _is_due(authority):
             continue
@@ -165,7 +165,7 @@ def known_certificates(facts: DoctorInput) -> dict[int, Certificate]:
 def renewing_of_node(facts: DoctorInput, node: int, certificate: Certificate) -> Hint:
     """Return how to renew the certificate of a node."""
     authorities = [one for _status, tls in _with_tls(facts) for one in tls.authorities]
-    made_by_raftctl = {one.subject for _status, tls in _with_tls(facts) for one in tls.own_authorities}
+    made_by_raftctl = {authority.subject for authority in _raftctl_cas_of_nodes(facts)}
     if authorities and certificate.issuer not in made_by_raftctl:
         return Advice(_ELSEWHERE, "then replace the files that tls.cert and tls.key name")
     return _renew_and_deliver(facts, node)
@@ -243,7 +243,7 @@ def _addresses(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _ca_rotation(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the next step from one CA of `raftctl cert` to its successor."""
-    by_subject = _generations(facts)
+    by_subject = _cas_in_rotation(facts)
     if len(by_subject) < 2:
         return
     newest = max(by_subject.values(), key=lambda authority: authority.not_before)
@@ -282,19 +282,25 @@ def _quoted_ca_file(facts: DoctorInput) -> str:
     return quote(str(facts.certificate_folder / "ca.crt"))
 
 
-def _generations(facts: DoctorInput) -> dict[str, Certificate]:
+def _cas_in_rotation(facts: DoctorInput) -> dict[str, Certificate]:
     """Return, by subject, the CAs of `raftctl cert` that the nodes trust, and newer ones that only raftctl trusts."""
-    secure = _with_tls(facts)
-    of_nodes = {authority.subject: authority for _status, tls in secure for authority in tls.own_authorities}
+    of_nodes = {authority.subject: authority for authority in _raftctl_cas_of_nodes(facts)}
     if not of_nodes:
         return {}
     newest_of_nodes = max(authority.not_before for authority in of_nodes.values())
-    # A CA of `raftctl cert` has the cluster's domain as its only name.
-    domains = {tls.domain for _status, tls in secure}
-    trusted_by_raftctl = facts.authorities
-    of_this_cluster = [one for one in trusted_by_raftctl if len(one.names) == 1 and one.names[0] in domains]
-    newer = {authority.subject: authority for authority in of_this_cluster if authority.not_before > newest_of_nodes}
-    return of_nodes | newer
+    newer = [authority for authority in _raftctl_cas_of_context(facts) if authority.not_before > newest_of_nodes]
+    return of_nodes | {authority.subject: authority for authority in newer}
+
+
+def _raftctl_cas_of_nodes(facts: DoctorInput) -> list[Certificate]:
+    """Return the CAs of `raftctl cert` that any node trusts."""
+    return [authority for _status, tls in _with_tls(facts) for authority in tls.own_authorities]
+
+
+def _raftctl_cas_of_context(facts: DoctorInput) -> list[Certificate]:
+    """Return the CAs of `raftctl cert` that raftctl trusts. Such a CA has the cluster's domain as its only name."""
+    domains = {tls.domain for _status, tls in _with_tls(facts)}
+    return [authority for authority in facts.authorities if len(authority.names) == 1 and authority.names[0] in domains]
 
 
 def _reported_urls(observed: Observation) -> dict[int, str]:

@@ -191,16 +191,17 @@ def _to_finish(facts: DoctorInput, run: RunSummary, silent: Sequence[int], *, is
         silent: The nodes of the run that do not answer.
         is_harmful: The run has left a serious fault behind, so abandoning it is not suggested.
     """
-    from_journal = facts.unfinished_runs.get(run.id)
-    finish = from_journal or Advice(_to_take_over(run))
+    if from_journal := facts.unfinished_runs.get(run.id):
+        return Advice(from_journal, _to_start_first(facts.now, silent)) if silent else from_journal
+    take_over = Advice(_to_take_over(run))
     if _needs_quorum_first(facts, run):
-        return finish.under("once there is a quorum")
+        return take_over.under("once there is a quorum")
     if silent:
-        return Advice(finish, _to_start_first(facts.now, silent))
-    may_suggest_abandoning = not (from_journal or is_harmful or facts.now.is_etcd)
-    if not may_suggest_abandoning:
-        return finish
-    return Advice(finish, "if that is refused or no longer wanted, abandon the run", Command("kv delete", LOCK_KEY.decode()))
+        return Advice(take_over, _to_start_first(facts.now, silent))
+    if is_harmful or facts.now.is_etcd:
+        return take_over
+    abandon = Command("kv delete", LOCK_KEY.decode())
+    return Advice(take_over, "if that is refused or no longer wanted, abandon the run", abandon)
 
 
 def _only_its_nodes_are_absent(observed: Observation, run: RunSummary) -> bool:

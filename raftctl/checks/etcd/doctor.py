@@ -19,7 +19,7 @@ from raftctl.checks.etcd.revision import went_back
 from raftctl.checks.recovery_advice import FROM_A_DATABASE, IF_ALL_CORRUPT, is_former_endpoint, no_leader
 from raftctl.cluster.etcd_versions import Fault, has_fault, version_of
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM, CertificateInUse, PeerUrl
-from raftctl.cluster.models import NodeStatus
+from raftctl.cluster.models import Alarm, NodeStatus
 from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.renewal import how_to_renew
 from raftctl.text import human_bytes, human_ms, human_seconds, listed, node_list, printable
@@ -94,14 +94,14 @@ def _to_free_space(facts: DoctorInput, *, is_full: bool = False) -> Advice:
     """
     if facts.now.has_alarm("corrupt", LEFTOVER_ALARM):
         return Advice("fix the other alarm first, because etcd compacts nothing while it suspects corruption")
-    shrink = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
+    automatic_defragmentation = Advice(Command("defragment").automatic(), "then", Command("alarm clear").automatic())
     if facts.etcd.is_compacted:
         # No history is left. A defragmentation is advised even if the figures promise no gain, because etcd counts the
         # space that a compaction has freed only after further writes, which a full database refuses.
-        return Advice(shrink, "if that frees too little, delete keys, or raise --quota-backend-bytes")
+        return Advice(automatic_defragmentation, "if that frees too little, delete keys, or raise --quota-backend-bytes")
     compact = _full_compaction(facts)
     if is_full and _is_defragmenting_enough(facts):
-        return Advice(shrink, "to free more space, first run", compact)
+        return Advice(automatic_defragmentation, "to free more space, first run", compact)
     return Advice(compact, "then", Command("defragment"), "then", Command("alarm clear"))
 
 
@@ -131,7 +131,7 @@ def _to_repair_divergence(facts: DoctorInput) -> Advice:
         # A rebuild needs equal data on all other members, so all differing members but one are removed first.
         rebuild = Command("rejoin-node", differing[0])
         removals = [Command("member remove", node) for node in differing[1:]]
-        return Advice(*removals, rebuild if removals else rebuild.automatic())
+        return Advice(*removals, rebuild) if removals else Advice(rebuild.automatic())
     # All known hashes are equal. But the alarm may be about a member whose hash is missing.
     if facts.now.down:
         return Advice(f"the hashes of {node_list(confirmed)} are equal, so first start or remove the silent members")
@@ -240,12 +240,19 @@ def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
-    fixes = {"nospace": _to_free_space(facts, is_full=True), "corrupt": _to_repair_divergence(facts)}
-    for alarm in (alarm for status in facts.now.statuses for alarm in status.alarms):
-        fix = fixes.get(alarm.code, alarm.advice)
-        if alarm.code == "corrupt" and alarm.node in facts.now.membership.learners:
-            fix = Advice("etcd cannot hash the data of a learner", Command("member remove", alarm.node))
-        yield Diagnosis(Severity.BAD, f"{alarm.code}: {alarm.detail}", fix, node=alarm.node)
+    for status in facts.now.statuses:
+        for alarm in status.alarms:
+            yield Diagnosis(Severity.BAD, f"{alarm.code}: {alarm.detail}", _for_alarm(facts, alarm), node=alarm.node)
+
+
+def _for_alarm(facts: DoctorInput, alarm: Alarm) -> Advice:
+    if alarm.code == "nospace":
+        return _to_free_space(facts, is_full=True)
+    if alarm.code == "corrupt":
+        if alarm.node in facts.now.membership.learners:
+            return Advice("etcd cannot hash the data of a learner", Command("member remove", alarm.node))
+        return _to_repair_divergence(facts)
+    return alarm.advice
 
 
 def is_nearly_full(status: NodeStatus) -> bool:
