@@ -196,9 +196,10 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def leaves_keys_out(self) -> bool:
         """Whether the node reaches `last` only by skipping the damaged keys of its database."""
+        if not self.has_state:
+            return False
         without_skipping = self.skipping_damaged(skips=False)
-        reaches_last_anyway = without_skipping.has_state and without_skipping.last == self.last
-        return self.has_state and not reaches_last_anyway
+        return not without_skipping.has_state or without_skipping.last != self.last
 
     @property
     def has_vote_and_log(self) -> bool:
@@ -323,11 +324,6 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
     configuration = _newest_configuration(reports)
     committed = max(report.committed for report in reports)
     chosen = _newest_log(reports, committed)
-    # A quorum has stored each acknowledged write. So the chosen log has them all if every quorum includes a survivor
-    # whose log it covers. For example, that takes two survivors of four voters.
-    covered_survivors = _covered_by(chosen, reports)
-    configs = configuration.configs  # empty if no survivor knows the members
-    loses_nothing = bool(configs) and all(_holds_one_of_each_quorum(config, covered_survivors) for config in configs)
     forks = {report.node_id: _fork(report, chosen) for report in reports if report is not chosen}
     return Choice(
         cluster=chosen.identity.cluster,
@@ -338,7 +334,7 @@ def choose(reports: Sequence[Report], lost: Mapping[int, str]) -> Choice:
         lost=dict(lost),
         committed=committed,
         level_until=_last_up_to_date_at(chosen, reports),
-        loses_nothing=loses_nothing,
+        loses_nothing=_has_every_acknowledged_write(chosen, reports, configuration),
         forks={node: fork for node, fork in forks.items() if fork is not None},
     )
 
@@ -354,7 +350,7 @@ def _newest_log(reports: Sequence[Report], committed: LogId) -> Report:
 def _reaches(report: Report, committed: LogId) -> bool:
     """Return whether a survivor's data goes as far as the committed entry.
 
-    Log ids are ordered by term first, so a newer id can still have a lower index.
+    Log ids are ordered by term first, so the log of a deposed leader can be newer and yet too short (paper figure 8).
     """
     return report.last >= committed and report.last.index >= committed.index
 
@@ -373,15 +369,17 @@ def _last_up_to_date_at(chosen: Report, reports: Sequence[Report]) -> str | None
     return max((contact.at for contact in contacts if contact.last <= chosen.last), default=None)
 
 
-def _covered_by(chosen: Report, reports: Sequence[Report]) -> dict[int, str]:
-    """Return the incarnation of each survivor whose log is whole, and not newer than the chosen log.
+def _has_every_acknowledged_write(chosen: Report, reports: Sequence[Report], configuration: Configuration) -> bool:
+    """Return whether the chosen log certainly has every acknowledged write.
 
-    The chosen log has every committed entry that such a survivor acknowledged.
+    A quorum has stored each such write. So the chosen log has them all if every quorum includes a survivor whose log
+    is whole, and not newer than the chosen log. For example, that takes two survivors of four voters.
     """
-    if not chosen.has_state:
-        return {}
+    if not chosen.has_state or not configuration.configs:
+        return False
     covered = [report for report in reports if report.has_vote_and_log and report.last <= chosen.last]
-    return {report.node_id: report.identity.incarnation for report in covered}
+    incarnations = {report.node_id: report.identity.incarnation for report in covered}
+    return all(_count_survivors(config, incarnations) >= in_every_majority(len(config)) for config in configuration.configs)
 
 
 def _check_together(reports: Sequence[Report], lost: Mapping[int, str]) -> None:
@@ -412,14 +410,6 @@ def _newest_configuration(reports: Sequence[Report]) -> Configuration:
 def _count_survivors(config: Mapping[int, str], present: Mapping[int, str]) -> int:
     """Return how many of these voters have survived with the incarnation that the configuration names."""
     return sum(present.get(node) == incarnation for node, incarnation in config.items())
-
-
-def _holds_one_of_each_quorum(config: Mapping[int, str], present: Mapping[int, str]) -> bool:
-    """Return whether every quorum of these voters includes a survivor.
-
-    If so, every acknowledged entry is in the log of some survivor.
-    """
-    return _count_survivors(config, present) >= in_every_majority(len(config))
 
 
 def _fork(report: Report, chosen: Report) -> int | None:

@@ -363,27 +363,24 @@ def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: li
         # The caller needs more voters than are up, for example to take one away. The quorum can admit empty nodes.
         rejoins = [Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in without_data]
         return Advice(reactivate, *rejoins)
-    repair = _with_lost_data(observed, reactivate, without_data) if without_data else reactivate
-    if not _may_need_recovery(observed, silent, without_data):
-        return repair
-    return Advice(repair, pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER)
-
-
-def _may_need_recovery(observed: Observation, silent: list[int], without_data: list[int]) -> bool:
-    """Return whether data may be destroyed, so that a recovery is worth suggesting.
-
-    A recovery is premature as long as a voter that is silent to raftctl still answers the leader.
-    """
+    if not silent and not without_data:  # nothing suggests that data is lost
+        return reactivate
+    restore = _to_restore_lost_data(observed, without_data, is_fallback=bool(reactivate))
     leader_hears_silent_voter = observed.quorum.heard > 0
-    return not leader_hears_silent_voter and bool(silent or without_data)
+    if leader_hears_silent_voter:  # a recovery would be premature
+        return Advice(reactivate, restore)
+    recover = pods.with_recovery_in_pods(_RECOVER) if observed.is_in_pods else _RECOVER
+    return Advice(reactivate, restore, recover)
 
 
-def _with_lost_data(observed: Observation, easier: Advice, without_data: list[int]) -> Advice:
-    """Return the `easier` ways to a quorum, if there are any, and then the way that needs a lost data directory."""
+def _to_restore_lost_data(observed: Observation, without_data: list[int], *, is_fallback: bool) -> Advice:
+    """Return the way to a quorum that needs a lost data directory. It `is_fallback` if easier ways precede it."""
+    if not without_data:
+        return Advice()
     restore = _to_restore_directory(observed, without_data)
-    if easier:
+    if is_fallback:
         restore = f"only if that gives no quorum, {restore}"
-    return Advice(easier, restore, "once there is a quorum, the other nodes can rejoin with empty directories")
+    return Advice(restore, "once there is a quorum, the other nodes can rejoin with empty directories")
 
 
 def _to_reactivate_voters(observed: Observation, silent: list[int], answering: list[NodeStatus]) -> Advice:
