@@ -85,13 +85,13 @@ def health_of(observed: Observation, *besides: Check) -> Health:
         _alarms(observed),
     ]
     if observed.went_back_from:
-        checks.append(_check("revision", False, went_back(observed)))
+        checks.append(_ok_or_degraded("revision", False, went_back(observed)))
     checks += besides
     worst = max((check.condition for check in checks), key=_ORDER.index)
     return Health(worst, tuple(checks))
 
 
-def _check(name: str, ok: bool, measured: str) -> Check:
+def _ok_or_degraded(name: str, ok: bool, measured: str) -> Check:
     """Return a check whose failure makes the cluster degraded."""
     return Check(name, Condition.OK if ok else Condition.DEGRADED, measured)
 
@@ -100,7 +100,7 @@ def _leader(observed: Observation) -> Check:
     """Check that there is a leader. A node that was not polled in time may be the leader."""
     leader = observed.leader
     if leader is None and observed.quorum.unknown:
-        return _check("leader", False, f"no polled node leads (latest term {observed.term})")
+        return _ok_or_degraded("leader", False, f"no polled node leads (latest term {observed.term})")
     if leader is None:
         doubt = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
         measured = doubt or f"no node leads (latest term {observed.term})"
@@ -109,17 +109,12 @@ def _leader(observed: Observation) -> Check:
     disagreeing = [status.node_id for status in voters if (status.leader, status.term) != (leader.node_id, leader.term)]
     measured = f"node {leader.node_id} leads term {leader.term}"
     if disagreeing:
-        return _check("leader", False, f"{measured}; {node_list(disagreeing, 'disagrees', 'disagree')}")
-    return _check("leader", True, measured)
+        return _ok_or_degraded("leader", False, f"{measured}; {node_list(disagreeing, 'disagrees', 'disagree')}")
+    return _ok_or_degraded("leader", True, measured)
 
 
 def _quorum(observed: Observation) -> Check:
-    """Check that a quorum is up. raftctl may not reach every running voter, so the voters are counted in three ways.
-
-    - `reached`: The voters that raftctl has seen to be up are a quorum.
-    - `takes_writes`: They are a quorum together with the voters that only the leader hears.
-    - `is_lost`: There is no quorum, even if the voters that were not polled in time count too.
-    """
+    """Check that a quorum is up. Voters that only the leader hears, or that were not polled in time, may complete it."""
     quorum = observed.quorum
     if not quorum.voters and not observed.is_uninitialised:
         return Check("quorum", Condition.DEGRADED, "no node that answers knows the voters", is_unknown=True)
@@ -131,7 +126,8 @@ def _quorum(observed: Observation) -> Check:
         return Check("quorum", Condition.NO_QUORUM, measured)
     if observed.has_stalled_leader:
         return Check("quorum", Condition.NO_QUORUM, f"{measured}; the leader answers no write")
-    if not quorum.reached and quorum.takes_writes:
+    depends_on_voters_heard_by_leader = not quorum.reached and quorum.takes_writes
+    if depends_on_voters_heard_by_leader:
         measured += f"; the leader reaches {counted(quorum.heard, 'voter')} that this machine cannot"
         return Check("quorum", Condition.DEGRADED, measured)
     depends_on_unpolled_voters = not quorum.reached and not quorum.is_lost
@@ -155,13 +151,13 @@ def _absences(observed: Observation) -> list[str]:
 def _members(observed: Observation) -> Check:
     """Check that every member is up."""
     if absent := _absences(observed):
-        return _check("members", False, f"{listed(absent)}; {_outlook(observed)}")
+        return _ok_or_degraded("members", False, f"{listed(absent)}; {_outlook(observed)}")
     if not observed.quorum.voters and not observed.is_uninitialised:
-        return _check("members", False, "no node that answers knows the members")
+        return _ok_or_degraded("members", False, "no node that answers knows the members")
     measured = f"all up, {_outlook(observed)}"
     if silent := [report.management for report in observed.nodes if report.node_id is None]:
         measured += f"; {listed(silent)} {by_count(len(silent), 'is', 'are')} unreachable and not in the membership"
-    return _check("members", True, measured)
+    return _ok_or_degraded("members", True, measured)
 
 
 def _outlook(observed: Observation) -> str:
@@ -200,7 +196,9 @@ def _replication(observed: Observation) -> Check:
     leader = observed.leader
     if leader is None:
         may_have_leader = observed.doubt_of_lost_leader or observed.doubt_of_lost_quorum
-        return _check("replication", False, f"unknown: {'the leader does not answer' if may_have_leader else 'no leader'}")
+        return _ok_or_degraded(
+            "replication", False, f"unknown: {'the leader does not answer' if may_have_leader else 'no leader'}"
+        )
     faults = [f"node {leader.node_id} {observed.stall(leader.node_id)}"] if observed.has_stalled_leader else []
     lags_of_healthy: list[int] = []
     for node_id, target in observed.targets.items():
@@ -211,10 +209,10 @@ def _replication(observed: Observation) -> Check:
     largest_lag = max(lags_of_healthy, default=0)
     behind = f"at most {largest_lag} {by_count(largest_lag, 'entry', 'entries')} behind"
     if not faults:
-        return _check("replication", True, behind)
+        return _ok_or_degraded("replication", True, behind)
     if not lags_of_healthy:
-        return _check("replication", False, listed(faults))
-    return _check("replication", False, f"{listed(faults)}; the others {behind}")
+        return _ok_or_degraded("replication", False, listed(faults))
+    return _ok_or_degraded("replication", False, f"{listed(faults)}; the others {behind}")
 
 
 def _replication_fault(observed: Observation, node_id: int, target: Replication) -> str | None:
@@ -237,7 +235,7 @@ def _recovery(observed: Observation) -> Check:
     problems += [
         f"node {node} may rejoin with less data" for node, target in observed.targets.items() if target.revert_armed
     ]
-    return _check("recovery", not problems, listed(problems) if problems else "no node is recovering or blank")
+    return _ok_or_degraded("recovery", not problems, listed(problems) if problems else "no node is recovering or blank")
 
 
 def _alarms(observed: Observation) -> Check:
@@ -249,7 +247,7 @@ def _alarms(observed: Observation) -> Check:
     ]
     problems += [f"node {status.node_id}: {status.fatal}" for status in observed.of_members if status.fatal is not None]
     problems += [f"{_name(node)}: superseded" for node in observed.nodes if node.is_superseded]
-    return _check("alarms", not problems, listed(problems) if problems else "none")
+    return _ok_or_degraded("alarms", not problems, listed(problems) if problems else "none")
 
 
 def _name(node: NodeReport) -> str:

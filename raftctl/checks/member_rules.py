@@ -101,11 +101,11 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
     membership = observed.membership
     unreached = {node for node, why in observed.absences.items() if why in {Absence.UNREACHED, Absence.FENCED}}
     members = {*membership.members} - {target} - unreached
-    asked = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
-    reported_versions = {status.membership.order for status in asked}  # the log ids of their memberships
+    must_know = [status for status in observed.statuses if status.node_id in members and observed.runs(status.node_id)]
+    reported_versions = {status.membership.order for status in must_know}  # the log ids of their memberships
     is_known_by_all = len(reported_versions) == 1
     committed = "committed" if membership.committed else "not committed"
-    if not asked:
+    if not must_know:
         known = "known by no running member"
     elif is_known_by_all:
         known = "known by all"
@@ -119,25 +119,27 @@ def config_settled(observed: Observation, target: int | None) -> Finding:
 def others_healthy(observed: Observation, target: int) -> Finding:
     """Check that every other voter keeps up with the leader. If some do not, only they are named."""
     timeout_ms = observed.view.election_timeout_max_ms if observed.view is not None else None
-    contact_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
-    health = {node_id: _health(observed, node_id, contact_ms) for node_id in other_voters(observed, target)}
+    silence_max_ms = max(timeout_ms or 0.0, CONTACT_MS_MIN)
+    health = {node_id: _health(observed, node_id, silence_max_ms) for node_id in other_voters(observed, target)}
     unwell = [node_id for node_id in health if not health[node_id].is_well]
     named = unwell or list(health)
     measured = ", ".join(f"node {node_id} {health[node_id].text}" for node_id in named) or "no other voter"
-    threshold = f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(contact_ms)}"
+    threshold = (
+        f"every other voter reachable, at most {LAG_MAX} entries behind, last contact within {human_ms(silence_max_ms)}"
+    )
     hint = "if a quorum of the other voters is enough for you, add --override others-healthy" if unwell else ""
     return finding("others-healthy", bool(health) and not unwell, measured, threshold, hint=hint, overridable=True)
 
 
-def _health(observed: Observation, node_id: int, contact_ms: float) -> _Health:
-    """Return a voter's condition. `contact_ms` is the longest silence that still counts as contact."""
+def _health(observed: Observation, node_id: int, silence_max_ms: float) -> _Health:
+    """Return a voter's condition."""
     if (status := observed.status(node_id)) is not None and status.is_damaged:
         return _Health(f"has {status.data_fault} data", is_well=False)
     if observed.absence(node_id) is Absence.STALLED:
         return _Health(observed.stall(node_id), is_well=False)
     if observed.leader is not None and observed.leads(node_id):
         quorum_ms = observed.leader.last_quorum_acked_ms_ago
-        has_quorum = quorum_ms is None or quorum_ms <= contact_ms
+        has_quorum = quorum_ms is None or quorum_ms <= silence_max_ms
         return _Health(f"leads (quorum contact {human_ms(quorum_ms)} ago)", is_well=has_quorum)
     if status is None or node_id in observed.down:
         return _Health(str(observed.absence(node_id)), is_well=False)
@@ -145,7 +147,7 @@ def _health(observed: Observation, node_id: int, contact_ms: float) -> _Health:
     if replication is None:
         return _Health("has an unknown state, because no leader reports on it", is_well=False)
     silent_ms = replication.last_ack_ms_ago
-    is_in_contact = silent_ms is not None and silent_ms <= contact_ms
+    is_in_contact = silent_ms is not None and silent_ms <= silence_max_ms
     is_well = replication.lag <= LAG_MAX and is_in_contact and replication.state == Flow.REPLICATE
     heard = "no contact yet" if silent_ms is None else f"last contact {human_ms(silent_ms)} ago"
     return _Health(f"is {replication.condition}, {heard}", is_well)
@@ -158,8 +160,9 @@ def no_other_recovering(observed: Observation, target: int, *, may_be_blank: boo
         may_be_blank: Other members may await their admission, with an empty data directory or an older copy.
             Such members count as down.
     """
-    awaiting_admission = [status.node_id for status in observed.statuses if _awaits_admission(observed, status)]
-    excused = {target, *awaiting_admission} if may_be_blank else {target}
+    excused = {target}
+    if may_be_blank:
+        excused |= {status.node_id for status in observed.statuses if _awaits_admission(observed, status)}
     problems = _recoveries_reported_by_members(observed, excused) + _reverts_reported_by_leader(observed, target, excused)
     threshold = "no other member is blank, is recovering, has lost entries or may rejoin with less data"
     hint = see("doctor") if problems else ""

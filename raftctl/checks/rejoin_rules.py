@@ -198,16 +198,19 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     threshold = f"a quorum without node {target}"
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
-    # An operator can have agreed to a pause in writes only where a plan may contain one:
-    # - With one or two voters, the others are never a quorum.
-    # - With an even number, `_holders_without_target` accepts one voter less than a quorum, such as 2 of 4.
-    # So if a pause was planned, but there are 3, 5 or 7 voters, the voters have changed and the consent has lapsed.
-    voter_count = len(observed.membership.voters)
-    plan_can_stop_writes = voter_count < 3 or voter_count % 2 == 0
-    has_consent = planned and plan_can_stop_writes
+    # If no plan for the present voters could stop writes, the voters have changed and the consent has lapsed.
+    has_consent = planned and _may_plan_stop_writes(len(observed.membership.voters))
     holds = _is_spare(observed, target) or has_consent or not _may_count_for_quorum(observed, target)
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
+
+
+def _may_plan_stop_writes(voter_count: int) -> bool:
+    """Return whether a plan for this many voters may contain a pause in writes."""
+    if voter_count < 3:  # the other voters are never a quorum
+        return True
+    # With an even number, `_holders_without_target` accepts one voter less than a quorum, such as 2 of 4.
+    return voter_count % 2 == 0
 
 
 def _is_spare(observed: Observation, node: int) -> bool:
@@ -287,7 +290,11 @@ def _blank_target(
     measured = _directory_text(observed, status)
     if observed.is_new_incarnation(status):
         return _admissible(observed, status, measured, loss_is_confirmed=loss_is_confirmed)
-    return _refuse_as_not_empty(observed, status, measured)
+    if target not in observed.membership.voters:
+        return _refused_target(measured)
+    if status.directory_gone:
+        return _refused_target(measured, for_missing_directory(observed, target))
+    return _refused_target(measured, Advice("the node has its data, so leave out --blank", Command("rejoin-node", target)))
 
 
 def _directory_text(observed: Observation, status: NodeStatus) -> str:
@@ -301,29 +308,20 @@ def _older_copy_target(
     """Check a node whose directory must be set aside before the node can be admitted."""
     target = status.node_id
     directory = _directory_text(observed, status)
-    # The leader does not replicate to an incarnation that is not a member. If it still replicates to the target's id,
-    # with whatever lag, then a second process runs under that id.
-    if observed.is_new_incarnation(status) and observed.has_caught_up(target, lag_max=math.inf):
+    if _has_second_process(observed, status):
         measured = f"{directory}; the leader replicates to another process as node {target}"
         return _refused_target(measured, "stop the process that has the old data directory")
     measured = f"{directory}; the directory is an older copy"
     if not has_quorum_without(observed, target):
         return _refused_target(measured, for_older_copy(observed, target))
     if not sets_copy_aside:
-        return _refuse_as_not_empty(observed, status, measured)
+        return _refused_target(measured, for_older_copy(observed, target) if target in observed.membership.voters else "")
     return _admissible(observed, status, f"{measured}, and is moved aside first", loss_is_confirmed=loss_is_confirmed)
 
 
-def _refuse_as_not_empty(observed: Observation, status: NodeStatus, measured: str) -> Finding:
-    """Return the refusal of a node whose directory would not be empty when it is admitted."""
-    target = status.node_id
-    if target not in observed.membership.voters:
-        return _refused_target(measured)
-    if status.directory_gone:
-        return _refused_target(measured, for_missing_directory(observed, target))
-    if must_retire(observed, status):
-        return _refused_target(measured, for_older_copy(observed, target))
-    return _refused_target(measured, Advice("the node has its data, so leave out --blank", Command("rejoin-node", target)))
+def _has_second_process(observed: Observation, status: NodeStatus) -> bool:
+    """Return whether the leader replicates to a node's id, although the process that answers raftctl is not the member."""
+    return observed.is_new_incarnation(status) and observed.has_caught_up(status.node_id, lag_max=math.inf)
 
 
 def _admissible(observed: Observation, status: NodeStatus, measured: str, *, loss_is_confirmed: bool) -> Finding:

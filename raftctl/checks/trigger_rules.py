@@ -98,7 +98,7 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     reachable = _target_reachable(observed, to)
     findings.append(reachable)
     replication = observed.replication(to)
-    if replication is not None and reachable.verdict is Verdict.OK:
+    if replication is not None and reachable.verdict is Verdict.OK:  # the lag of an unreachable node means nothing
         findings.append(_target_caught_up(observed, to, replication))
     return findings + _damage_warning(observed, to)
 
@@ -131,21 +131,22 @@ def _damage_warning(observed: Observation, to: int) -> list[Finding]:
 
 
 def _target_reachable(observed: Observation, to: int) -> Finding:
-    """Check that the target is reachable. The lag of an unreachable node means nothing.
-
-    The rule can be overridden only if raftctl cannot reach the node and the leader does not report it as
-    unreachable.
-    """
+    """Check that the target of a transfer or an election is up."""
     why_not_up = _why_not_up(observed, to)
     measured = why_not_up or f"node {to} answers"
     required = f"node {to} answers, its engine is running, and the leader reaches it"
     wait = _WAIT if _is_catching_up(observed, to) else ""
     hint = Advice(wait, see("doctor"), f"voters that are up: {listed(observed.up_without(to))}")
+    overridable = _may_be_up_unseen(observed, to)
+    return finding("target-reachable", why_not_up is None, measured, required, hint=hint, overridable=overridable)
 
-    replication = observed.replication(to)
-    is_cut_off_from_leader = replication is not None and replication.state == Flow.UNREACHABLE
-    may_be_up = observed.status(to) is None and not is_cut_off_from_leader
-    return finding("target-reachable", why_not_up is None, measured, required, hint=hint, overridable=may_be_up)
+
+def _may_be_up_unseen(observed: Observation, node: int) -> bool:
+    """Return whether raftctl cannot reach a node, but the leader does not report the node as unreachable."""
+    if observed.status(node) is not None:
+        return False
+    replication = observed.replication(node)
+    return replication is None or replication.state != Flow.UNREACHABLE
 
 
 def _why_not_up(observed: Observation, node_id: int) -> str | None:
@@ -198,9 +199,9 @@ def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
     refused, because the command waits for it.
     """
     node = status.node_id
-    waits = _is_catching_up(observed, node)
-    findings = [*elect_rules(observed, node, waits=waits), *_damage_warning(observed, node)]
-    if waits or node not in observed.membership.voters:
+    is_catching_up = _is_catching_up(observed, node)
+    findings = [*elect_rules(observed, node, waits=is_catching_up), *_damage_warning(observed, node)]
+    if is_catching_up or node not in observed.membership.voters:
         return findings
     if has_working_leader(observed):
         findings.append(_target_reachable(observed, node))
