@@ -181,15 +181,10 @@ class Advice:
         steps: list[Step] = []
         previous: Hint | Step | None = None
         for part in parts:
-            if isinstance(part, Command):
-                if isinstance(previous, str) and previous != "":
-                    steps[-1] = Step(previous, part)  # the command joins the step of the sentence before it
-                else:
-                    steps.append(Step("", part))
-            elif isinstance(part, Advice):
-                steps += part.steps
-            elif part:
-                steps.append(Step(part) if isinstance(part, str) else part)
+            if isinstance(part, Command) and isinstance(previous, str) and previous:
+                steps[-1] = Step(previous, part)  # the command joins the step of the sentence before it
+            else:
+                steps += _steps_of(part)
             previous = part
         self.steps: tuple[Step, ...] = tuple(steps)
 
@@ -231,6 +226,16 @@ class Advice:
 
 Hint: TypeAlias = Advice | Command | str
 """What is accepted as advice. A string is a sentence, and never contains a command of ours."""
+
+
+def _steps_of(part: Hint | Step | None) -> tuple[Step, ...]:
+    if isinstance(part, Advice):
+        return part.steps
+    if isinstance(part, Command):
+        return (Step("", part),)
+    if not part:
+        return ()
+    return (Step(part),) if isinstance(part, str) else (part,)
 
 
 class Labelled(NamedTuple):
