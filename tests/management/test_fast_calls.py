@@ -250,6 +250,17 @@ async def test_a_connection_is_idle_only_after_its_call(alike):
     assert await alike(script) == [200]
 
 
+async def test_a_request_that_begins_just_before_the_keep_alive_limit_is_answered(alike):
+    async def script(client):
+        client.connection.idle_from -= connection.KEEP_ALIVE_S - 1
+        client.connection.data_received(call()[:-5])
+        client.connection.check_timeouts(asyncio.get_running_loop().time() + 2)
+        assert not client.pipe.is_closed
+        await client.ask(call()[-5:])
+
+    assert await alike(script) == [200]
+
+
 async def test_empty_lines_do_not_keep_a_connection_open(alike):
     async def script(client):
         client.connection.data_received(b"\r\n")

@@ -146,7 +146,7 @@ class Connection(ParsingConnection):
 
     @property
     def idle_since(self) -> float:
-        """The time since which `admission` could close this connection without harm, or `NEVER`."""
+        """The time since which this connection could be closed without harm, or `NEVER`."""
         return NEVER if self._partial or self.transport.is_closing() else self.idle_from
 
     def close_idle(self) -> None:
@@ -329,7 +329,7 @@ class Connection(ParsingConnection):
             slot.time_out()
 
         is_request_late = self.begun < now - REQUEST_ARRIVES_WITHIN_S
-        has_idled_too_long = self.idle_from < now - KEEP_ALIVE_S
+        has_idled_too_long = self.idle_since < now - KEEP_ALIVE_S
         is_half_closed_too_long = self._half_closed_since < now - HALF_CLOSED_S
         if is_request_late and self._has_incomplete_request:
             self._refuse_partial(ProblemError("request_timeout", "the rest of the request did not come in time"))
