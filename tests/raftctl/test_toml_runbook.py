@@ -180,6 +180,12 @@ def test_each_step_is_done_on_each_of_its_nodes_the_leader_last(cluster, raftctl
     assert 60 == cluster.nodes[2]["purged"]["index"]
 
 
+def test_the_placeholder_node_in_upto_is_filled_for_each_node(cluster, raftctl, book):
+    path = book('[[steps]]\ndo = "snapshot"\nnodes = "all"\n[[steps]]\ndo = "purge-log"\nnodes = [2, 3]\nupto = "{node}"')
+    raftctl(f"runbook run {path} --yes")
+    assert [2, 3] == [cluster.nodes[node]["purged"]["index"] for node in (2, 3)]
+
+
 def test_parameters_fill_templates(cluster, raftctl, book, tmp_path: Path):
     code = "import sys; open(sys.argv[1], 'w').write(sys.argv[2])"
     path = book(

@@ -307,7 +307,7 @@ class FileRunbook(Runbook):
             case "transfer-leader":
                 return triggers.transfer_leader(run.session, observed, node)
             case _:  # purge-log
-                upto = upto_index(file_step, self._values_for_plan(observed.cluster), f"step {number}")
+                upto = upto_index(file_step, self._values_for_node(observed.cluster, node), f"step {number}")
                 return purge.purge_log(run.session, observed, node, upto, strict=False)
 
     def _wait(self, run: Run, file_step: FileStep) -> str:
