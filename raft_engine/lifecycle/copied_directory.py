@@ -83,6 +83,8 @@ class CopiedDirectory:
         """The last `Verdict.waits_for` that was logged. The alarm shows it too."""
         self._contacted_by: set[PeerId] = set()
         self._contacted = asyncio.Event()
+        self._fenced_as: PeerId | None = None
+        """The incarnation that `fence` has excluded. The identity shows a fence only once a thread has stored it."""
 
     @property
     def me(self) -> PeerId:
@@ -150,6 +152,7 @@ class CopiedDirectory:
 
     async def fence(self, raft: Raft, why: str, superseded_by: str = "") -> None:
         """Exclude this node permanently: it runs on an older copy, or its cluster was replaced."""
+        self._fenced_as = self.me
         raft.exclude(why)
         logger.critical("this node is excluded permanently: %s", why)
         try:
@@ -167,6 +170,8 @@ class CopiedDirectory:
             waited_s = asyncio.get_running_loop().time() - begun
             if verdict.outdated:
                 await self.fence(raft, verdict.outdated)
+                return
+            if self._fenced_as == self.me:  # fenced while the voters were asked; a confirmation would lift that
                 return
             if verdict.hard_state is not None and is_running():
                 logger.warning("%s; the other voters have confirmed the copy", self.excluded)

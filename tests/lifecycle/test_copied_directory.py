@@ -5,12 +5,19 @@ raft_engine/lifecycle/copied_directory.py.
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from raft_engine.core.copy_confirmation import Verdict
+from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
+from raft_engine.types.hard_state import HardState
+from raft_engine.types.vote import Vote
 from tests.lifecycle.trio import Trio
+from tests.storage.data_dirs import started
 
 pytestmark = pytest.mark.slow
 
@@ -126,3 +133,19 @@ async def test_an_older_copy_that_was_refused_stays_fenced_however_often_it_is_s
         await trio.start(3)
     assert trio.rafts[3].metrics().leader is None
     assert "its start 2 " in identity(trio, 3).fenced
+
+
+async def test_a_copy_that_is_fenced_while_it_asks_the_voters_stays_excluded(tmp_path, monkeypatch):
+    with closing(started(tmp_path / "n1")) as data_dir:
+        copy = CopiedDirectory(data_dir, Mock(), AsyncMock())
+        engine = Mock(confirm_copy=AsyncMock())
+
+        async def confirm_after_a_fence(raft):
+            await copy.fence(raft, "a peer knows a later run")
+            return Verdict(hard_state=HardState(Vote(2, 2), None))
+
+        monkeypatch.setattr(data_dir, "fence", Mock())  # as if the thread had not stored the fence yet
+        monkeypatch.setattr(copy, "_ask_all", confirm_after_a_fence)
+        await copy.confirm(engine, lambda: True)
+        engine.exclude.assert_called_once()
+        engine.confirm_copy.assert_not_called()
