@@ -59,8 +59,8 @@ def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) 
         return data
     if numbered is not None:
         session, serial, floor, call = numbered
-        return write_data(session, serial, floor, _stamped(codec, call, members, now_ms))
-    return _stamped(codec, data, members, now_ms)
+        return write_data(session, serial, floor, _entry_for_call(codec, call, members, now_ms))
+    return _entry_for_call(codec, data, members, now_ms)
 
 
 def decoded(data: bytes) -> Call | ExactCall:
@@ -75,7 +75,7 @@ def decoded(data: bytes) -> Call | ExactCall:
         raise Rejected(f"the data is not a valid call: {error}") from error
 
 
-def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
+def _entry_for_call(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     """Return the encoded call as the log gets it: checked, and with this node's time and program.
 
     The form of the entry depends on how the call has arrived:
@@ -87,22 +87,21 @@ def _stamped(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -
     - `prepare_deploy` and a reset of the time have entries of their own.
     """
     state = codec.state
-    call = decoded(data)
-    if isinstance(call, Call):
-        method = plain_method(codec, call, members, is_command=True)
-        exact = _made_exact(codec, method, call, data, members) if state.is_recorded else None
-        if exact is None:
-            return _plain_entry(state, method, call, data, members, now_ms)
-        call = exact
-    elif call.name in (EXPECTATION, RESET.name):
-        return _built_in_entry(state, call, now_ms)
-    elif not state.is_recorded:
-        raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
-    elif state.keeps_plain_calls:
-        call = _with_plain_result(state, call)
+    received = decoded(data)
+    if isinstance(received, Call):  # the plain form
+        method = plain_method(codec, received, members, is_command=True)
+        call = _made_exact(codec, method, received, data, members) if state.is_recorded else None
+        if call is None:
+            return _plain_entry(state, method, received, data, members, now_ms)
+    else:
+        if received.name in (EXPECTATION, RESET.name):
+            return _built_in_entry(state, received, now_ms)
+        if not state.is_recorded:
+            raise PlainOnly(f"{received.name.lstrip('_')} needs a later raft_engine on every member")
+        call = _admit_despite_plain_calls(state, received) if state.keeps_plain_calls else received
 
     check_fit(codec, call, members, is_command=True)
-    _check_versions(state, state.commands[call.name], members)
+    _check_reported_versions(state, state.commands[call.name], members)
     set_aside = _attributes_to_set_aside(state, call.name, members)
     return msgspec.structs.replace(call, now_ms=now_ms, program=state.program.id, without=set_aside).encoded()
 
@@ -111,12 +110,12 @@ def _plain_entry(
     state: State, method: Method[..., Any], call: Call, data: bytes, members: Collection[int], now_ms: int
 ) -> bytes:
     """Return the entry for a call that stays plain. Its arguments keep their bytes, and only its time is replaced."""
-    _check_versions(state, method, members)
+    _check_reported_versions(state, method, members)
     _, _, encoded_arguments = _decode_raw(data)
     return msgspec.msgpack.encode((call.name, now_ms, encoded_arguments))
 
 
-def _with_plain_result(state: State, call: ExactCall) -> ExactCall:
+def _admit_despite_plain_calls(state: State, call: ExactCall) -> ExactCall:
     """Admit an exact call to a cluster that keeps plain calls, and mark it so that its result is plain.
 
     A client learns from the form of a result whether the cluster keeps plain calls. It needs to know, because its
@@ -179,17 +178,18 @@ def _check_effect_is_kept(state: State, command: str, programs: dict[int, Progra
     """
     changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
     are_changes_complete = state.version >= TRACKED  # earlier programs omit what helper functions change
-    if are_changes_complete:
-        changed_by_all = set.intersection(*changes_per_program)
-        others_only_extend_one_version = changed_by_all in changes_per_program
-        if others_only_extend_one_version:
-            return
+    if are_changes_complete and _is_one_contained_in_all(changes_per_program):
+        return
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
         if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
             raise NotYetSupported(
                 f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
             )
+
+
+def _is_one_contained_in_all(sets: list[set[str]]) -> bool:
+    return set.intersection(*sets) in sets
 
 
 def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
@@ -298,40 +298,37 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
 def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
     """Raise if this node or a member has a problem with a call. An empty string stands for no problem."""
     lacking = [node for node, problem in problems.items() if problem]
-    if not (own_problem or lacking):
+    if not lacking and not own_problem:
         return
     fits_no_member = len(lacking) == len(problems)
     if own_problem and fits_no_member:
         raise NoSuchCall(f"{own_problem}; {OTHER_VERSION}")
+    if not lacking:  # only this node's program objects, and it is not among those in force
+        raise NotYetSupported(f"{_MIXED}: {own_problem}")
     cause = _PREPARED if lacking == [EXPECTED] else _MIXED
     problem = own_problem or problems[lacking[0]]
-    where = f"; not yet on {_where(lacking)}" if lacking else ""
-    raise NotYetSupported(f"{cause}: {problem}{where}")
+    raise NotYetSupported(f"{cause}: {problem}; not yet on {_where(lacking)}")
 
 
-def _check_versions(state: State, method: Method[..., Any], members: Collection[int]) -> None:
+def _check_reported_versions(state: State, method: Method[..., Any], members: Collection[int]) -> None:
     """Raise `NotYetSupported` if a member has reported a version that is too old for the command.
 
-    `state.versions` has three kinds of keys that matter here. A member without a report has version 1.
-
-        node      The member's version of the application's commands. It must reach `method.since`.
-        -node     The member's version of the recipes. It must reach `method.recipes_since`.
-        CLUSTER   The version of the state. If it has reached `method.recipes_since`, no `-node` is compared.
+    Each member reports two versions: that of the application's commands, and that of the recipes. Both are 1 by default.
     """
     versions = state.versions
-    needs_no_reports = method.since == 1 and method.recipes_since <= versions.get(CLUSTER, 1)
-    if needs_no_reports:
+    all_know_recipes = versions.get(CLUSTER, 1) >= method.recipes_since
+    if all_know_recipes and method.since == 1:
         return
+
+    # The key `node` has a member's version of the commands, and the key `-node` its version of the recipes.
     if state.is_exact:  # from version 3 on, a member that has not reported its recipes is still joining
         members = [node for node in members if -node in versions]
-
     with_older_commands = sorted(node for node in members if versions.get(node, 1) < method.since)
     if with_older_commands:
         raise NotYetSupported(
             f"{method.name} needs version {method.since} on every member; not yet on {node_list(with_older_commands)}"
         )
 
-    all_know_recipes = versions.get(CLUSTER, 0) >= method.recipes_since
     if all_know_recipes:
         return
     with_older_recipes = sorted(node for node in members if versions.get(-node, 1) < method.recipes_since)

@@ -34,7 +34,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -42,7 +42,7 @@ from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
 from raft_engine.recipes.calls import PLAIN_VERSION, encode_call
 from raft_engine.recipes.first_values import Announcement, Deployment, unsettled_values
-from raft_engine.recipes.leases import Lease
+from raft_engine.recipes.leases import Lease, TimeNote
 from raft_engine.recipes.program import Program, Programs
 from raft_engine.recipes.removing import check_removal
 from raft_engine.recipes.set_aside import set_aside
@@ -74,9 +74,9 @@ REPORTS_S: Final = 1.0
 just after a new cluster has elected its first leader.
 """
 PAUSE_S: Final = 0.5
-"""The pause between two checks of the leases."""
+"""The pause between two scans of the leases."""
 BUSY_PAUSE: Final = 100
-"""The pause is at least this multiple of the CPU time of a check."""
+"""The pause is at least this multiple of the CPU time of a scan."""
 RESULTS_S: Final = 660.0
 """The least time for which a result is kept. It exceeds the longest `timeout_s` of `connect`."""
 
@@ -118,10 +118,11 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
     version_reports = _reports_on_versions(state, node, members, has_snapshot=has_snapshot)
     reports = [*_reports_on_calls(state, node, members), *version_reports]
     entries = [entry_of(REPORT, report) for report in reports]
-    if not _lacks_program(state, node, members):
+    if not _is_announcement_due(state, node, members):
         return entries
-    if not state.is_recorded and version_reports:
-        return entries  # the announcement would begin version 4, so it waits until these reports are applied
+    would_begin_version_4 = not state.is_recorded
+    if would_begin_version_4 and version_reports:
+        return entries  # the announcement waits until these reports are applied
     return [_announcement(state, node, members), *entries]
 
 
@@ -134,12 +135,13 @@ def _reports_on_versions(state: State, node: int, members: Collection[int], *, h
     if versions.get(node, 1) != commands_version:
         reports.append(Report(node, commands_version))
     is_report_outdated = versions.get(recipes_key, 1) != RECIPES_VERSION
-    if is_report_outdated and CLUSTER not in versions and has_snapshot:
-        # The snapshot has version 2, which sorts dicts, so their order on this node may differ from that on others.
+    has_snapshot_of_version_2 = has_snapshot and CLUSTER not in versions
+    if is_report_outdated and has_snapshot_of_version_2:
+        # Such a snapshot sorts dicts, so their order on this node may differ from that on others.
         # This report makes all nodes sort theirs when version 3 begins ("The switch to version 3" in state.py).
         reports.append(Report(CLUSTER, SORTED))
-    may_become_exact = not state.is_exact and state.all_know(EXACT, members)  # one more report begins version 3
-    if is_report_outdated or may_become_exact:
+    may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)  # that takes one more report
+    if is_report_outdated or may_begin_version_3:
         reports.append(Report(recipes_key, RECIPES_VERSION, tuple(members)))
     return reports
 
@@ -177,7 +179,7 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
     return [Report(own_wish_key, own_wish)]
 
 
-def _lacks_program(state: State, node: int, members: Collection[int]) -> bool:
+def _is_announcement_due(state: State, node: int, members: Collection[int]) -> bool:
     """Return whether this node can announce its program, and has not done so."""
     if _may_use(TRACKED, state, members):
         if state.version < TRACKED:
@@ -221,39 +223,41 @@ class Announcer:
         self._forgets_at = 0.0
         self._has_waited_for_reports = False
         """Whether a call has waited for the other members' reports since the engine started."""
-        self._logged: SetAside | None = None
+        self._logged_set_aside: SetAside | None = None
         """The set-aside attributes that the log was last told of, so that each change is logged once."""
         self._ready_with: tuple[Collection[int], Programs, dict[int, int]] | None = None
         """The members, programs and versions with which this node was last found to be ready."""
 
-    def _is_due(self, raft: ServiceRaft) -> bool:
+    def _has_due_entry(self, raft: ServiceRaft) -> bool:
         """Return whether this node has a report or an announcement to write."""
         state = self._state
         members = members_of(raft)
         if _reports_on_calls(state, raft.node_id, members):
             return True
-        may_become_exact = not state.is_exact and state.all_know(EXACT, members)
-        if may_become_exact:
+        may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)
+        if may_begin_version_3:
             return True
-        return raft.node_id in members and _lacks_program(state, raft.node_id, members)
+        return raft.node_id in members and _is_announcement_due(state, raft.node_id, members)
 
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
         self._has_waited_for_reports = False
         has_reported = False
-        pause_s = PAUSE_S  # it is longer after a slow check of the leases
+        pause_s = PAUSE_S
         while not raft.is_closed:
             try:
-                if not has_reported or self._is_due(raft):
-                    await self._report(raft)
+                if not has_reported or self._has_due_entry(raft):
+                    await self._write_due_entries(raft)
                     has_reported = True
                 self._log_set_aside(raft)
-                was_check_slow = pause_s > PAUSE_S
-                check_s = await self._do_periodic_work(raft, checks_in_thread=was_check_slow)
-                pause_s = max(PAUSE_S, BUSY_PAUSE * check_s)
+                was_scan_slow = pause_s > PAUSE_S
+                time_note, scan_s = await raft.look(
+                    InThread(self._forget_and_scan) if was_scan_slow else self._forget_and_scan
+                )
+                await self._write_time_note(raft, time_note)
+                await self._snapshot_if_wanted(raft)
+                pause_s = max(PAUSE_S, BUSY_PAUSE * scan_s)
                 await self._pause(raft, pause_s)
-            except WaitTimeout:
-                pass  # the pause is over
             except Rejected:
                 logger.exception(
                     "the leader rejected the description of the replicated class that node %s sent", raft.node_id
@@ -263,26 +267,23 @@ class Announcer:
                 await asyncio.sleep(pause_s)
 
     async def _pause(self, raft: ServiceRaft, pause_s: float) -> None:
-        """Pause between two rounds. Before version 4, wake up as soon as the others' reports make an entry due.
-
-        Raises:
-            WaitTimeout: The pause waited for these reports, and has lasted its full time.
-        """
-        awaits_reports = not self._state.is_recorded and not self._is_due(raft)
+        """Pause between two rounds. Before version 4, wake up as soon as the others' reports make an entry due."""
+        awaits_reports = not self._state.is_recorded and not self._has_due_entry(raft)
         if awaits_reports:
-            await raft.wait(pause_s).metrics(lambda _: self._is_due(raft), "the reports of all members")
+            with contextlib.suppress(WaitTimeout):
+                await raft.wait(pause_s).metrics(lambda _: self._has_due_entry(raft), "the reports of all members")
         else:
             await asyncio.sleep(pause_s)
 
     def _log_set_aside(self, raft: ServiceRaft) -> None:
         aside = set_aside(self._state, members_of(raft))
-        if aside is not None and aside != self._logged:
+        if aside is not None and aside != self._logged_set_aside:
             logger.warning("%s (hint: %s)", aside.detail, aside.hint)
-        elif aside is None and self._logged is not None:
+        elif aside is None and self._logged_set_aside is not None:
             logger.info("no attribute is set aside any longer")
-        self._logged = aside
+        self._logged_set_aside = aside
 
-    async def _report(self, raft: ServiceRaft) -> None:
+    async def _write_due_entries(self, raft: ServiceRaft) -> None:
         """Write this node's due reports, and the announcement of its program."""
 
         def due(_machine: object) -> list[bytes]:
@@ -294,33 +295,25 @@ class Announcer:
             await _check_may_announce(self._state, raft)
             for data in entries:
                 await raft.client_write(data, forward=True)
-            if not entries or not self._is_due(raft):
+            if not entries or not self._has_due_entry(raft):
                 return
 
-    async def _do_periodic_work(self, raft: ServiceRaft, *, checks_in_thread: bool) -> float:
-        """Do the periodic work, and return the CPU time that the check of the leases took.
+    def _forget_and_scan(self, _machine: object) -> tuple[TimeNote | None, float]:
+        """Drop old results and scan the leases. Return the time note that is due, if any, and the scan's CPU seconds."""
+        self.forget_results()
+        begun = time.thread_time()
+        time_note = self._state.leases.due_note(self._leases())
+        return time_note, time.thread_time() - begun
 
-        The work is to drop old results, to record the ages of the leases if this node leads, and to take
-        a snapshot if the state wants one.
+    async def _write_time_note(self, raft: ServiceRaft, time_note: TimeNote | None) -> None:
+        """Record the ages of the leases, if a note is due and this node leads."""
+        if time_note is not None and self._state.is_recorded and raft.is_leader:
+            await raft.client_write(entry_of(TIME_NOTE, time_note))
 
-        Args:
-            checks_in_thread: Whether to keep the check off the event loop, because the previous one was slow.
-        """
-        state = self._state
-
-        def check(_machine: object) -> tuple[Any, float]:
-            self.forget_results()
-            begun = time.thread_time()
-            due_note = state.leases.due_note(self._leases())
-            return due_note, time.thread_time() - begun
-
-        note, spent_s = await raft.look(InThread(check) if checks_in_thread else check)
-        if note is not None and state.is_recorded and raft.is_leader:
-            await raft.client_write(entry_of(TIME_NOTE, note))
-        if state.wants_snapshot:
-            state.wants_snapshot = False
+    async def _snapshot_if_wanted(self, raft: ServiceRaft) -> None:
+        if self._state.wants_snapshot:
+            self._state.wants_snapshot = False
             await raft.trigger.snapshot()
-        return spent_s
 
     def forget_results(self) -> None:
         """Drop the results that no caller waits for any longer. Call this while no entry is applied.
@@ -356,7 +349,7 @@ class Announcer:
         # While the programs differ, each call first catches up with the log. Otherwise a node that lags
         # could miss the end of a deploy, and set aside attributes that all members have by now.
         is_mixed = _programs_differ(self._state, members_of(raft))
-        must_wait = not self._has_waited_for_reports or self._is_due(raft) or is_mixed
+        must_wait = not self._has_waited_for_reports or self._has_due_entry(raft) or is_mixed
         if must_wait:
             await self._catch_up_and_await_announcement(raft, timeout_s)
         else:
@@ -373,7 +366,7 @@ class Announcer:
             self._has_waited_for_reports = True
         remaining_s = max(0.0, deadline - now())
         try:
-            await raft.wait(remaining_s).metrics(lambda _: not self._is_due(raft), "this node's program")
+            await raft.wait(remaining_s).metrics(lambda _: not self._has_due_entry(raft), "this node's program")
         except WaitTimeout as error:
             raise raft.no_leader(
                 "no leader recorded this node's version of the class in time; the call was not carried out"

@@ -155,13 +155,13 @@ class Method(Generic[P, R]):
         """The name in a plain call, which is that of the function. An alias or a decorator can make the two differ."""
         self._is_named = False
         self.is_built_in = method.__module__.startswith("raft_engine.")
+
         self.signature = inspect.signature(method)
-        parameter_kinds = {parameter.kind for parameter in self.signature.parameters.values()}
-        self.takes_names = parameter_kinds <= {inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY}
-        """Whether all arguments can be passed by name, which is much faster."""
         parameters = [*self.signature.parameters.values()][1:]  # without `self`
         self.parameters = frozenset(parameter.name for parameter in parameters)
-        are_all_ordinary = parameter_kinds == {inspect.Parameter.POSITIONAL_OR_KEYWORD}
+        self.takes_names = _has_only(self.signature, inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
+        """Whether all arguments can be passed by name, which is much faster."""
+        are_all_ordinary = _has_only(self.signature, inspect.Parameter.POSITIONAL_OR_KEYWORD)
         self._by_position = [parameter.name for parameter in parameters] if are_all_ordinary else []
         """The names of the parameters in order, or none if only `Signature.bind` can match the arguments."""
         self.required = frozenset(parameter.name for parameter in parameters if _is_required(parameter))
@@ -341,6 +341,11 @@ class Method(Generic[P, R]):
         return None
 
 
+def _has_only(signature: inspect.Signature, *kinds: int) -> bool:
+    """Return whether each parameter is of one of these kinds."""
+    return all(parameter.kind in kinds for parameter in signature.parameters.values())
+
+
 def _is_required(parameter: inspect.Parameter) -> bool:
     """Return whether a parameter has no default, and is neither `*args` nor `**kwargs`."""
     is_variadic = parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
@@ -429,19 +434,20 @@ class Command(Method[P, R]):
             kept: The encoded result; or the type of an exception, as `module:name` or only a name; or
                 None if the result was not stored.
         """
-        if isinstance(kept, str):
-            qualified_name = kept.rpartition(":")[2]
-            name = qualified_name.rpartition(".")[2]
-            reply = Reply(
-                error=name,
-                text=f"{self.name} raised {name}; the text is lost, because the call was retried",
-                origin=kept if ":" in kept else "",
-            )
-            return Failure(self.error_of(reply))
         if kept is None:
             detail = f"{self.name} was carried out, but its result is lost, as it cannot be encoded or is too old"
             return Failure(OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail)))
+        if isinstance(kept, str):
+            return Failure(self._error_without_text(kept))
         return Reply(kept)
+
+    def _error_without_text(self, error_type: str) -> Exception:
+        """Return an exception of which only the type is known, such as `shop:Cart.Full` or `Full`."""
+        has_module = ":" in error_type
+        qualified_name = error_type.rpartition(":")[2]
+        name = qualified_name.rpartition(".")[2]
+        text = f"{self.name} raised {name}; the text is lost, because the call was retried"
+        return self.error_of(Reply(error=name, text=text, origin=error_type if has_module else ""))
 
 
 def failure_of(error: BaseException) -> Failure | None:
