@@ -599,8 +599,10 @@ class Member:
             self.data_dir.keep_spare_point()
 
     def _close_stores(self) -> None:
-        self.release_state_machine()
-        self.data_dir.close_stores()
+        try:
+            self.release_state_machine()
+        finally:
+            self.data_dir.close_stores()
 
     async def _stop(self, reason: str) -> None:
         raft = self.raft

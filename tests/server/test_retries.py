@@ -206,3 +206,15 @@ async def test_an_application_hears_of_a_full_disk_and_goes_on_afterwards(tmp_pa
     finally:
         await raft.shutdown()
         await leading
+
+
+async def test_an_engine_starts_again_after_its_state_machine_failed_to_close(node, monkeypatch):
+    def close_and_fail():
+        node.store.close()
+        raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(node.member, "release_state_machine", close_and_fail)
+        await node.stop_raft()
+    await node.start_raft()
+    assert node.raft is not None
