@@ -474,6 +474,10 @@ class Member:
             if damage is None:
                 raise
             raise damage from error
+        except Exception:  # an application's state machine may raise anything
+            if was_serving_status:
+                await self._stopped_status.open()
+            raise
 
     @property
     def _is_first_start(self) -> bool:

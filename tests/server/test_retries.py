@@ -218,3 +218,13 @@ async def test_an_engine_starts_again_after_its_state_machine_failed_to_close(no
         await node.stop_raft()
     await node.start_raft()
     assert node.raft is not None
+
+
+async def test_a_stopped_node_still_listens_for_members_after_its_state_machine_failed_to_open(node, monkeypatch):
+    await node.stop_raft()
+    monkeypatch.setattr(node.member, "make_state_machine", lambda: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        await node.start_raft()
+    _reader, writer = await asyncio.open_connection(*node.member.listen_raft.rsplit(":", 1))
+    writer.close()
+    await writer.wait_closed()
