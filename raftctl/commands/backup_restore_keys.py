@@ -84,6 +84,7 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
         observed = session.observe_with_leader()
         cluster = observed.cluster
         session.check_name(cluster)
+        session.engine.stay_with_cluster()
         has_confirm_option = session.flags.confirm is not None
         if backup.about.cluster != cluster and not has_confirm_option:
             message = f"the backup is of cluster {backup.about.cluster}, but this is cluster {cluster}"

@@ -12,15 +12,16 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
+from itertools import chain, islice
 from pathlib import Path
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, BinaryIO, Final, NamedTuple
 
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
 from raftctl.actions.backup_target import UnfinishedFile, check_part_file
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
-from raftctl.actions.key_requests import count_keys, pages
+from raftctl.actions.key_requests import count_keys, pages, until_decided
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, finding
@@ -252,12 +253,13 @@ def import_keys(
     The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
     A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
     """
-    completeness = Completeness()  # `read_sorted` fills it in while the rows are read
     with opened(file) as (stream, name), closing(Changes()) as changes:
-        rows = read_sorted(stream, name, completeness)
+        rows, completeness = _read_valid_file(stream, name)
+        session.deadline.restart()
+        cluster = until_decided(session, session.observe_with_leader).cluster
+        session.engine.stay_with_cluster()
         added, replaced, kept, reserved = _compare_with_cluster(session, rows, changes, only_missing=missing)
         session.deadline.restart()
-        cluster = session.observe_with_leader().cluster
         replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
         remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
         plan = Plan(
@@ -274,6 +276,14 @@ def import_keys(
             writer = _writer(session)
             writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
             _report(session, writer, "written", remarks)
+
+
+def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes, bytes]], Completeness]:
+    """Check the whole file of an import. Return its sorted keys and values, and whether its exports are complete."""
+    completeness = Completeness()
+    rows = read_sorted(stream, name, completeness)
+    first_row_if_any = list(islice(rows, 1))  # `read_sorted` checks and counts all lines before it yields a row
+    return chain(first_row_if_any, rows), completeness
 
 
 class _Comparison(NamedTuple):

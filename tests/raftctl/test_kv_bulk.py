@@ -14,8 +14,10 @@ from hypothesis import strategies as st
 
 from raftctl.actions import key_requests
 from raftctl.actions.key_lines import encode_line, read_sorted
+from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
-from tests.raftctl.fake_cluster import log_id, problem
+from tests.raftctl.backups import KEYS, backup_of
+from tests.raftctl.fake_cluster import REFUSED, log_id, problem
 
 CONFIRMED = "--yes --confirm demo"
 GOOD = b'{"key": "a", "value": "1"}\n'
@@ -115,6 +117,40 @@ def test_a_deletion_does_not_follow_a_cluster_that_was_restored_after_the_plan(c
     cluster.hooks.append(restored)
     assert "other_cluster" == raftctl(f"-c demo kv delete --prefix a/ {CONFIRMED} -o json", code=None).error["code"]
     assert 5 == len(keys)
+
+
+@pytest.mark.parametrize("line", ["kv import {export}", "backup restore-keys {backup} --all", "kv delete --prefix a/"])
+def test_a_retried_write_does_not_follow_a_cluster_that_was_restored(cluster, keys, raftctl, tmp_path, monkeypatch, line):
+    export = tmp_path / "keys.jsonl"
+    export.write_bytes(GOOD)
+    backup = tmp_path / "x.raftbackup"
+    backup.write_bytes(backup_of(KEYS, cluster="demo"))
+    before = dict(keys)
+    pause = Deadline.again
+
+    def stop_at_the_first_write(request):
+        if request.method != "GET" and not cluster.mutations:
+            cluster.down |= dict.fromkeys(cluster.nodes, REFUSED)
+
+    def restore_during_the_pause(deadline, every_s=0.1):
+        if not cluster.down:
+            return pause(deadline, every_s)
+        for status in cluster.nodes.values():
+            status["cluster_id"] = "d" * 32
+        cluster.down.clear()
+        return True
+
+    cluster.hooks.append(stop_at_the_first_write)
+    monkeypatch.setattr(Deadline, "again", restore_during_the_pause)
+    ran = raftctl(f"-c demo {line.format(export=export, backup=backup)} {CONFIRMED} -o json", code=None)
+    assert before == keys
+    assert "other_cluster" == ran.error["code"]
+
+
+def test_a_wrong_file_is_reported_before_the_cluster_is_asked(cluster, raftctl, tmp_path):
+    (tmp_path / "keys.jsonl").write_bytes(GOOD + b"{")
+    raftctl("kv import --yes", str(tmp_path / "keys.jsonl"), code=2)
+    assert [] == cluster.requests
 
 
 def test_an_empty_prefix_needs_an_override_and_spares_the_keys_of_raftctl(keys, raftctl):
