@@ -27,7 +27,7 @@ from uvicorn.protocols.http.flow_control import FlowControl
 
 from raft_engine.management.admission import Admission
 from raft_engine.management.endpoint import FastPathCall
-from raft_engine.management.http.fast_path import INCOMPLETE, FastPath, Slot
+from raft_engine.management.http.fast_path import DEFERRED, INCOMPLETE, FastPath, Slot
 from raft_engine.management.http.parser import NEVER, ParsingConnection
 from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.problems import ProblemError, malformed
@@ -40,8 +40,6 @@ SLOTS_MAX: Final = 256
 """The maximum number of plain requests in progress on one connection; further requests stay in the
 socket.
 """
-_CLIENT_NOT_READING: Final = 0
-"""The limit that replaces `SLOTS_MAX` while the client does not read its replies, so that no request begins."""
 KEEP_ALIVE_S: Final = 75
 """How long an idle connection stays open. The value is nginx's default, so a tool that sends a
 request every minute can reuse its connection.
@@ -65,12 +63,15 @@ class _Flow(FlowControl):
 class Connection(ParsingConnection):
     """One client connection.
 
-    The timeouts count from two times, each of which is `NEVER` while its timeout does not apply:
+    What the connection waits for decides which time limit applies:
 
-        begun       Since when the server has waited for the client's data: for the first request, or the rest of one.
-        idle_from   Since when no request has been in progress.
+        waits for               limit                      counted from   afterwards
+        its first request       REQUEST_ARRIVES_WITHIN_S   `begun`        it closes
+        the rest of a request   REQUEST_ARRIVES_WITHIN_S   `begun`        it replies with 408, and closes
+        a further request       KEEP_ALIVE_S               `idle_from`    it closes
+        the engine, in a slot   DEFAULT_WAIT_S             `started_at`   the slot replies with an error
 
-    So both are `NEVER` while the server works on a complete request. `NEVER` is infinity, so no timeout can pass.
+    A timer is stopped by setting its start to `NEVER`, which is infinity.
 
     `socket` is the real transport. `transport` wraps it, and its `close` lingers while the client is still sending.
     """
@@ -83,9 +84,9 @@ class Connection(ParsingConnection):
         "_closes_after_replies",
         "_fast_path",
         "_held",
+        "_is_client_reading",
         "_partial",
         "_slots",
-        "_slots_max",
         "begun",
         "certificate",
         "cycle",
@@ -104,8 +105,8 @@ class Connection(ParsingConnection):
         """The memory budget for the requests of all connections. `_partial` counts against it."""
         self._fast_path = fast_path
         self._slots: deque[Slot] = deque()
-        self._slots_max = SLOTS_MAX
-        """The most plain requests in progress: `SLOTS_MAX`, or `_CLIENT_NOT_READING`."""
+        self._is_client_reading = True
+        """False while unread replies fill the socket's buffer."""
         self._partial = b""
         """The beginning of an incomplete fast-path request."""
         self._held: bytearray | None = None
@@ -137,12 +138,9 @@ class Connection(ParsingConnection):
 
     @property
     def is_silent(self) -> bool:
-        """Whether the client has never sent anything.
-
-        `connection_made` sets `begun` and `idle_from` to the same time, and the first request changes them.
-        The answer holds only for an idle connection, because both are `NEVER` while a request is in progress.
-        """
-        return self.begun == self.idle_from
+        """Whether the client has never sent anything."""
+        is_waiting_for_data = self.begun != NEVER
+        return is_waiting_for_data and not self._has_incomplete_request
 
     @property
     def idle_since(self) -> float:
@@ -166,52 +164,45 @@ class Connection(ParsingConnection):
             return
         is_answering = self.cycle is not None and not self.cycle.response_complete  # `is_answering`, inlined for speed
         if self._fast_path is None or self.is_parsing or is_answering:
-            # The parser keeps the connection until its last request is answered. What it leaves over is held.
-            left_over = self.parse(data)
-            self._hold(left_over)
+            # The parser keeps the connection until its last request is answered.
+            self._parse_in_turn(data)
             return
         if self._partial:
             data = self._release_partial() + data
         self._begin_plain_requests(self._fast_path, data)
 
     def _begin_plain_requests(self, fast_path: FastPath, data: bytes) -> None:
-        """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request:
+        """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request.
 
-        1. No slot is free: the rest of the data is held.
-        2. The request is plain so far, but incomplete: it waits in `_partial`, if the memory budget allows that.
-        3. It is not plain, or exceeds that budget: the rest goes to the parser, or is held while slots are in use.
-        4. It may not run alongside the slots in use: the rest is held.
-        5. It is a call: its task begins, and the rest goes to the parser, which queues requests behind the call.
-
-        The cases are written inline and in this order, because this loop runs for every request.
+        The cases are written inline, because this loop runs for every request.
         """
         at = 0
         end = len(data)
         slots = self._slots
         while at < end:
-            if len(slots) >= self._slots_max:  # all slots are in use, or the client does not read its replies
+            if len(slots) >= SLOTS_MAX or not self._is_client_reading:
                 self._hold(data[at:])
                 return
             request = fast_path.find(data, at, self.host, self.certificate)
-            if request is INCOMPLETE and self._bodies.try_take(end - at):
+            if request is None:  # it is not plain
+                self._parse_in_turn(data[at:])
+                return
+            if request is INCOMPLETE:
+                is_memory_reserved = self._bodies.try_take(end - at)
+                if not is_memory_reserved:
+                    self._parse_in_turn(data[at:])
+                    return
                 self._partial = data[at:]
-                if not slots and self.begun == NEVER:  # only the client is awaited, so its time limit starts
+                is_timer_running = self.begun != NEVER
+                if not is_timer_running and not slots:  # with slots, `_send_replies` starts it after the last reply
                     self.begun = self.loop.time()
                 return
-            if request is None or request is INCOMPLETE:  # it is not plain, or the budget has no room for its beginning
-                if slots:
-                    self._hold(data[at:])
-                else:
-                    left_over = self.parse(data[at:])
-                    self._hold(left_over)
-                return
-            if slots and (request.call or slots[-1].holds_up(request)):
+            if slots and (request.call or slots[-1].holds_up(request)):  # it may not run alongside the earlier ones
                 self._hold(data[at:])
                 return
             if request.call:
                 self._begin_call(request.call)
-                left_over = self.parse(data[request.end :])
-                self._hold(left_over)
+                self._parse_in_turn(data[request.end :])  # the parser queues further requests behind the call
                 return
             is_next = not slots  # whether this request's reply is the next one to be sent
             if is_next:  # the server begins to work, so neither timeout applies
@@ -244,13 +235,21 @@ class Connection(ParsingConnection):
         task.add_done_callback(self.tasks.discard)
         self.tasks.add(task)
 
+    def _parse_in_turn(self, data: bytes) -> None:
+        """Give data to the parser, and hold whatever must wait for earlier replies."""
+        if self._slots:
+            self._hold(data)
+            return
+        left_over = self.parse(data)
+        if left_over:
+            self._hold(left_over)
+
     def _hold(self, data: bytes) -> None:
-        """Keep data until earlier replies are sent, and read no more. Empty data changes nothing."""
-        if data:
-            self._held = bytearray(data)
-            self.begun = NEVER  # the delay is not the client's fault, so it must not time out
-            self.flow.is_held = True
-            self.flow.pause_reading()
+        """Keep data until earlier replies are sent, and read no more."""
+        self._held = bytearray(data)
+        self.begun = NEVER  # the delay is not the client's fault, so it must not time out
+        self.flow.is_held = True
+        self.flow.pause_reading()
 
     def _release_partial(self) -> bytes:
         partial = self._partial
@@ -259,28 +258,19 @@ class Connection(ParsingConnection):
         return partial
 
     def _send_replies(self) -> None:
-        """Send finished replies in the order of the requests.
-
-        The reply of the oldest slot is in one of three states:
-
-        - None: the request is not answered yet, so all later replies wait too.
-        - Some bytes: they are sent.
-        - Empty: the value is large, and was left in the store to save memory. It is read now, unless the client is not
-          reading. The next turn of the loop then finds the same slot in one of the other two states.
-        """
+        """Send finished replies in the order of the requests."""
         slots = self._slots
         while slots:
             reply = slots[0].reply
             if reply is None:  # the oldest request is not answered yet
                 return
-            if reply:
+            if reply != DEFERRED:
                 slots.popleft()
                 self.socket.write(reply)
-                continue
-            is_client_reading = self._slots_max != _CLIENT_NOT_READING
-            if not is_client_reading:
-                return
-            slots[0].read_deferred_value()
+            elif self._is_client_reading:
+                slots[0].read_deferred_value()  # replaces the slot's reply, which the next turn finds
+            else:
+                return  # the large value stays in the store until `resume_writing`
 
         # All replies are sent, so the server waits for the client again, and the timeouts start.
         self.idle_from = self.loop.time()
@@ -324,7 +314,7 @@ class Connection(ParsingConnection):
 
     def check_timeouts(self, now: float) -> None:
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
-        overdue = [slot for slot in self._slots if slot.reply is None and slot.begun < now - DEFAULT_WAIT_S]
+        overdue = [slot for slot in self._slots if slot.reply is None and slot.started_at < now - DEFAULT_WAIT_S]
         for slot in overdue:
             slot.time_out()
 
@@ -332,7 +322,7 @@ class Connection(ParsingConnection):
         has_idled_too_long = self.idle_since < now - KEEP_ALIVE_S
         is_half_closed_too_long = self._half_closed_since < now - HALF_CLOSED_S
         if is_request_late and self._has_incomplete_request:
-            self._refuse_partial(ProblemError("request_timeout", "the rest of the request did not come in time"))
+            self._refuse_incomplete_request(ProblemError("request_timeout", "the rest of the request did not come in time"))
         elif is_request_late or has_idled_too_long or is_half_closed_too_long:
             self.transport.close()
         self.lingering.check_timeouts(now)
@@ -342,8 +332,7 @@ class Connection(ParsingConnection):
         """Whether the fast path or the parser has the beginning of a request."""
         return bool(self._partial) or self.is_parsing
 
-    def _refuse_partial(self, problem: ProblemError) -> None:
-        """Answer an incomplete request."""
+    def _refuse_incomplete_request(self, problem: ProblemError) -> None:
         self._release_partial()
         self.refuse(problem)
 
@@ -384,7 +373,7 @@ class Connection(ParsingConnection):
         if self.transport.is_closing():
             return False
         if self._has_incomplete_request and not self._slots and not self._held:
-            self._refuse_partial(malformed("the connection was closed before the request was complete"))
+            self._refuse_incomplete_request(malformed("the connection was closed before the request was complete"))
         self._closes_after_replies = True
         self._half_closed_since = self.loop.time()
         # A stream may never end by itself, so the end of the client's data counts as a disconnect.
@@ -395,12 +384,12 @@ class Connection(ParsingConnection):
         """Read no further requests while the client does not read its replies."""
         super().pause_writing()
         self.flow.pause_reading()
-        self._slots_max = _CLIENT_NOT_READING
+        self._is_client_reading = False
         self._admission.on_stalled(self, self.socket.get_write_buffer_size())
 
     def resume_writing(self) -> None:
         super().resume_writing()
-        self._slots_max = SLOTS_MAX
+        self._is_client_reading = True
         self._admission.on_drained(self)
         self.flow.resume_reading()
         self.loop.call_soon(self._continue_writing)  # not from within the transport's own write

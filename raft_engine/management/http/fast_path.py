@@ -119,7 +119,7 @@ start of the body. In this body, the prefix ends before the first 7:
     {"log_id":{"term":2,"node_id":1,"index":7},"revision":7}
 """
 _REVISION: Final = b'},"revision":'
-_DEFERRED: Final = b""
+DEFERRED: Final = b""
 """Stands for the reply to a read whose value is large, until that reply is the next one to be sent."""
 _NO_KEY: Final = b""
 _LINEARIZABLE: Final = b""
@@ -254,8 +254,9 @@ class FastPath:
         # 2. Find out what the headers allow.
         # A stored head has the permissions of its token, so it is valid only while the access rules are the same.
         block = data[line_end + _VERSION_BYTES : head_end + 2]
-        stored_head = self._heads.get(block) if self.context.node.security is self.security else None
-        head = self._new_head(block) if stored_head is None else stored_head
+        are_rules_unchanged = self.context.node.security is self.security
+        stored_head = self._heads.get(block) if are_rules_unchanged else None
+        head = self._parse_and_store_head(block) if stored_head is None else stored_head
         if head is None or (head.needs_check and not self._may_use(head, client)):
             return None
         if certificate is not None and head.needs_certificate:
@@ -264,10 +265,10 @@ class FastPath:
         # 3. Build the call, the read or the write.
         body_at = head_end + 4
         if not is_for_store:
-            return _call(data[at:line_end], head, data, body_at)
+            return _call_request(data[at:line_end], head, data, body_at)
         target = data[at + _KEY_AT : line_end]
         if not is_put:
-            return _get(target, head, body_at)
+            return _read_request(target, head, body_at)
 
         # The rest handles a PUT, and is written out here to save a call.
         length = head.content_length
@@ -294,7 +295,7 @@ class FastPath:
             head, may_read=role >= Role.READ, may_write=role >= Role.WRITE, may_operate=role >= Role.OPERATE
         )
 
-    def _new_head(self, block: bytes) -> Head | None:
+    def _parse_and_store_head(self, block: bytes) -> Head | None:
         """Parse an unknown header block, and store the block if it is plain."""
         security = self.context.node.security
         if security is not self.security:
@@ -339,7 +340,7 @@ class FastPath:
         return self._cached_write_prefix
 
     def encode_read_reply(self, key: bytes, is_next: bool) -> bytes:
-        """Return the reply to a read that may be served now. The result is `_DEFERRED` if the value is
+        """Return the reply to a read that may be served now. The result is `DEFERRED` if the value is
         large and its reply is not the next one to be sent.
         """
         store = self.context.node.store
@@ -350,7 +351,7 @@ class FastPath:
                 return self.encode_reply("GET", found_reply(None, None))
             value, revision = found
             if not is_next and len(value) > QUEUED_VALUE_BYTES_MAX:
-                return _DEFERRED
+                return DEFERRED
             self._requests[_GET_DONE] += 1
             # `_ok_reply_prefix` checks its cache too. Checking it here saves the call.
             ok_prefix = self._cached_ok_prefix if self.now() < self._ok_until else self._ok_reply_prefix()
@@ -370,12 +371,12 @@ class FastPath:
 
     def encode_problem(self, method: str, problem: ProblemError) -> bytes:
         metrics = metrics_of(self.context.node)
-        return self.encode_reply(method, problem_reply(problem, metrics, self.context.node.tls), fresh=True)
+        return self.encode_reply(method, problem_reply(problem, metrics, self.context.node.tls))
 
-    def encode_reply(self, method: str, reply: Reply, *, fresh: bool = False) -> bytes:
-        """Return the bytes of a complete reply. With `fresh`, the cached headers for status 200 are not used."""
+    def encode_reply(self, method: str, reply: Reply) -> bytes:
+        """Return the bytes of a complete reply. Only status 200 uses cached headers."""
         self._requests[method, ITEM, reply.status] += 1
-        if reply.status == 200 and not fresh:
+        if reply.status == 200:
             ok_prefix = self._ok_reply_prefix()
             applied = self.context.node.store.last_applied.index
             lines = b"%bx-raft-applied: %d\r\n%b" % (ok_prefix, applied, _lines(reply.headers))
@@ -411,45 +412,45 @@ class Slot:
     This class is not a msgspec struct, because mypyc could not call a struct's methods directly.
 
     Attributes:
-        reply: The bytes to send, or None until the request is answered. It is `_DEFERRED` for a large value,
+        reply: The bytes to send, or None until the request is answered. It is `DEFERRED` for a large value,
             which `read_deferred_value` reads when its turn has come.
-        answered: Called when `reply` was set.
+        on_reply: Called when `reply` was set.
         is_next: Whether no earlier reply of the connection has to be sent before this one.
         security: The access rules under which the request was admitted.
         raft: The engine that ran when the request began. A restart gives the node another one.
-        begun: The time from which the request's time limit counts.
+        started_at: The time from which the request's time limit counts.
     """
 
     __slots__ = (
-        "answered",
-        "begun",
         "fast_path",
-        "forwardable",
+        "forwardable_write",
         "forwarding",
         "is_next",
         "is_read",
         "key",
+        "on_reply",
         "raft",
         "reply",
         "security",
+        "started_at",
         "ticket",
     )
 
-    def __init__(self, fast_path: FastPath, answered: Callable[[], None], request: Request, is_next: bool) -> None:
+    def __init__(self, fast_path: FastPath, on_reply: Callable[[], None], request: Request, is_next: bool) -> None:
         self.fast_path = fast_path
         self.is_next = is_next
         self.security = fast_path.security
-        self.answered = answered
-        self.begun = fast_path.now()
+        self.on_reply = on_reply
+        self.started_at = fast_path.now()
         self.key = request.key
         self.is_read = request.value is None
         self.reply: bytes | None = None
         self.raft: Raft | None = None
         self.ticket: Ticket | None = None
-        self.forwardable: bytes | None = None
+        self.forwardable_write: bytes | None = None
         """The command of a write, if the node forwards writes."""
         self.forwarding: asyncio.Task[None] | None = None
-        """The task that passes `forwardable` to the leader, once forwarding has begun."""
+        """The task that passes `forwardable_write` to the leader, once forwarding has begun."""
 
     @property
     def method(self) -> str:
@@ -462,7 +463,7 @@ class Slot:
         consecutive writes if they go straight to the log, which keeps their order.
         """
         is_following_read = following.value is None
-        return self.is_read != is_following_read or self.forwardable is not None
+        return self.is_read != is_following_read or self.forwardable_write is not None
 
     def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.
@@ -482,7 +483,7 @@ class Slot:
                 data = encode_plain_put(request.key, value)
                 forwarder = node.forwarder if node.forwards_writes else None
                 if forwarder is not None:
-                    self.forwardable = data
+                    self.forwardable_write = data
                     if forwarder.has_other_leader:
                         self.forwarding = asyncio.create_task(self._forward(forwarder, data))
                         return
@@ -510,18 +511,18 @@ class Slot:
         """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
         if isinstance(outcome, WriteOutcome):
             self.reply = self.fast_path.encode_write_reply(outcome)
-            self.answered()
+            self.on_reply()
             return
         forwarder = self.fast_path.context.node.forwarder
-        if forwarder is not None and self.forwardable is not None and needs_leader(outcome):
-            self.forwarding = asyncio.create_task(self._forward(forwarder, self.forwardable))
+        if forwarder is not None and self.forwardable_write is not None and needs_leader(outcome):
+            self.forwarding = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
         else:
             self._reply(self.fast_path.encode_problem("PUT", refusal_problem(outcome)))
 
     async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
         fast_path = self.fast_path
         try:
-            outcome = await forwarder.outcome_of(data, self.begun + DEFAULT_WAIT_S - fast_path.now())
+            outcome = await forwarder.outcome_of(data, self.started_at + DEFAULT_WAIT_S - fast_path.now())
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             self._reply(fast_path.encode_problem("PUT", as_problem(error)))
             return
@@ -536,22 +537,22 @@ class Slot:
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
             self.reply = self.fast_path.encode_problem("GET", unreadable(outcome))
-            self.answered()
+            self.on_reply()
             return
         store = self.fast_path.context.node.store
         if store.is_slow and not store.is_cached(self.key):
             self._fetch_and_read()
             return
         self.reply = self.fast_path.encode_read_reply(self.key, self.is_next)
-        self.answered()
+        self.on_reply()
 
     def read_deferred_value(self) -> None:
         """Read a large value, because its reply is next. If `reply` is None afterwards, the value
-        is being fetched and `answered` will be called.
+        is being fetched and `on_reply` will be called.
         """
         node = self.fast_path.context.node
         self.is_next = True
-        self.begun = self.fast_path.now()
+        self.started_at = self.fast_path.now()
         self.reply = None
         # The client was admitted and the read was allowed some time ago, under that time's tokens and engine.
         if node.raft is not self.raft or node.security is not self.security:
@@ -596,14 +597,14 @@ class Slot:
 
     def _reply(self, reply: bytes) -> None:
         self.reply = reply
-        self.answered()
+        self.on_reply()
 
 
 def _lines(headers: Iterable[tuple[bytes, bytes]]) -> bytes:
     return b"".join([b"%b: %b\r\n" % header for header in headers])
 
 
-def _get(target: bytes, head: Head, body_at: int) -> Request | None:
+def _read_request(target: bytes, head: Head, body_at: int) -> Request | None:
     """Return the read of the key in `target`, or None if it must go to the parser."""
     if head.content_length or not head.may_read:
         return None
@@ -611,14 +612,15 @@ def _get(target: bytes, head: Head, body_at: int) -> Request | None:
         return Request(target, None, _LINEARIZABLE, body_at)
     consistency = _LINEARIZABLE
     if b"?" in target:
-        # Any query other than these two stays in the target, and `_key` refuses it for its question mark.
-        consistency = _LEASE if target.endswith(_LEASE) else _STALE
-        target = target.removesuffix(consistency)
+        target, question_mark, query = target.partition(b"?")
+        consistency = question_mark + query
+        if consistency not in (_LEASE, _STALE):
+            return None
     key = _key(target)
     return None if key is None else Request(key, None, consistency, body_at)
 
 
-def _call(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
+def _call_request(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
     """Return the call with this method and target, like `FastPath.find`."""
     match = _CALL_LINE.fullmatch(line)
     if match is None:

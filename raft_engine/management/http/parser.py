@@ -33,7 +33,7 @@ HEADER_BYTES_MAX: Final = 32 * 1024
 and a field. A key of 1,024 bytes fits with every byte escaped.
 """
 HEADER_COUNT_MAX: Final = 100
-_UNFINISHED_BYTES_MAX: Final = HEADER_BYTES_MAX + 1024
+_BYTES_WITHOUT_PROGRESS_MAX: Final = HEADER_BYTES_MAX + 1024
 """`HEADER_BYTES_MAX` plus space for separators. This limit applies to input that httptools collects
 or skips without reporting it.
 """
@@ -87,14 +87,14 @@ class ParsingConnection(HttpToolsProtocol):
         self.trust = Trust()
         self._is_in_headers = False
         self._header_bytes = 0
-        self._unfinished_bytes = 0
+        self._bytes_since_progress = 0
         """The bytes parsed since the end of the last head, piece of a body, or request."""
         self._body_bytes = 0
         self._body_bytes_at_renewal = 0
         """The value of `_body_bytes` when the time limit of the request last started again."""
-        self._fault: ProblemError | None = None
+        self._abort_reason: ProblemError | None = None
         """Why a callback stopped the parser."""
-        self._held_refusal = b""
+        self._held_refusal: bytes | None = None
         """The reply to an invalid request, which is held while earlier requests are being answered."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -122,7 +122,7 @@ class ParsingConnection(HttpToolsProtocol):
 
         - Once a request waits in the pipeline, parsing stops, so that a client cannot queue thousands of requests.
         - httptools buffers a header until it ends, so `on_header` would never see an endless one. Therefore each piece
-          is added to `_unfinished_bytes`, which the callbacks reset on progress, and which must stay within its limit.
+          is added to `_bytes_since_progress`, which the callbacks reset on progress, and which must stay within its limit.
         """
         at = 0
         while at < len(data) and not self.is_refused:
@@ -134,9 +134,9 @@ class ParsingConnection(HttpToolsProtocol):
                 size += self._body_left()
             piece = data[at : at + size]
             at += size
-            self._unfinished_bytes += len(piece)
+            self._bytes_since_progress += len(piece)
             self._feed(piece)
-            if self._unfinished_bytes > _UNFINISHED_BYTES_MAX and not self.is_refused:
+            if self._bytes_since_progress > _BYTES_WITHOUT_PROGRESS_MAX and not self.is_refused:
                 self.refuse(_headers_too_large())
         return b""
 
@@ -165,7 +165,7 @@ class ParsingConnection(HttpToolsProtocol):
                 # The old parser would ignore all further data if this request asks to close the connection.
                 self.parser = httptools.HttpRequestParser(self)
             except httptools.HttpParserError:
-                self.refuse(self._fault or _unparsable(data))
+                self.refuse(self._abort_reason or _unparsable(data))
                 return
             else:
                 return
@@ -190,51 +190,51 @@ class ParsingConnection(HttpToolsProtocol):
         super().on_message_begin()
 
     def on_url(self, url: bytes) -> None:
-        self._take_header_bytes(len(url))
+        self._count_toward_header_limit(len(url))
         super().on_url(url)
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._take_header_bytes(len(name) + len(value))
+        self._count_toward_header_limit(len(name) + len(value))
         if not self._is_in_headers:
             return  # a trailer of a chunked body must not count as a header (RFC 9110 6.5.1)
         if len(self.headers) >= HEADER_COUNT_MAX:
-            self._stop(ProblemError("headers_too_large", f"more than {HEADER_COUNT_MAX} headers"))
+            self._abort_parsing(ProblemError("headers_too_large", f"more than {HEADER_COUNT_MAX} headers"))
         super().on_header(name, value)
 
-    def _take_header_bytes(self, count: int) -> None:
+    def _count_toward_header_limit(self, count: int) -> None:
         self._header_bytes += count
         if self._header_bytes > HEADER_BYTES_MAX:
-            self._stop(_headers_too_large())
+            self._abort_parsing(_headers_too_large())
 
-    def _stop(self, fault: ProblemError) -> NoReturn:
+    def _abort_parsing(self, fault: ProblemError) -> NoReturn:
         """Stop the parser from within a callback.
 
         httptools replaces the exception with one of its own, so the fault is also stored for `_feed`.
         """
-        self._fault = fault
+        self._abort_reason = fault
         raise fault
 
     def on_headers_complete(self) -> None:
         if self.parser.should_upgrade():
             if self.parser.get_method() == b"CONNECT":
-                self._stop(malformed("this server is not a proxy"))
-            return  # `_feed` starts over
-        self._read_target()
+                self._abort_parsing(malformed("this server is not a proxy"))
+            return  # `_feed` parses the request again, without the Upgrade
+        self._normalize_target()
         if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
-            self._stop(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
+            self._abort_parsing(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
         self.scope[STATE_KEY] = RequestState(self.certificate, self.trust)  # type: ignore[typeddict-unknown-key]
         super().on_headers_complete()
         self._is_in_headers = False
-        self._unfinished_bytes = 0
+        self._bytes_since_progress = 0
         # uvicorn has just created its own kind of cycle. Its task has not started, so the class can still be changed.
         self.cycle.__class__ = Cycle
 
-    def _read_target(self) -> None:
+    def _normalize_target(self) -> None:
         """Use the host of a complete URL, as sent to proxies, instead of the header (RFC 9112
         3.2.2).
         """
         if b"#" in self.url:
-            self._stop(malformed("the path has a #", "in a key, write # as %23"))
+            self._abort_parsing(malformed("the path has a #", "in a key, write # as %23"))
         scheme, separator, rest = self.url.partition(b"://")
         if not separator or scheme.lower() not in {b"http", b"https"}:
             return
@@ -246,7 +246,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.headers.append((b"host", host))
 
     def on_body(self, body: bytes) -> None:
-        self._unfinished_bytes = 0
+        self._bytes_since_progress = 0
         self._body_bytes += len(body)
         if self._body_bytes >= self._body_bytes_at_renewal + BODY_PROGRESS_BYTES:
             self._body_bytes_at_renewal = self._body_bytes
@@ -255,10 +255,10 @@ class ParsingConnection(HttpToolsProtocol):
 
     def on_message_complete(self) -> None:
         if self.parser.should_upgrade():
-            return  # `_feed` starts over
+            return  # `_feed` parses the request again, without the Upgrade
         self.begun = NEVER
         self.is_parsing = False
-        self._unfinished_bytes = 0
+        self._bytes_since_progress = 0
         if self.cycle.response_complete:  # the request was refused before its body arrived
             self.idle_from = self.loop.time()
         super().on_message_complete()
@@ -269,8 +269,8 @@ class ParsingConnection(HttpToolsProtocol):
         """Go on with the next request. `idle_from` replaces the timer that uvicorn would start after each reply."""
         if self.pipeline or self.transport.is_closing():
             super().on_response_complete()  # starts the next waiting request, unless the connection is closing
-        elif self._held_refusal:
-            self._send_last(self._held_refusal)
+        elif self._held_refusal is not None:
+            self._send_and_close(self._held_refusal)
         else:
             self.flow.resume_reading()
             if not self.is_parsing:
@@ -285,7 +285,8 @@ class ParsingConnection(HttpToolsProtocol):
         """
         self.is_refused = True
         self.begun = NEVER
-        if self.is_parsing and not self._is_in_headers:
+        is_in_body = self.is_parsing and not self._is_in_headers
+        if is_in_body:
             self._refuse_body(problem)
         else:
             self._refuse_in_turn(problem)
@@ -304,14 +305,14 @@ class ParsingConnection(HttpToolsProtocol):
         else:  # the application waits for the body and will not answer
             cycle.disconnected = True
             cycle.message_event.set()  # wakes the application, which takes the client for gone
-            self._send_last(self._encode_refusal(problem))
+            self._send_and_close(self._encode_refusal(problem))
 
     def _refuse_in_turn(self, problem: ProblemError) -> None:
         """Send the refusal at once, or hold it until the earlier requests are answered."""
         if self.is_answering or self.pipeline:
             self._held_refusal = self._encode_refusal(problem)
         else:
-            self._send_last(self._encode_refusal(problem))
+            self._send_and_close(self._encode_refusal(problem))
 
     def _encode_refusal(self, problem: ProblemError) -> bytes:
         body = msgspec.json.encode(
@@ -330,7 +331,7 @@ class ParsingConnection(HttpToolsProtocol):
         lines = b"".join(b"%b: %b\r\n" % header for header in headers)
         return STATUS_LINE[problem.status] + lines + b"\r\n" + body
 
-    def _send_last(self, reply: bytes) -> None:
+    def _send_and_close(self, reply: bytes) -> None:
         self.transport.write(reply)
         self.transport.close()
 
