@@ -172,8 +172,9 @@ def _fetch_whole(call: Call, kept: KeptBackup, backup: Backup) -> Reply:
 
 
 async def _fetch_stream(call: Call, kept: KeptBackup, stream: BackupStream) -> Reply:
-    """Reply with a streamed backup, or with a range of it. Its checksum is empty until its exact size is known."""
-    size_limit = stream.size_bytes if stream.sha256 else _ENDLESS
+    """Reply with a streamed backup, or with a range of it."""
+    is_fully_encoded = bool(stream.sha256)
+    size_limit = stream.size_bytes if is_fully_encoded else _ENDLESS
     wanted = wanted_range(call.fields, size_limit, stream.sha256.encode())
     if wanted is None:
         return await _all_of_stream(kept, stream)
@@ -186,22 +187,19 @@ async def _all_of_stream(kept: KeptBackup, stream: BackupStream) -> Reply:
 
 
 async def _range_of_stream(kept: KeptBackup, stream: BackupStream, wanted: range) -> Reply:
-    """Reply with as much of the requested range as one read gives.
-
-    The checksum and the exact size are known only near the end of the stream. Until then, the reply has an
-    estimated size and no ETag.
-    """
+    """Reply with as much of the requested range as one read gives."""
     data = await _read_before_reply(kept, wanted)
     headers = [_attachment(stream.description)]
     part = wanted[: len(data)]
     tag = stream.sha256.encode()  # it may have become known during the read
     size = b"%d" % stream.size_bytes
-    if tag:
+    is_fully_encoded = bool(tag)
+    if is_fully_encoded:
         headers.append((b"etag", b'"%b"' % tag))
         headers += _range_headers(part, size)
     else:
         headers.append((b"x-raft-estimated-size", size))
-        headers += _range_headers(part, b"*")
+        headers += _range_headers(part, total_size=b"*")
     return Reply(206, b"", _OCTETS.encode(), tuple(headers), kept.read(part, data))
 
 

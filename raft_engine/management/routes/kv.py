@@ -188,7 +188,10 @@ class KeyValueRoutes:
 
     async def _put(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
-        options = self._write_options(scope)
+        query = read_query(scope["query_string"], WRITE_QUERY)
+        self._set_forwarding(scope, query)
+        timeout_s = _timeout_s(query)
+        expect = read_expectation(query)
         preconditions = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if fields.content_range is not None:  # RFC 9110 14.5
@@ -198,12 +201,12 @@ class KeyValueRoutes:
             detail = "the body is a multipart form, which would be stored whole as the value"
             raise malformed(detail, "send the value itself: curl -T FILE, without -F")
         value = await read_body(receive, fields, VALUE_BYTES_MAX)
-        self._apply_expectation(scope, options.expect)
+        self._check_and_keep_local(scope, expect)
         outcome = await self._write_if(
             scope,
             key,
             preconditions,
-            options.timeout_s,
+            timeout_s,
             repeat_key,
             lambda condition: encode_put(key, value, condition, repeat_key),
         )
@@ -211,18 +214,21 @@ class KeyValueRoutes:
 
     async def _delete(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
-        options = self._write_options(scope)
+        query = read_query(scope["query_string"], WRITE_QUERY)
+        self._set_forwarding(scope, query)
+        timeout_s = _timeout_s(query)
+        expect = read_expectation(query)
         preconditions = read_preconditions(fields)
         repeat_key = idempotency_key(fields)
         if media_type(fields) == JSON:  # other bodies have no meaning (RFC 9110 9.3.5)
             body = decode_json(await read_body(receive, fields, JSON_BODY_BYTES_MAX), fields, self._mutation)
-            self._apply_expectation(scope, body.expect)
-        self._apply_expectation(scope, options.expect)
+            self._check_and_keep_local(scope, body.expect)
+        self._check_and_keep_local(scope, expect)
         outcome = await self._write_if(
             scope,
             key,
             preconditions,
-            options.timeout_s,
+            timeout_s,
             repeat_key,
             lambda condition: encode_delete(key, condition, repeat_key),
         )
@@ -235,14 +241,15 @@ class KeyValueRoutes:
         """
         query = read_query(scope["query_string"], DELETE_QUERY)
         check_untagged(fields, "DELETE")
-        self._choose_forwarding(scope, query)
+        self._set_forwarding(scope, query)
         keys = _keys_to_delete(query)
         now = asyncio.get_running_loop().time
         deadline = now() + _timeout_s(query)
         await self._until_readable(query)
         batch, store, others_are_writing = await self._delete_batch(scope, query, keys, deadline)
         has_more_batches = batch.following is not None
-        if batch.data and has_more_batches:
+        has_written = bool(batch.data)
+        if has_written and has_more_batches:
             within_s = min(YIELD_S, (deadline - now()) / 2)  # the reply must still arrive in time
             await read_off_loop(store, partial(store.yield_to_writers, within_s, are_active=others_are_writing))
         return _deletion_reply(batch)
@@ -254,9 +261,6 @@ class KeyValueRoutes:
 
         The keys are read from the local store, and the entry deletes them on condition that their revisions are unchanged.
         So it fails if another client has changed one of them meanwhile, and is then tried again with fewer keys.
-
-        The result also says whether other clients are writing. Either such a conflict shows that, or any entry besides
-        our own since the keys were read.
         """
         now = asyncio.get_running_loop().time
         is_first_batch = not keys.after
@@ -277,7 +281,8 @@ class KeyValueRoutes:
             if isinstance(outcome.result, Applied):
                 # If the write was forwarded, the local store may not have applied our entry yet.
                 latest_index = max(outcome.log_id.index, store.last_applied.index)
-                has_other_entries = latest_index > applied_before + 1
+                entries_since_read = latest_index - applied_before
+                has_other_entries = entries_since_read > 1  # one of them is ours
                 return _DeletedBatch(batch, store, others_are_writing=had_conflict or has_other_entries)
             # Another client has changed a key of the batch. A smaller batch is less likely to be hit again.
             had_conflict = True
@@ -286,15 +291,18 @@ class KeyValueRoutes:
                 await self._until_readable(query)
 
     async def _post_operations(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
-        options = self._write_options(scope)
+        query = read_query(scope["query_string"], WRITE_QUERY)
+        self._set_forwarding(scope, query)
+        timeout_s = _timeout_s(query)
+        expect = read_expectation(query)
         check_untagged(fields, "POST")
         body = await read_body(receive, fields, OPERATIONS_BODY_BYTES_MAX)
         repeat_key = idempotency_key(fields)
         if len(body) > SHORT_BODY_BYTES:
             await self._turns.take(len(body))
         data = self._check_and_encode_operations(scope, body, repeat_key)
-        self._apply_expectation(scope, options.expect)
-        outcome = await self._write(scope, data, options.timeout_s)
+        self._check_and_keep_local(scope, expect)
+        outcome = await self._write(scope, data, timeout_s)
         return written_reply(outcome, repeat_key)
 
     def _check_and_encode_operations(self, scope: Scope, body: bytes, repeat_key: bytes | None) -> bytes:
@@ -311,16 +319,11 @@ class KeyValueRoutes:
             data = encode_operations(operations, repeat_key)
         except ValueError as error:
             raise malformed(str(error)) from error
-        self._apply_expectation(scope, request.expect)
+        self._check_and_keep_local(scope, request.expect)
         return data
 
-    def _write_options(self, scope: Scope) -> _WriteOptions:
-        query = read_query(scope["query_string"], WRITE_QUERY)
-        self._choose_forwarding(scope, query)
-        return _WriteOptions(_timeout_s(query), read_expectation(query))
-
-    def _choose_forwarding(self, scope: Scope, query: dict[str, bytes]) -> None:
-        """Decide what this node does with a write if it does not lead."""
+    def _set_forwarding(self, scope: Scope, query: dict[str, bytes]) -> None:
+        """Record in the request's state what this node does with the write if it does not lead."""
         state = state_of(scope)
         if wants_proxy(query):
             state.forwards = True
@@ -329,7 +332,7 @@ class KeyValueRoutes:
         elif state.headers.x_raft_node is None:  # a request that names its node is meant for no other node
             state.forwards = self._context.node.forwards_writes
 
-    def _apply_expectation(self, scope: Scope, expect: schema.ExpectBody | None) -> None:
+    def _check_and_keep_local(self, scope: Scope, expect: schema.ExpectBody | None) -> None:
         """Check the request's expectation, if it has one, and keep its write from being forwarded.
 
         The expectation was checked only against this node's state, so no other node may carry out the write.
@@ -433,11 +436,11 @@ class KeyValueRoutes:
         """Return this node's answer to a write, or None if the time ran out."""
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
-            outcome = await _answered(raft, lambda done: raft.submit_write(data, done), timeout_s)
+            outcome = await _submit_and_wait(raft, lambda done: raft.submit_write(data, done), timeout_s)
         else:
             # Without the store, `answer` admits only the operators' keys. They are written as marker entries, so
             # that the application's state machine does not get them.
-            outcome = await _answered(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
+            outcome = await _submit_and_wait(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
         assert isinstance(outcome, WriteOutcome | Refusal | None), outcome
         return outcome
 
@@ -482,7 +485,7 @@ class KeyValueRoutes:
             check_has_data(self._context.node)
             return
         lease = consistency == b"lease"
-        outcome = await _answered(raft, lambda done: raft.submit_read(lease, timeout_s * 1000, done), timeout_s)
+        outcome = await _submit_and_wait(raft, lambda done: raft.submit_read(lease, timeout_s * 1000, done), timeout_s)
         if isinstance(outcome, Refusal):
             raise unreadable(outcome)
         if outcome is None:
@@ -490,7 +493,7 @@ class KeyValueRoutes:
         assert isinstance(outcome, ReadOutcome), outcome
 
 
-async def _answered(
+async def _submit_and_wait(
     raft: Raft, submit: Callable[[Callable[[Outcome | None], None]], Ticket], timeout_s: float
 ) -> Outcome | None:
     """Return the engine's answer, or None if the time ran out.
@@ -522,13 +525,6 @@ def _precondition_failed(key: bytes, revision: int | None, preconditions: Precon
     if preconditions.if_match is not None and tag in preconditions.if_match.weak:
         problem.hint = f'a weak ETag (W/, added by compressing proxies) never matches; send If-Match: "{revision}"'
     return problem
-
-
-class _WriteOptions(NamedTuple):
-    """The query parameters of a write."""
-
-    timeout_s: float
-    expect: schema.ExpectBody | None
 
 
 class _KeysToDelete(NamedTuple):

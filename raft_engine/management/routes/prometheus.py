@@ -187,26 +187,45 @@ def _members(metrics: RaftMetrics, page: _Page) -> None:
 
     targets = sorted((metrics.replication or {}).items())
     gauge_by_target(
-        "raft_replication_lag", "Number of entries that the target lacks.", {node: one.lag for node, one in targets}
+        "raft_replication_lag",
+        "Number of entries that the target lacks.",
+        {node: target.lag for node, target in targets},
     )
-    matching: dict[int, float] = {node: one.matching.index for node, one in targets}
-    gauge_by_target("raft_replication_matching_index", "Index of the last entry that the target is known to have.", matching)
-    states = [({"target": node, "state": one.state.value}, 1) for node, one in targets]
-    page.gauges("raft_replication_state", "1 for the current state of replication to the target.", states)
-    ages: dict[int, float] = {node: one.last_ack_ms_ago / 1000 for node, one in targets if one.last_ack_ms_ago is not None}
-    gauge_by_target("raft_replication_ack_seconds_ago", "Time since the target answered.", ages)
-    trips: dict[int, float] = {node: one.round_trip_ms / 1000 for node, one in targets if one.round_trip_ms is not None}
     gauge_by_target(
-        "raft_replication_round_trip_seconds", "Median round trip of the last 15 heartbeats to the target.", trips
+        "raft_replication_matching_index",
+        "Index of the last entry that the target is known to have.",
+        {node: target.matching.index for node, target in targets},
     )
-    armed: dict[int, float] = {node: one.revert_armed_ms is not None for node, one in targets}
-    gauge_by_target("raft_revert_armed", "1 if the target may rejoin once with less data than it acknowledged.", armed)
-    waits = {node: waited_ms / 1000 for node, waited_ms in metrics.waiting_ms.items()}
+    page.gauges(
+        "raft_replication_state",
+        "1 for the current state of replication to the target.",
+        [({"target": node, "state": target.state.value}, 1) for node, target in targets],
+    )
     gauge_by_target(
-        "raft_member_waiting_seconds", "Age of the target's oldest pending entry. The target may be the leader.", waits
+        "raft_replication_ack_seconds_ago",
+        "Time since the target answered.",
+        {node: target.last_ack_ms_ago / 1000 for node, target in targets if target.last_ack_ms_ago is not None},
     )
-    stalled = {node: node in metrics.stalled_members for node in waits}
-    gauge_by_target("raft_member_stalled", "1 if the leader finds that the target makes no progress.", stalled)
+    gauge_by_target(
+        "raft_replication_round_trip_seconds",
+        "Median round trip of the last 15 heartbeats to the target.",
+        {node: target.round_trip_ms / 1000 for node, target in targets if target.round_trip_ms is not None},
+    )
+    gauge_by_target(
+        "raft_revert_armed",
+        "1 if the target may rejoin once with less data than it acknowledged.",
+        {node: target.revert_armed_ms is not None for node, target in targets},
+    )
+    gauge_by_target(
+        "raft_member_waiting_seconds",
+        "Age of the target's oldest pending entry. The target may be the leader.",
+        {node: waited_ms / 1000 for node, waited_ms in metrics.waiting_ms.items()},
+    )
+    gauge_by_target(
+        "raft_member_stalled",
+        "1 if the leader finds that the target makes no progress.",
+        {node: node in metrics.stalled_members for node in metrics.waiting_ms},
+    )
 
 
 def _service(metrics: RaftMetrics, compared: Comparison | None, page: _Page) -> None:
@@ -243,11 +262,11 @@ def _certificates_in_use(
     trust_path = loaded.own.path(time.time())
     labelled = [(_certificate_labels("own", trust_path.own.subject), trust_path.own)]
 
-    # Two intermediates with the same subject would have the same labels. The one that expires first comes last
-    # in this order, so it replaces the other in the dict.
-    latest_first = sorted(trust_path.intermediates, key=lambda one: -one.not_after)
-    by_subject = {one.subject: one for one in latest_first}
-    labelled += [(_certificate_labels("intermediate", subject), one) for subject, one in by_subject.items()]
+    # Intermediates with the same subject would have the same labels, so only the first to expire is listed.
+    first_to_expire: dict[str, Certificate] = {}
+    for intermediate in sorted(trust_path.intermediates, key=lambda one: one.not_after, reverse=True):
+        first_to_expire[intermediate.subject] = intermediate  # replaces one that expires later
+    labelled += [(_certificate_labels("intermediate", subject), one) for subject, one in first_to_expire.items()]
 
     if trust_path.authority is not None:
         labelled.append((_certificate_labels("ca", trust_path.authority.subject), trust_path.authority))
