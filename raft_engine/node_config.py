@@ -165,7 +165,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         tls=tls,
         tokens_file=tokens_file,
     )
-    risk_alarms = _accepted_risks(config, security_table)
+    risk_alarms = _alarm_or_refuse_risks(config, security_table)
     return msgspec.structs.replace(config, alarms=(*config.alarms, *risk_alarms))
 
 
@@ -273,7 +273,8 @@ def _bootstrap(document: Mapping[str, object], node_id: NodeId) -> dict[NodeId, 
         where = f"bootstrap.members.{key}"
         if not key.isdecimal():
             raise ConfigError(f"{where}: a member is named by its node_id, a positive integer")
-        table = _table(listed, key, table_name=where, described_as="bootstrap.members.ID")
+        table = _as_table(listed[key], where)
+        _refuse_unknown_keys(table, f"{where}.", keys_of("bootstrap.members.ID"))
         raft = _need(table, f"{where}.raft", str)
         management = _need(table, f"{where}.management", str).rstrip("/")
         address = check_address(NodeAddress(raft, management), where)
@@ -406,7 +407,7 @@ def _proxy_network(written: object, section: str) -> Network:
     raise ConfigError(f'{section}trusted_proxies: {written!r} is not an IP address or a network, such as "10.0.0.0/24"')
 
 
-def _accepted_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Alarm]:
+def _alarm_or_refuse_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Alarm]:
     """Return an alarm for each thing that other machines can do without credentials.
 
     Raises:
@@ -417,13 +418,13 @@ def _accepted_risks(config: NodeConfig, table: Mapping[str, object]) -> list[Ala
     exposure = config.exposure
     alarms: list[Alarm] = []
     if exposure.plaintext_management or exposure.plaintext_raft:
-        alarms.append(_plaintext_alarm(config, exposure, is_accepted=bool(accepts_plaintext)))
+        alarms.append(_alarm_or_refuse_plaintext(config, exposure, is_accepted=bool(accepts_plaintext)))
     if exposure.admits_anyone:
-        alarms.append(_anyone_alarm(config, is_accepted=bool(accepts_anyone)))
+        alarms.append(_alarm_or_refuse_anyone(config, is_accepted=bool(accepts_anyone)))
     return alarms
 
 
-def _plaintext_alarm(config: NodeConfig, exposure: Exposure, *, is_accepted: bool) -> Alarm:
+def _alarm_or_refuse_plaintext(config: NodeConfig, exposure: Exposure, *, is_accepted: bool) -> Alarm:
     """Return the alarm about the ports that other machines reach without encryption.
 
     Raises:
@@ -449,7 +450,7 @@ def _plaintext_alarm(config: NodeConfig, exposure: Exposure, *, is_accepted: boo
     return Alarm("insecure_plaintext", detail, f"{remedy}, or listen on a network that only members reach")
 
 
-def _anyone_alarm(config: NodeConfig, *, is_accepted: bool) -> Alarm:
+def _alarm_or_refuse_anyone(config: NodeConfig, *, is_accepted: bool) -> Alarm:
     """Return the alarm about a management endpoint that admits every client.
 
     Raises:
@@ -512,7 +513,7 @@ def _check_not_misplaced(prefix: str, key: str) -> None:
 
 
 def _raft(document: Mapping[str, object]) -> Config:
-    values = _table(document, "raft")
+    values = _as_table(document.get("raft", {}), "raft")  # `config_from_mapping` refuses unknown keys
     defaults = msgspec.structs.asdict(Config())
     for key in values.keys() - defaults.keys():
         _check_not_misplaced("raft.", key)
@@ -521,22 +522,17 @@ def _raft(document: Mapping[str, object]) -> Config:
     return config_from_mapping(converted)
 
 
-def _table(document: Mapping[str, object], key: str, table_name: str = "", described_as: str = "") -> Mapping[str, object]:
-    """Return a table after checking its keys against `node_settings.SETTINGS`.
-
-    That list has no keys for [raft], which `config_from_mapping` checks instead.
-
-    Args:
-        table_name: The table's full name for messages, if that is not `key`, such as `bootstrap.members.3`.
-        described_as: The table's name in `SETTINGS`, if that is not its full name, such as `bootstrap.members.ID`.
-    """
-    table_name = table_name or key
-    table = document.get(key, {})
-    if not isinstance(table, dict):
-        raise ConfigError(f"{table_name} must be a table")
-    if known := keys_of(described_as or table_name):
-        _refuse_unknown_keys(table, f"{table_name}.", known)
+def _table(document: Mapping[str, object], name: str) -> Mapping[str, object]:
+    """Return the section `name` after checking its keys. A missing section is empty."""
+    table = _as_table(document.get(name, {}), name)
+    _refuse_unknown_keys(table, f"{name}.", keys_of(name))
     return table
+
+
+def _as_table(value: object, where: str) -> Mapping[str, object]:
+    if not isinstance(value, dict):
+        raise ConfigError(f"{where} must be a table")
+    return value
 
 
 def _optional(table: Mapping[str, object], setting: str, kind: type[T]) -> T | None:
