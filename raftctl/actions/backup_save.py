@@ -409,6 +409,9 @@ class Saver:
         except CtlError as error:
             if error.code not in _NODE_FAILED:
                 self._drop(source)
+                if error.code == "out_of_time":  # its own hint is to resume, which needs a file
+                    message = f"{error.message}; the output is not a usable backup"
+                    raise CtlError(error.code, message, hint="repeat the command with a longer --timeout") from error
                 raise
             message = f"node {source.node} failed during the download ({error.message}); the output is not a usable backup"
             raise CtlError("unreachable", message, hint="repeat the command") from error

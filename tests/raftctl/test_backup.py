@@ -23,7 +23,8 @@ from raftctl.actions.backup_retention import Retention, Stored
 from raftctl.actions.backup_target import FREED_BYTES, Target, UnfinishedFile
 from raftctl.checks.backup_rules import age_check, sources
 from raftctl.checks.health import Condition
-from raftctl.cluster.models import KeyValueCounts, LogId, Membership, NodeStatus, Replication
+from raftctl.client.cluster_client import HttpClusterClient
+from raftctl.cluster.models import BackupPart, BackupReply, KeyValueCounts, LogId, Membership, NodeStatus, Replication
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor
 from raftctl.errors import CtlError
@@ -397,6 +398,33 @@ def test_nodes_that_stay_busy_are_named_as_busy(cluster, raftctl, clock, tmp_pat
 def test_a_backup_is_asked_for_again_after_a_change_of_leader(cluster, raftctl, clock, tmp_path):
     cluster.answers("/v1/backup-stream", problem(421, "not_leader"), problem(403, "forbidden"))
     raftctl(f"backup save {tmp_path}/new --node 2", code=12)
+
+
+def test_only_a_download_to_a_file_is_said_to_resume_after_a_timeout(cluster, raftctl, clock, tmp_path, monkeypatch):
+    data = backup_of(KEYS)
+
+    def hang_after_first_part(_client, _node, _backup_id, begin, _count, **_options):
+        if begin == 0:
+            return BackupPart(data[:-100], len(data), None)
+        clock.sleep(21)
+        raise CtlError("unreachable", "the node does not answer")
+
+    written = []
+    monkeypatch.setattr("raftctl.output.streams.write_bytes", written.append)
+    monkeypatch.setattr(HttpClusterClient, "begin_backup", lambda *_arguments, **_options: BackupReply("7"))
+    monkeypatch.setattr(HttpClusterClient, "backup_part", hang_after_first_part)
+    monkeypatch.setattr(HttpClusterClient, "drop_backup", lambda *_arguments: None)
+
+    of_pipe = raftctl("backup save - --timeout 20s -o json", code=7).error
+    assert written == [data[:-100]]
+    assert of_pipe["code"] == "out_of_time"
+    assert mentions(of_pipe["message"], len(data) - 100, "not a usable backup")
+    assert "--timeout" in of_pipe["hint"]
+    assert "resume" not in of_pipe["hint"]
+
+    of_file = raftctl(f"backup save {tmp_path}/new --timeout 20s -o json", code=7).error
+    assert of_file["code"] == "out_of_time"
+    assert "resume" in of_file["hint"]
 
 
 RECORD = BackupRecord(
