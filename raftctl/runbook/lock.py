@@ -26,7 +26,7 @@ import statistics
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -179,6 +179,13 @@ def is_over(run_id: str) -> bool:
     return bool(run.records) and run.broken_at is None and run.outcome not in RESUMABLE
 
 
+class _Write(NamedTuple):
+    """The result of a write of the lock. `unknown_outcome` is the error of a write that may have taken effect unconfirmed."""
+
+    is_confirmed: bool
+    unknown_outcome: CtlError | None = None
+
+
 class ClusterLock:
     """The lock of one run. Not thread-safe.
 
@@ -218,8 +225,6 @@ class ClusterLock:
         """Whether the next `keep` writes the lock even if no renewal is due, because the stage has changed."""
         self.has_tried_to_take = False
         """Whether `take` has returned. It may do so without the lock if the cluster accepts no writes: see `is_held`."""
-        self._unknown_outcome: CtlError | None = None
-        """The error of the last unconfirmed write, if that write may have taken effect. `_take` reports it."""
 
     def take(self, *, force: bool = False, resuming: bool = False) -> None:
         """Take the lock.
@@ -252,15 +257,17 @@ class ClusterLock:
         Both are repeated, because another write may commit in between, such as the last renewal of a dead
         process.
         """
+        last_write = _Write(is_confirmed=False)
         for _ in range(_TAKE_TRIES):
             stored = self._read()
             if stored is not None and self._is_of_this_process(stored.holder):
                 self._revision = stored.revision  # an earlier write succeeded, but its reply was lost
                 return
             self._check_may_take(stored, force=force, resuming=resuming)
-            if self._put(stored.revision if stored is not None else None):
+            last_write = self._put(stored.revision if stored is not None else None)
+            if last_write.is_confirmed:
                 return
-        if (error := self._unknown_outcome) is not None:
+        if (error := last_write.unknown_outcome) is not None:
             message = f"{error.message}; the cluster lock may have been acquired, and expires within {TTL_S:g} s"
             raise CtlError(error.code, message, hint=error.hint, rule_ids=["no-lock"])
         raise CtlError("locked", "other runs keep taking the cluster lock", hint="try again", rule_ids=["no-lock"])
@@ -274,26 +281,18 @@ class ClusterLock:
             return
         if stored is None or force:
             return
-        if not self._may_replace(stored, resuming=resuming):
-            raise self._locked(stored)
+        if stored.holder.run in self._dead_runs:
+            return
+        if resuming and self._is_of_this_run(stored.holder):
+            return  # this process has the journal's file lock, so the process that wrote the key is dead
+        cluster_id = self._stage.cluster_id if self._stage is not None else ""
+        if stored.blocking(cluster_id) is not None:
+            raise self._locked_error(stored)
 
     def _read(self) -> StoredLock | None:
         return read_lock(self._client, self._clock)
 
-    def _may_replace(self, stored: StoredLock, *, resuming: bool) -> bool:
-        """Return whether this run may replace the stored lock.
-
-        A resumed run may replace its own lock: the journal's file lock guarantees that no other process of
-        this machine is executing the run.
-        """
-        if stored.holder.run in self._dead_runs:
-            return True
-        if resuming and self._is_of_this_run(stored.holder):
-            return True
-        cluster_id = self._stage.cluster_id if self._stage is not None else ""
-        return stored.blocking(cluster_id) is None
-
-    def _locked(self, stored: StoredLock) -> CtlError:
+    def _locked_error(self, stored: StoredLock) -> CtlError:
         hint = Advice(stored.advice(), "to take the lock now, add --override no-lock")
         measured = msgspec.to_builtins(stored.holder)
         del measured["stage"]
@@ -301,8 +300,8 @@ class ClusterLock:
             "locked", f"the cluster is locked by {stored}", hint=hint, rule_ids=["no-lock"], measured={"no-lock": measured}
         )
 
-    def _put(self, revision: int | None, until: dt.datetime | None = None) -> bool:
-        """Write the key if it still has `revision`, or create it if that is None. Return whether the write is confirmed.
+    def _put(self, revision: int | None, until: dt.datetime | None = None) -> _Write:
+        """Write the key if it still has `revision`, or create it if that is None.
 
         `until` is the expiry time, which is `TTL_S` from now by default.
         """
@@ -326,16 +325,14 @@ class ClusterLock:
             )
         except CtlError as error:
             if error.outcome_unknown:
-                self._unknown_outcome = error
-            elif error.code == "precondition_failed":
-                self._unknown_outcome = None
-            else:
-                raise
-            return False  # the next read shows the holder
+                return _Write(is_confirmed=False, unknown_outcome=error)
+            if error.code == "precondition_failed":
+                return _Write(is_confirmed=False)
+            raise
         self._revision = reply.revision
         self._renewed_at = begun
         self._must_publish_stage = False
-        return True
+        return _Write(is_confirmed=True)
 
     def set_stage(self, stage: Stage, *, can_wait: bool = False) -> None:
         """Set the progress that the lock shows.
@@ -370,20 +367,32 @@ class ClusterLock:
         """
         self._must_publish_stage = False
         try:
-            is_renewed = self._put(self._revision) if self.is_held else self._take_late()
-            if is_renewed:
-                return
-            # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
-            stored = self._read()
-            if stored is not None and self._is_of_this_process(stored.holder):
-                self._adopt(stored)
-                return
+            self._write_or_take()
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
             self._renew_soon()  # nothing shows that the lock is lost, so the run continues (rule 2)
+
+    def _write_or_take(self) -> None:
+        """Write the lock again, or take it if `take` found that the cluster accepted no writes.
+
+        Raises:
+            CtlError: `lock_lost`, or an error of the cluster.
+        """
+        if self.is_held:
+            has_succeeded = self._put(self._revision).is_confirmed
+        else:
+            with ignoring("locked"):
+                self._take(force=False, resuming=True)
+            has_succeeded = self._revision is not None
+        if has_succeeded:
             return
-        raise self._lost_to(stored)
+
+        # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
+        stored = self._read()
+        if stored is None or not self._is_of_this_process(stored.holder):
+            raise self._lost_to(stored)
+        self._adopt(stored)
 
     def _lost_to(self, stored: StoredLock | None) -> CtlError:
         hint = either("when that run has ended", _continuing(self._run_id))
@@ -400,12 +409,6 @@ class ClusterLock:
     def _renew_soon(self) -> None:
         """Make the next renewal due after a tenth of the usual interval, by counting nine tenths as passed."""
         self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9
-
-    def _take_late(self) -> bool:
-        """Take the lock that `take` did not get, as the cluster accepted no writes. Return False if another run has it."""
-        with ignoring("locked"):
-            self._take(force=False, resuming=True)
-        return self.is_held
 
     def release(self) -> None:
         """Release the lock if it is still ours. If the release fails, the lock expires."""
@@ -456,9 +459,9 @@ class NoLock(ClusterLock):
     def _read(self) -> None:
         return None
 
-    def _put(self, *_arguments: object) -> bool:
+    def _put(self, *_arguments: object) -> _Write:
         self._revision = 0  # any revision but None makes `is_held` true
-        return True
+        return _Write(is_confirmed=True)
 
 
 def current_run(session: Session, observed: Observation) -> RunSummary | None:
