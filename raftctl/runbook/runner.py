@@ -69,6 +69,7 @@ from raftctl.text import by_count, listed, printable
 _FINISHED_ELSEWHERE: Final = "finished_elsewhere"
 _TAKEN_OVER: Final = "taken_over"
 """Outcomes of a run whose work another run has finished, or has continued."""
+_NOT_POLLED: Final = Observation(nodes=())
 
 
 class _Ending(NamedTuple):
@@ -149,7 +150,7 @@ class DeadRuns(NamedTuple):
     """
 
     files: Sequence[RunFile] = ()
-    observed: Observation = Observation(nodes=())
+    observed: Observation = _NOT_POLLED
     past: Sequence[PastRun] = ()
 
 
@@ -160,45 +161,51 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
         CtlError: `refused` if a rule fails before any change. Otherwise the error says how the run ended.
     """
     with reporting(session, runbook):
-        dead, observed, past = found or dead_runs(session, runbook)
-        if not session.flags.dry_run:
-            _close_taken_over(dead, past)
-        session.members_before_run = dead[0].began.addresses if dead else {}
+        dead = found or dead_runs(session, runbook)
+        is_dry_run = session.flags.dry_run
+        if not is_dry_run:
+            _close_taken_over(dead.files, dead.past)
+        session.members_before_run = dead.files[0].began.addresses if dead.files else {}
 
-        course, run_id, why = _decide_on_dead_runs(session, runbook, dead, observed, past)
-        if course is Course.NOTHING:
-            if not session.flags.dry_run:
-                _release_lock_of(session, observed, run_id)
-            _show_unchanged(session, runbook, observed.cluster, run_id, why)
-        elif course is Course.RESUME and session.flags.dry_run:
-            _attach_to_run(session, run_id)
-            rehearse(session, find_run(run_id), undo=False, typed=runbook)
-        elif course is Course.RESUME:
-            _continue_run(session, run_id, is_abort=False, typed=runbook)
-        else:
-            replaced = not_taken_over(dead, past) if course is Course.TAKE_OVER else []
-            planned = approve(session, runbook, replaced)
-            if planned is not None:
-                _carry_out(session, runbook, planned, [file.run_id for file in replaced])
+        course, run_id, why = _decide_on_dead_runs(session, runbook, dead)
+        match course:
+            case Course.NOTHING:
+                if not is_dry_run:
+                    _release_lock_of(session, dead.observed, run_id)
+                _show_unchanged(session, runbook, dead.observed.cluster, run_id, why)
+            case Course.RESUME if is_dry_run:
+                _attach_to_run(session, run_id)
+                rehearse(session, find_run(run_id), undo=False, typed=runbook)
+            case Course.RESUME:
+                _continue_run(session, run_id, is_abort=False, typed=runbook)
+            case Course.TAKE_OVER:
+                _start_new_run(session, runbook, replaced=not_taken_over(dead.files, dead.past))
+            case Course.START:
+                _start_new_run(session, runbook, replaced=[])
 
 
-def _decide_on_dead_runs(
-    session: Session, runbook: Runbook, dead: Sequence[RunFile], observed: Observation, past: Sequence[PastRun]
-) -> Decision:
+def _start_new_run(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> None:
+    planned = approve(session, runbook, replaced)
+    if planned is not None:
+        _carry_out(session, runbook, planned, [file.run_id for file in replaced])
+
+
+def _decide_on_dead_runs(session: Session, runbook: Runbook, dead: DeadRuns) -> Decision:
     """Find out what `decide` needs to know, and return its decision."""
+    files, observed, past = dead
     resumable = []
-    if without_successor := not_taken_over(dead, past):
+    if without_successor := not_taken_over(files, past):
         latest = without_successor[0]  # an older run is never resumed
         if _can_be_resumed_by(session, runbook, observed, latest):
             resumable.append(latest.run_id)
     holds = bool(past) and runbook.still_holds(observed)
-    return decide(runbook, [file.run_id for file in dead], past, holds=holds, resumable=resumable)
+    return decide(runbook, [file.run_id for file in files], past, holds=holds, resumable=resumable)
 
 
 def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
     """Return the dead runs. Nothing is asked of the cluster if no earlier run can matter to the command."""
     with_same_goal = []
-    for file in unfinished_runs(None, ""):
+    for file in unfinished_runs(cluster=None, cluster_id=""):
         with suppress(CtlError):  # the journal may name a runbook of another version
             if file.next_commands and runbook_of(file.began).goal in runbook.goals:
                 with_same_goal.append(file)
@@ -207,18 +214,23 @@ def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
         return DeadRuns()
     observed = session.seen or session.client.observe()
     session.check_name(session.cluster_name(observed))
-    by_name = not runbook.needs_nodes
-    of_cluster = [file for file in with_same_goal if _is_of_cluster(session, file, observed, by_name=by_name)]
+    of_cluster = [
+        file for file in with_same_goal if _belongs_by_name(session, runbook, file) or _belongs_by_id(file, observed)
+    ]
     past = visible_past_runs(session, observed) if observed.statuses else []
     return DeadRuns(of_cluster, observed, past)
 
 
-def _is_of_cluster(session: Session, file: RunFile, observed: Observation, *, by_name: bool) -> bool:
-    """Return whether a run belongs to this cluster. `by_name` compares only the name, for a run that changes
-    the cluster id.
+def _belongs_by_name(session: Session, runbook: Runbook, file: RunFile) -> bool:
+    """Return whether the context's name is enough to show that a run belongs to this cluster.
+
+    That is so only for a runbook that needs no node to answer. Such a run may change the id of the cluster.
     """
-    if by_name and session.settings.context_name == file.began.cluster:
-        return True
+    return not runbook.needs_nodes and session.settings.context_name == file.began.cluster
+
+
+def _belongs_by_id(file: RunFile, observed: Observation) -> bool:
+    """Return whether the polled cluster has the name and the id that a run has recorded."""
     return (observed.cluster, observed.cluster_id) == (file.began.cluster, file.began.cluster_id)
 
 
@@ -226,7 +238,7 @@ def _close_taken_over(dead: Sequence[RunFile], past: Sequence[PastRun]) -> None:
     """End the journals of the dead runs that another run has taken over."""
     for file in dead:
         if (successor := successor_of(file.run_id, past)) is not None:
-            _close(file.run_id, _ending_by(successor, file.run_id))
+            _end_journal(file.run_id, _ending_by(successor, file.run_id))
 
 
 def _ending_by(successor: PastRun, run_id: str) -> _Ending:
@@ -294,7 +306,7 @@ def _show_dry_run(session: Session, runbook: Runbook, planned: Planned, cluster_
     """
     plan = planned.plan
     if not _failed_rules(plan):
-        plan = _with_broken_tools(_imagined_run(session, runbook, planned), plan)
+        plan = _with_broken_tools(_run_without_journal(session, runbook, planned), plan)
     error = refusal(plan.findings, plan.what)
     if error is None:
         _warn_of_stopped_run(session, planned, cluster_run)
@@ -348,7 +360,7 @@ def _run_to_name_in_refusal(cluster_run: RunSummary | None, planned: Planned) ->
     return cluster_run.id if cluster_run is not None else None
 
 
-def _imagined_run(session: Session, runbook: Runbook, planned: Planned) -> Run:
+def _run_without_journal(session: Session, runbook: Runbook, planned: Planned) -> Run:
     """Return the run that a plan would begin, without a journal and a lock."""
     inherited = planned.earlier.progress if planned.earlier else RunProgress()
     progress = msgspec.structs.replace(inherited, facts=_initial_facts(planned))
@@ -453,11 +465,11 @@ def _inherit(run: Run, earlier: EarlierRun) -> None:
 def _record_takeover(run: Run) -> None:
     """Close the runs that this run has taken over, here and in the cluster, so that no machine resumes them."""
     for run_id in run.state.took_over:
-        _close(run_id, _Ending(_TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}"))
+        _end_journal(run_id, _Ending(_TAKEN_OVER, f"run {run_id} was taken over by run {run.run_id}"))
     run.remember()
 
 
-def _close(run_id: str, ending: _Ending) -> None:
+def _end_journal(run_id: str, ending: _Ending) -> None:
     """End the journal of a run, if it is on this machine, unfinished, and not in use."""
     with suppress(CtlError):
         journal, file = Journal.reopen(run_id)
@@ -468,11 +480,19 @@ def _close(run_id: str, ending: _Ending) -> None:
 
 def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned:
     """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`."""
-    polls = _PlanningPolls(session, runbook)
-    first_poll = session.seen or polls.observe(previous=None)  # the command may have polled already
-    planned = _first_plan(session, runbook, first_poll, replaced)
-    while polls.wait_for_retry(planned):
-        observed = polls.observe(previous=planned.observed)
+    waits = _PlanningWaits(session, runbook)
+    observed = session.seen or _poll_for_plan(session, runbook, waits, previous=None, with_full_timeout=False)
+    planned = _first_plan(session, runbook, observed, replaced)
+    with_full_timeout = False
+    while _failed_rules(planned.plan) and not session.deadline.is_over:
+        with_full_timeout |= _took_full_timeout(session, observed)
+        has_silent_node = any(node.status is None for node in observed.nodes)
+        if has_silent_node and not with_full_timeout:
+            with_full_timeout = True  # the node may only be slow, so poll again at once
+        elif not waits.wait_for_rules(planned):
+            break
+
+        observed = _poll_for_plan(session, runbook, waits, previous=observed, with_full_timeout=with_full_timeout)
         next_plan = _next_plan(session, runbook, observed, planned, replaced)
         if next_plan is None:  # the time has run out
             break
@@ -484,65 +504,55 @@ def _failed_rules(plan: Plan) -> list[Finding]:
     return [item for item in plan.findings if item.verdict.refuses]
 
 
-class _PlanningPolls:
-    """Polls the cluster for a plan, and decides when to retry. A refused plan is made again in three cases:
+class _PlanningWaits:
+    """The pauses between two attempts to plan. A method returns False if waiting cannot help, or has taken too long.
 
-    1. A node is silent, but the poll did not give it the full timeout, so it may only be slow. The next poll follows
-       at once, and all further polls wait for the full timeout.
-    2. Only transient rules fail, as during an election. `Settling` limits this wait.
-    3. Only the rules in `Runbook.awaits` fail, as while nodes start. `Starting` limits this wait.
+    `Settling` limits the wait for transient rules, which fail during an election. `Starting` limits the wait for nodes
+    that start, and for the rules in `Runbook.awaits`, which fail until then. A dry run does not wait.
     """
 
     def __init__(self, session: Session, runbook: Runbook) -> None:
         self._session = session
         self._runbook = runbook
-        self._with_full_timeout = False
         self._settling: Settling | None = None  # its time begins with the first wait
         self._starting = Starting(session)
 
-    def wait_for_retry(self, planned: Planned) -> bool:
-        """Return whether to poll and plan again. In cases 2 and 3, wait a moment first."""
-        session = self._session
-        observed = planned.observed
-        failed = _failed_rules(planned.plan)
-        if not failed or session.deadline.is_over:
+    def wait_for_rules(self, refused: Planned) -> bool:
+        if self._session.flags.dry_run:
             return False
-
-        if _took_full_timeout(session, observed):
-            self._with_full_timeout = True
-        has_silent_node = any(node.status is None for node in observed.nodes)
-        if has_silent_node and not self._with_full_timeout:  # case 1
-            self._with_full_timeout = True
-            return True
-
-        if session.flags.dry_run:  # a dry run does not wait for its rules
-            return False
-        self._settling = self._settling or Settling(session, observed)
+        self._settling = self._settling or Settling(self._session, refused.observed)
+        failed = _failed_rules(refused.plan)
         rules = {item.rule for item in failed}
-        if rules <= TRANSIENT_RULES and self._settling.again(observed):  # case 2
+        if rules <= TRANSIENT_RULES and self._settling.again(refused.observed):
             return True
-        missing = "; ".join(item.measured for item in failed)
-        return rules <= self._runbook.awaits and self._starting.again(f": {missing}")  # case 3
+        if rules <= self._runbook.awaits:
+            missing = "; ".join(item.measured for item in failed)
+            return self._starting.again(f": {missing}")
+        return False
 
-    def observe(self, previous: Observation | None) -> Observation:
-        """Poll all nodes. If none answers, a runbook that awaits starting nodes polls again, within the limit of case 3.
+    def wait_for_any_node(self) -> bool:
+        if not self._runbook.awaits or self._session.flags.dry_run:
+            return False
+        return self._starting.again()
 
-        If the deadline cuts the new poll short, the `previous` poll itself is returned.
 
-        Raises:
-            CtlError: No node answers, and the runbook needs a node that answers.
-        """
-        session = self._session
-        full_timeout_for = ALL_NODES if self._with_full_timeout else ()
-        while True:
-            try:
-                if self._runbook.needs_nodes:
-                    return session.observe(full_timeout_for=full_timeout_for, last=previous)
-                return session.unless_cut_short(session.client.observe(full_timeout_for=full_timeout_for), previous)
-            except CtlError as error:
-                may_start = error.code == "unreachable" and bool(self._runbook.awaits) and not session.flags.dry_run
-                if not may_start or not self._starting.again():
-                    raise
+def _poll_for_plan(
+    session: Session, runbook: Runbook, waits: _PlanningWaits, *, previous: Observation | None, with_full_timeout: bool
+) -> Observation:
+    """Poll all nodes. If the deadline cuts the new poll short, return the `previous` poll itself.
+
+    Raises:
+        CtlError: No node answers, and the runbook needs a node that answers.
+    """
+    full_timeout_for = ALL_NODES if with_full_timeout else ()
+    while True:
+        try:
+            if runbook.needs_nodes:
+                return session.observe(full_timeout_for=full_timeout_for, last=previous)
+            return session.unless_cut_short(session.client.observe(full_timeout_for=full_timeout_for), previous)
+        except CtlError as error:
+            if error.code != "unreachable" or not waits.wait_for_any_node():
+                raise
 
 
 def _took_full_timeout(session: Session, observed: Observation) -> bool:
@@ -762,28 +772,34 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
         _show_rehearsal(run, file, empty_plan)
         return
 
-    # The plan begins with the bare steps, and then gains its rules and the check of its tools. If the cluster stops
-    # answering on the way, the plan is shown as far as it has got.
-    plan = msgspec.structs.replace(empty_plan, steps=sentences(steps_left(run, undo=goes_back), undo=goes_back))
-    try:
-        observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
+    steps_only = msgspec.structs.replace(empty_plan, steps=sentences(steps_left(run, undo=goes_back), undo=goes_back))
+    with _showing_if_unreachable(run, file, steps_only):
+        observed = _poll_cluster_of_run(session, runbook, file)
         ending = _ending_elsewhere(run, observed)
-        if ending is None:
-            plan = rest_of(run, what, plan.tier, undo=goes_back)
-            if not goes_back:
-                plan = _with_broken_tools(run, plan)
-    except CtlError as error:
-        if error.exit_code is ExitCode.UNREACHABLE:
-            session.output.warn("cannot run the checks of the remaining steps")
-            _show_rehearsal(run, file, plan)
-        raise
-
     if ending is not None:
         _show_rehearsal(run, file, msgspec.structs.replace(empty_plan, steps=[f"close the run, because {ending.message}"]))
         return
+
+    with _showing_if_unreachable(run, file, steps_only):
+        plan = rest_of(run, what, empty_plan.tier, undo=goes_back)
+    if not goes_back:
+        with _showing_if_unreachable(run, file, plan):
+            plan = _with_broken_tools(run, plan)
     _show_rehearsal(run, file, plan)
     _check_role(session, runbook, observed, what)
     _check_rest(run, plan)
+
+
+@contextmanager
+def _showing_if_unreachable(run: Run, file: RunFile, plan_so_far: Plan) -> Iterator[None]:
+    """If the cluster stops answering, print the incomplete plan before the error is raised."""
+    try:
+        yield
+    except CtlError as error:
+        if error.exit_code is ExitCode.UNREACHABLE:
+            run.session.output.warn("cannot run the checks of the remaining steps")
+            _show_rehearsal(run, file, plan_so_far)
+        raise
 
 
 def _show_rehearsal(run: Run, file: RunFile, plan: Plan) -> None:
@@ -824,14 +840,13 @@ def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbo
     with closing(journal):
         runbook = typed or runbook_of(file.began)
         _require_matching_receipt(file)
-        # The cluster has not been polled yet, so the recorded facts alone decide whether the run has a lock.
-        lock_type = _lock_type(runbook, file.progress.facts, Observation(nodes=()))
+        lock_type = _lock_type(runbook, file.progress.facts, _NOT_POLLED)
         if file.outcome not in RESUMABLE:  # the run has ended, but may have died before it released its lock
             lock_type(session.client, journal.run_id, runbook.name).release_for_dead_process()
             _report_ended(session, runbook, journal, file, undo=is_abort)
             return
 
-        observed = _check_cluster(session, file, by_name=not runbook.needs_nodes)
+        observed = _poll_cluster_of_run(session, runbook, file)
         session.members_before_run = file.began.addresses
         progress = file.progress
         lock = lock_type(session.client, journal.run_id, runbook.name, dead=progress.facts.get("took_over", ()))
@@ -959,24 +974,21 @@ def _require_matching_receipt(file: RunFile) -> None:
         raise CtlError("journal_damaged", message, hint=Advice("to see the journal", Command("runs show", file.run_id)))
 
 
-def _check_cluster(session: Session, file: RunFile, *, by_name: bool) -> Observation:
-    """Poll the cluster of a run.
-
-    Args:
-        by_name: The run changes the id of the cluster, so only the name is compared, and no node has to answer.
+def _poll_cluster_of_run(session: Session, runbook: Runbook, file: RunFile) -> Observation:
+    """Poll the cluster of a run. Return `_NOT_POLLED` if the name of the cluster is enough.
 
     Raises:
         CtlError: The cluster is not the cluster of the run, or is not the cluster that `--confirm` names.
     """
-    if by_name and session.settings.context_name == file.began.cluster:
+    if _belongs_by_name(session, runbook, file):
         session.check_name(file.began.cluster)
-        return Observation(nodes=())
+        return _NOT_POLLED
     if session.settings.engine is Engine.ETCD:  # the run may have stopped the only endpoint
         session.etcd.identity.resume(file.began.cluster_id, file.began.members)
     observed = session.observe()
     session.check_name(observed.cluster)
     wanted = file.began.cluster
-    if not _is_of_cluster(session, file, observed, by_name=False):
+    if not _belongs_by_id(file, observed):
         found = "another cluster of that name" if observed.cluster == wanted else repr(observed.cluster)
         raise CtlError(
             "refused",

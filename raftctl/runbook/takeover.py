@@ -107,8 +107,8 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, dead: Se
     # The new run may replace the run in the lock. If it does, it may also be able to keep that run's progress.
     replaced = _replaced_run(runbook, observed, held, dead_journal)
     replaced_ids = _replaced_ids(dead, replaced)
-    resumable = _resumable_run(session, runbook, observed, replaced)
-    if resumable is None:
+    earlier = _with_inherited_progress(session, runbook, observed, replaced)
+    if earlier is None:
         plan = _fresh_plan(session, runbook, observed, blocker)
         return Planned(observed, plan, earlier=None, took_over=replaced_ids)
 
@@ -117,12 +117,10 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, dead: Se
     if fresh is not None and _may_start_anew(session, runbook, fresh):
         return Planned(observed, fresh, earlier=None, took_over=replaced_ids)
 
-    lock_rule = no_lock(observed, _NO_TARGET, blocker)
     holder_may_be_alive = dead_journal is None and not observed.quorum.reached
-    if holder_may_be_alive:
-        lock_rule = _perhaps_in_progress(lock_rule, held)
-    plan = _finishing_plan(session, runbook, observed, resumable, fresh, lock_rule)
-    return Planned(observed, plan, earlier=resumable, took_over=replaced_ids)
+    lock_finding = _lock_finding(observed, held, blocker, holder_may_be_alive=holder_may_be_alive)
+    plan = _finishing_plan(session, runbook, observed, earlier, fresh, lock_finding)
+    return Planned(observed, plan, earlier=earlier, took_over=replaced_ids)
 
 
 def _blocker(observed: Observation, held: StoredLock, dead_journal: RunFile | None) -> LockHolder | None:
@@ -165,7 +163,7 @@ def _replaced_ids(dead: Sequence[RunFile], replaced: EarlierRun | None) -> list[
     return list(dict.fromkeys(ids))[-_TAKEN_OVER_MAX:]
 
 
-def _resumable_run(
+def _with_inherited_progress(
     session: Session, runbook: Runbook, observed: Observation, replaced: EarlierRun | None
 ) -> EarlierRun | None:
     """Return the replaced run with the progress that the new run could keep, or None if the new run must start anew."""
@@ -201,40 +199,54 @@ def _may_start_anew(session: Session, runbook: Runbook, fresh: Plan) -> bool:
     return not any(item.verdict.refuses for item in fresh.findings)
 
 
-def _perhaps_in_progress(lock_rule: Finding, held: StoredLock) -> Finding:
+def _lock_finding(
+    observed: Observation, held: StoredLock, blocker: LockHolder | None, *, holder_may_be_alive: bool
+) -> Finding:
+    """Return the finding of `no-lock` for a plan that continues the run in the lock."""
+    lock_finding = no_lock(observed, _NO_TARGET, blocker)
+    if not holder_may_be_alive:
+        return lock_finding
     why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"
     hint = "if the run's process is gone, add --override no-lock"
-    return unknown(lock_rule.rule, why, lock_rule.threshold, hint=hint, overridable=True)
+    return unknown(lock_finding.rule, why, lock_finding.threshold, hint=hint, overridable=True)
 
 
 def _finishing_plan(
-    session: Session, runbook: Runbook, observed: Observation, earlier: EarlierRun, fresh: Plan | None, lock_rule: Finding
+    session: Session, runbook: Runbook, observed: Observation, earlier: EarlierRun, fresh: Plan | None, lock_finding: Finding
 ) -> Plan:
     """Return the plan of the steps that the earlier run has left.
 
     The plan keeps the rules of `fresh`, the plan from the first step, except those that the earlier steps break.
-    `fresh` is None if no such plan can be made. `lock_rule` replaces its rule `no-lock`.
+    `fresh` is None if no such plan can be made. `lock_finding` replaces its rule `no-lock`.
     """
     holder = earlier.lock.holder
     progress = earlier.progress
     stage = earlier.stage
-    broken = {lock_rule.rule, *_rules_broken_by(earlier, runbook, observed)}
-    kept = [] if fresh is None else [item for item in fresh.findings if item.rule not in broken]
+    kept = _findings_that_still_apply(fresh, dropped={lock_finding.rule, *_rules_broken_by(earlier, runbook, observed)})
     remaining = steps_left(Run(session, runbook, progress), undo=progress.undoing)
-    findings = [*kept, *_changed_driver_findings(runbook, observed, stage, remaining), lock_rule]
-    # `--override` may name a rule that was dropped above, so only the overrides of the remaining rules are applied.
-    rules = {item.rule for item in findings}
-    overrides = [rule for rule in session.flags.override if rule in rules]
+    findings = [*kept, *_changed_driver_findings(runbook, observed, stage, remaining), lock_finding]
     what = f"the rollback of {stage.what}" if progress.undoing else stage.what
     return Plan(
         cluster=observed.cluster,
         what=printable(f"finish {what} on cluster {observed.cluster}"),
-        findings=with_overrides(findings, overrides),
+        findings=_with_applicable_overrides(findings, session.flags.override),
         steps=sentences(remaining, undo=progress.undoing),
         notes=[printable(f"{holder.operator} started it on {holder.host} at {holder.since}, as run {holder.run}")],
         tier=fresh.tier if fresh is not None else Tier.SEVERE,
         node=runbook.node,
     )
+
+
+def _findings_that_still_apply(fresh: Plan | None, dropped: set[str]) -> list[Finding]:
+    if fresh is None:
+        return []
+    return [item for item in fresh.findings if item.rule not in dropped]
+
+
+def _with_applicable_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> Sequence[Finding]:
+    """Apply `--override`, but ignore it for a rule that the plan has dropped."""
+    rules = {item.rule for item in findings}
+    return with_overrides(findings, [rule for rule in overrides if rule in rules])
 
 
 def _rules_broken_by(earlier: EarlierRun, runbook: Runbook, observed: Observation) -> set[str]:
