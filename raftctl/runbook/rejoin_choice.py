@@ -61,12 +61,12 @@ _ENDPOINT_ONLY: Final = "http"
 
 
 class _UnfinishedRun(NamedTuple):
-    """The latest unfinished run on the node. Both fields are empty if there is no such run.
+    """The latest unfinished run on the node. If there is none, `goal` is None and `progress` is empty.
 
     `goal` is its `Runbook.goal`, a digest of its parameters, which tells the two procedures apart.
     """
 
-    goal: str
+    goal: str | None
     progress: RunProgress
 
 
@@ -83,7 +83,7 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     # Dead runs are this machine's unfinished runs whose process is gone. The `goals` of either runbook cover both
     # procedures, so these two calls find a run of either kind.
     dead = runner.dead_runs(session, admitting if params.blank else keeping_vote)
-    unfinished = _unfinished(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
+    unfinished = _latest_unfinished_run(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
 
     if _must_start_first(observed, params, start_driver, unfinished.progress):
         first = _StartFirst(replace(params, driver=start_driver))
@@ -93,15 +93,10 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
 
     doubt = ""
     if _may_have_been_rebuilt(params, unfinished, dead.files):
-        doubt = printable(_doubt(session, observed, params, unfinished.progress))
+        doubt = printable(_examine_earlier_rebuild(session, observed, params, unfinished.progress))
 
     has_admission_to_continue = unfinished.goal == admitting.goal and not doubt
-    if params.blank:
-        must_admit = True
-    elif has_admission_to_continue:
-        must_admit = _must_continue_admission(observed, node, unfinished.progress)
-    else:
-        must_admit = _must_begin_admission(observed, node, unfinished.progress)
+    must_admit = params.blank or _needs_admission(observed, node, unfinished.progress, is_begun=has_admission_to_continue)
     runbook = admitting if must_admit else keeping_vote
     runbook.doubt = doubt  # a doubt about the earlier rebuild makes either runbook start anew
     runner.start(session, runbook, dead._replace(observed=observed))
@@ -135,7 +130,9 @@ def _observe(session: Session, node: int, start_driver: str) -> Observation:
     return observed
 
 
-def _unfinished(session: Session, observed: Observation, goals: Collection[str], dead: Sequence[RunFile]) -> _UnfinishedRun:
+def _latest_unfinished_run(
+    session: Session, observed: Observation, goals: Collection[str], dead: Sequence[RunFile]
+) -> _UnfinishedRun:
     """Return the latest unfinished run on the node.
 
     A run whose journal is not on this machine is known only from the cluster's lock. Otherwise the run is the
@@ -148,7 +145,7 @@ def _unfinished(session: Session, observed: Observation, goals: Collection[str],
             return _UnfinishedRun(stage.goal, stage.progress)
     if dead:
         return _UnfinishedRun(runbook_of(dead[0].began).goal, dead[0].progress)
-    return _UnfinishedRun("", RunProgress())
+    return _UnfinishedRun(goal=None, progress=RunProgress())
 
 
 def _must_start_first(observed: Observation, params: RejoinParams, start_driver: str, progress: RunProgress) -> bool:
@@ -163,7 +160,7 @@ def _must_start_first(observed: Observation, params: RejoinParams, start_driver:
     return _is_down(observed, params.node) and not is_stopped_by_run
 
 
-def _doubt(session: Session, observed: Observation, params: RejoinParams, progress: RunProgress) -> str:
+def _examine_earlier_rebuild(session: Session, observed: Observation, params: RejoinParams, progress: RunProgress) -> str:
     """Return why an earlier rebuild of the node cannot be trusted, or an empty string. The check only reads.
 
     A node that is still being rebuilt is not checked here, but at the end of its run.
@@ -180,10 +177,10 @@ def _doubt(session: Session, observed: Observation, params: RejoinParams, progre
         return "the node has failed since"
     if not observed.is_up(node):
         return ""
-    return _doubt_from_reading(session, params)
+    return _read_log_and_data(session, params)
 
 
-def _doubt_from_reading(session: Session, params: RejoinParams) -> str:
+def _read_log_and_data(session: Session, params: RejoinParams) -> str:
     """Make the node read its whole log and all its data. Return what is wrong with them, or an empty string."""
     node = params.node
     try:
@@ -207,35 +204,22 @@ def _is_down(observed: Observation, node: int) -> bool:
     return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
 
 
-def _must_continue_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
-    """Return whether `RejoinBlank` stays the procedure, given the `progress` of such a run that is not in doubt."""
-    status = observed.status(node)
-    if status is None or progress.undoing:  # a rollback must be finished in any case
-        return True
-    # The admission itself gives the node a vote, so having one does not show that the run has finished.
-    if _has_incarnation_of_run(status, progress):
-        return True
-    return has_lost_vote(observed, node)
+def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, is_begun: bool) -> bool:
+    """Return whether the node has lost its vote, unless an unfinished run with this `progress` must keep its procedure.
 
-
-def _must_begin_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
-    """Return whether the node must be admitted with a new incarnation, if there is no admission to continue.
-
-    `progress` is empty, or is that of an unfinished `Rejoin` or of an admission whose result is in doubt.
+    `is_begun` means that the unfinished run is an admission, and that its result is not in doubt.
     """
     status = observed.status(node)
-    if status is None or _is_wipe_under_way(status, progress):
-        return False
+    if status is None:  # nothing shows that another procedure is needed
+        return is_begun
+    is_node_of_run = _has_incarnation_of_run(status, progress)
+    if is_begun:
+        # A rollback must be finished. And the admission itself gives the node a vote, before the run is complete.
+        if progress.undoing or is_node_of_run:
+            return True
+    elif is_node_of_run and (progress.undoing or status.recovering is not None):
+        return False  # the run's own wipe, which keeps the incarnation, may make the node look like an older copy
     return has_lost_vote(observed, node)
-
-
-def _is_wipe_under_way(status: NodeStatus, progress: RunProgress) -> bool:
-    """Return whether an unfinished `Rejoin` must go on, even if the node seems to have lost its vote.
-
-    The run's own wipe may make the node look like an older copy while it recovers, or while the run is rolled back.
-    A wipe keeps the incarnation, so it cannot explain a node that has another one.
-    """
-    return _has_incarnation_of_run(status, progress) and (progress.undoing or status.recovering is not None)
 
 
 def _has_incarnation_of_run(status: NodeStatus, progress: RunProgress) -> bool:

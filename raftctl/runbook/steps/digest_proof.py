@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -86,24 +86,16 @@ def prove_equal(run: Run, target: int) -> Proof:
     was_resumed = bool(run.inherited_steps)
     if was_resumed:
         _check_log(run, target)
-    proof = _first_proof(run, target, was_resumed=was_resumed)
-    if proof is None:
-        message = (
-            f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
-        )
-        raise CtlError("needs_attention", message)
+    proof = _compare_with_retries(run, target, first_attempt=_compare_at_marker if was_resumed else _compare_installed)
     if not proof.comparable:
         run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
     return proof
 
 
-def _first_proof(run: Run, target: int, *, was_resumed: bool) -> Proof | None:
-    """Return the first proof that a comparison gives, or None if `MARKS_MAX` retries give none.
-
-    The first comparison uses the installed database, unless the run was resumed. Each retry uses a marker entry.
-    """
+def _compare_with_retries(run: Run, target: int, first_attempt: Callable[[Run, int], Proof | None]) -> Proof:
+    """Compare the data by `first_attempt`. If that gives no result, try up to `MARKS_MAX` new marker entries."""
     renew_lock_and_pause = run.poll(MARKS_MAX * DIGEST_WAIT_S, every_s=0.2)
-    proof = _compare_at_marker(run, target) if was_resumed else _compare_installed(run, target)
+    proof = first_attempt(run, target)
     if proof is not None:
         return proof
     for _ in range(MARKS_MAX):
@@ -111,7 +103,10 @@ def _first_proof(run: Run, target: int, *, was_resumed: bool) -> Proof | None:
         if proof is not None:
             return proof
         renew_lock_and_pause()  # `MARKS_MAX` ends the loop, not the time
-    return None
+    message = (
+        f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
+    )
+    raise CtlError("needs_attention", message)
 
 
 def _check_log(run: Run, target: int) -> None:
@@ -139,26 +134,26 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
         if error.code == "lock_lost":
             raise
         return None
-    return _proof(digests, target, other=leader.node_id, leader=leader.node_id)
+    return _compare_digests(digests, target, other=leader.node_id, leader=leader.node_id)
 
 
 def _compare_at_marker(run: Run, target: int) -> Proof | None:
     """Append a marker entry, and return the proof at that entry. Return None if another marker entry is needed."""
     begun = time.monotonic()
     try:
-        mark = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
-        leader = mark.log_id.node_id
+        marker = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
+        leader = marker.log_id.node_id
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)
-        digests = digests_at(run, [other, target], mark.log_id.index)
+        digests = digests_at(run, [other, target], marker.log_id.index)
     except CtlError as error:
         if error.code not in _NEEDS_NEW_MARKER and not error.outcome_unknown:
             raise
         run.note(f"cannot compare the data yet, after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
-    return _proof(digests, target, other, leader)
+    return _compare_digests(digests, target, other, leader)
 
 
-def _proof(digests: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
+def _compare_digests(digests: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
     """Return the proof of two digests at one entry.
 
     Raises:

@@ -101,7 +101,7 @@ def wipe(run: Run, state: WipeState, target: int, driver: Driver, prepare: Calla
     - The engine is not known to have run since the order. The same order is sent again.
     - The engine has run since. If the node shows the wipe, nothing is left to do. Otherwise a new order is needed.
     """
-    if state.wipe_order is not None and _has_run_since(run, target, state.wipe_order):
+    if state.wipe_order is not None and _was_started_since(run, target, state.wipe_order):
         if look_for_wipe(run, state, target):
             run.note(f"node {target} was wiped, and has been started since")
             return _summary(state)
@@ -129,7 +129,7 @@ def _send_new_order(run: Run, state: WipeState, target: int, driver: Driver, ord
             state.wipe_order = None
             run.save()
             raise
-        if not _was_wiped_despite(error, run, state, target, order):
+        if not _look_for_wipe_after(error, run, state, target, order):
             raise
 
 
@@ -139,15 +139,15 @@ def _repeat_order(run: Run, state: WipeState, target: int, driver: Driver, order
     try:
         state.retired_to = driver.wipe(order)
     except CtlError as error:
-        if not _was_wiped_despite(error, run, state, target, order):
+        if not _look_for_wipe_after(error, run, state, target, order):
             raise
 
 
-def _was_wiped_despite(error: CtlError, run: Run, state: WipeState, target: int, order: WipeOrder) -> bool:
+def _look_for_wipe_after(error: CtlError, run: Run, state: WipeState, target: int, order: WipeOrder) -> bool:
     """Return whether the node has been started since a failed order, and shows that it was wiped."""
     if error.code == "lock_lost":
         return False  # the run must end, whatever has become of the node
-    return _has_run_since(run, target, order) and look_for_wipe(run, state, target)
+    return _was_started_since(run, target, order) and look_for_wipe(run, state, target)
 
 
 def _is_refusal(error: CtlError, driver: Driver) -> bool:
@@ -166,7 +166,7 @@ def _summary(state: WipeState) -> str:
     return f"old data kept in {state.retired_to}" if state.retired_to else "the driver did not say where the old data is"
 
 
-def _has_run_since(run: Run, target: int, order: WipeOrder) -> bool:
+def _was_started_since(run: Run, target: int, order: WipeOrder) -> bool:
     """Return whether the engine is known to have been started since the order: it runs, or has run and stopped."""
     status = status_if_answering(run.client, target)
     if status is None:
@@ -257,7 +257,7 @@ def check_wipe_while_stopped(run: Run, state: WipeState, target: int) -> None:
     """
     order = state.wipe_order
     status = status_if_answering(run.client, target)
-    if status is None or order is None or _has_run_since(run, target, order):
+    if status is None or order is None or _was_started_since(run, target, order):
         return
     if not recovers(status, order):
         state.retired_to = ""
@@ -300,17 +300,24 @@ def why_undo_is_impossible(run: Run, state: WipeState, target: int) -> str | Non
     status = status_if_answering(run.client, target)
     if state.recovered:
         return state.recovered
-    if status is None or not _has_run_since(run, target, order):
+    if status is None or not _was_started_since(run, target, order):
         return None  # only a node that has run since the order can show new data
 
     if not look_for_wipe(run, state, target):
         _forget_wipe(state)
-    elif status.recovering is None:  # a wiped node recovers until its log holds the barrier
-        state.forbid_undo(f"node {target} has already received new data (beyond {order.recover_until})")
-    elif _log_position(status.last_log) > _log_position(order.recover_until):
-        state.forbid_undo(f"node {target} has already acknowledged new data (beyond {order.recover_until})")
+    elif new_data := _sign_of_new_data(target, status, barrier=order.recover_until):
+        state.forbid_undo(new_data)
     run.save()
     return state.recovered
+
+
+def _sign_of_new_data(target: int, status: NodeStatus, barrier: LogId) -> str | None:
+    """Return what shows that a wiped node has data beyond the barrier, or None."""
+    if status.recovering is None:  # a wiped node recovers until its log holds the barrier
+        return f"node {target} has already received new data (beyond {barrier})"
+    if _log_position(status.last_log) > _log_position(barrier):
+        return f"node {target} has already acknowledged new data (beyond {barrier})"
+    return None
 
 
 def take_back(run: Run, state: WipeState, target: int, driver: Driver, *, may_wipe: bool) -> None:
@@ -327,15 +334,18 @@ def take_back(run: Run, state: WipeState, target: int, driver: Driver, *, may_wi
         return
     driver.stop()  # earlier requests to the node have no effect afterwards
     if not state.retired_to:  # no reply has told whether the order was carried out
-        was_wiped = _find_retired(run, state, target, driver, order, may_wipe=may_wipe)
-        if not was_wiped:
+        place = _locate_old_data(run, state, target, driver, order, may_wipe=may_wipe)
+        if place is None:
             return
+        state.retired_to = place
         run.save()
     _restore_data(run, state, target, driver, order)
 
 
-def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder, *, may_wipe: bool) -> bool:
-    """Return whether the stopped node was wiped. If it was, set `state.retired_to` to the place of its old data.
+def _locate_old_data(
+    run: Run, state: WipeState, target: int, driver: Driver, order: WipeOrder, *, may_wipe: bool
+) -> str | None:
+    """Find out where the old data of the stopped node is. Return None if the node was not wiped.
 
     There are three ways to find out, which are tried in this order:
 
@@ -349,16 +359,26 @@ def _find_retired(run: Run, state: WipeState, target: int, driver: Driver, order
     status = status_if_answering(run.client, target)
     if _may_repeat_order(state, order, status, driver, may_wipe=may_wipe):
         try:
-            state.retired_to = driver.wipe(order)
+            if place := driver.wipe(order):
+                return place
         except CtlError as error:
             if error.code != "command_failed":
                 raise
             run.note(error.message)
-    if state.retired_to:
-        return True
+
     if status is not None:
-        return _ask_node(run, state, target)
-    return _start_node_and_ask(run, state, target, driver)
+        was_wiped = look_for_wipe(run, state, target)
+        return _recorded_place(state, target) if was_wiped else None
+
+    start_for_undo(run, target, driver.start)
+    if not look_for_wipe(run, state, target):
+        return None
+    state.ran_wiped = True
+    place = _recorded_place(state, target)
+    if driver.undoes_wipes:  # the restore needs a stopped node
+        run.save()
+        driver.stop()
+    return place
 
 
 def _may_repeat_order(
@@ -375,30 +395,11 @@ def _may_repeat_order(
     return recovers(status, order)  # this order has wiped the node already, so it changes nothing
 
 
-def _ask_node(run: Run, state: WipeState, target: int) -> bool:
-    """Return whether a node that answers shows the wipe, and record where its old data is."""
-    if not look_for_wipe(run, state, target):
-        return False
-    _require_place_of_old_data(state, target)
-    return True
-
-
-def _start_node_and_ask(run: Run, state: WipeState, target: int, driver: Driver) -> bool:
-    """Like `_ask_node`, for a node that is down. A wiped node is stopped again if its data can be restored."""
-    start_for_undo(run, target, driver.start)
-    if not look_for_wipe(run, state, target):
-        return False
-    state.ran_wiped = True
-    _require_place_of_old_data(state, target)
-    if driver.undoes_wipes:
-        run.save()
-        driver.stop()
-    return True
-
-
-def _require_place_of_old_data(state: WipeState, target: int) -> None:
+def _recorded_place(state: WipeState, target: int) -> str:
+    """Return the place of the old data that `look_for_wipe` has recorded for a wiped node."""
     if not state.retired_to:
         raise point_of_no_return(f"node {target} was wiped, but the reply with the location of its old data was lost")
+    return state.retired_to
 
 
 def start_for_undo(run: Run, target: int, start: Callable[[], None]) -> bool:
