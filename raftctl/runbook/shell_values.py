@@ -23,6 +23,7 @@ from __future__ import annotations
 import re
 import shlex
 import string
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -68,7 +69,7 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
     Raises:
         CtlError: `config` if two shells would read a value and interpret it.
     """
-    filled = fill(words, values, lambda text: _ParameterQuoter(text, where))
+    filled = _fill_words(words, values, lambda script: _ParameterQuoter(script, where))
     # In `ssh HOST {script}`, the parameter is the whole script, and must not be quoted. The quoter recognises that in
     # `sh -c {script}`, but here it has seen `HOST {script}`. So the last word is filled again, without quoting.
     is_remote_command_one_word = len(_remote_command(words)) == 1
@@ -77,32 +78,30 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
     return filled
 
 
-def fill(
-    words: Sequence[str], values: Mapping[str, object], make_quoter: Callable[[str], _Quoter] | None = None
-) -> list[str]:
-    """Return the words of a command with their values.
-
-    Args:
-        make_quoter: Makes the object that quotes the values in one script, given the script's text. It selects the
-            column of the module's table. The default is that for a driver's command.
+def fill(words: Sequence[str], values: Mapping[str, object]) -> list[str]:
+    """Return the words of a driver's command with their values.
 
     Raises:
         KeyError: A placeholder has no value.
     """
-    make_quoter = make_quoter or _Quoter
+    return _fill_words(words, values, _DriverQuoter)
+
+
+def _fill_words(words: Sequence[str], values: Mapping[str, object], quoter_of_script: Callable[[str], _Quoter]) -> list[str]:
+    """Fill in the values. They are quoted in the words that a shell will read, and in no others."""
     remote_from = _first_joined_word(words)
     filled: list[str] = []
 
     for at, word in enumerate(words[:remote_from]):
         if _is_script(words, at):
-            quoter = make_quoter(word)
+            quoter = quoter_of_script(word)
             filled.append(quoter.fill(word, values))
         else:
             filled.append(word.format_map(values))
 
     # The remote words form one script, so a quote that one word opens is still open in the next.
     remote_words = words[remote_from:]
-    remote_quoter = make_quoter(" ".join(remote_words))
+    remote_quoter = quoter_of_script(" ".join(remote_words))
     for word in remote_words:
         # The quoter must also read the space that will join this word to the next, as a backslash may escape it.
         with_space = remote_quoter.fill(word + " ", values)
@@ -169,52 +168,64 @@ def _remote_command(words: Sequence[str]) -> Sequence[str]:
     return words[at + 1 :]  # `at` is the position of the host
 
 
-class _Quoter:
+class _Quoter(ABC):
     """Quotes the values in one script. It follows the script's quotes as a shell does, so `fill` needs the parts in order."""
 
     def __init__(self, text: str) -> None:
         self._is_quoting_known = _NESTED.search(text) is None
-        self._quote = ""
+        self._open_quote = ""
         """The quote character that is open at this point of the script, or an empty string."""
 
     def fill(self, part: str, values: Mapping[str, object]) -> str:
         filled = ""
         for literal, name, _, _ in string.Formatter().parse(part):
-            self._read(literal)
+            self._follow_quotes(literal)
             filled += literal
             if name is not None:
                 filled += self._quoted(name, str(values[name]))
         return filled
 
-    def _read(self, text: str) -> None:
+    def _follow_quotes(self, text: str) -> None:
         """Update the quoting state with literal text of the script."""
         letters = iter(text)
         for letter in letters:
-            if letter == "\\" and self._quote != "'":
+            if letter == "\\" and self._open_quote != "'":
                 escaped = next(letters, None)  # skipped, because an escaped quote opens and closes nothing
                 if escaped is None:  # a trailing backslash would escape the first character of the value
                     self._is_quoting_known = False
-            elif letter == self._quote:
-                self._quote = ""
-            elif letter in "'\"" and not self._quote:
-                self._quote = letter
+            elif letter == self._open_quote:
+                self._open_quote = ""
+            elif letter in "'\"" and not self._open_quote:
+                self._open_quote = letter
 
     def _quoted(self, name: str, value: str) -> str:
         if not self._is_quoting_known:
             return self._for_two_shells(name, value)
-        match self._quote:
+        match self._open_quote:
             case "'":
                 # Nothing can be escaped in single quotes. So close them, add a ' in double quotes, and open them again.
                 return value.replace("'", "'\"'\"'")
             case '"':
                 return _SPECIAL_IN_DOUBLE.sub(r"\\\1", value)
             case _:
-                return self._unquoted(value)
+                return self._outside_quotes(value)
+
+    @abstractmethod
+    def _for_two_shells(self, name: str, value: str, /) -> str:
+        """Return the text for a placeholder whose value no quoting is known to protect."""
+
+    @abstractmethod
+    def _outside_quotes(self, value: str) -> str:
+        """Return the text for a placeholder that stands outside quotes."""
+
+
+class _DriverQuoter(_Quoter):
+    """Quotes the values in a driver's script. A value that cannot be quoted is altered."""
 
     def _for_two_shells(self, _name: str, value: str) -> str:
         return _INTERPRETED.sub("_", value)
 
-    def _unquoted(self, value: str) -> str:
+    def _outside_quotes(self, value: str) -> str:
         return shlex.quote(value)
 
 
@@ -240,7 +251,7 @@ class _ParameterQuoter(_Quoter):
             )
         return value
 
-    def _unquoted(self, value: str) -> str:
+    def _outside_quotes(self, value: str) -> str:
         if self._is_one_parameter:
             return value
         return " ".join(word if _SAFE_WORD.fullmatch(word) else shlex.quote(word) for word in value.split(" "))

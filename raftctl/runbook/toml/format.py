@@ -31,6 +31,8 @@ BYTES_MAX: Final = 256 * 1024
 GROUPS: Final = ("all", "voters", "learners", "followers", "leader")
 BUILT_IN: Final = frozenset({"node", "cluster"})
 """The placeholders that are available without a parameter."""
+_WHOLE_STEP: Final = ""
+"""Stands in place of a key if a message is about a step as a whole."""
 _STEP_HEADER: Final = re.compile(r"^[ \t]*\[\[\s*steps\s*\]\]", re.MULTILINE)
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 
@@ -145,7 +147,8 @@ def parse(text: str, file_name: str) -> RunbookFile:
     Raises:
         CtlError: `config` if the runbook is invalid. The message names the file, the step and its line.
     """
-    document = _coerced(parse_toml(text, file_name))
+    document = parse_toml(text, file_name)
+    _convert_numbers_to_text(document)
     try:
         file = msgspec.convert(document, RunbookFile)
     except msgspec.ValidationError as error:
@@ -162,8 +165,8 @@ def parse(text: str, file_name: str) -> RunbookFile:
     return file
 
 
-def _coerced(document: dict[str, Any]) -> dict[str, Any]:
-    """Return the document, with numeric time limits and numeric defaults of parameters converted to strings."""
+def _convert_numbers_to_text(document: dict[str, Any]) -> None:
+    """Replace numeric time limits and numeric defaults of parameters with strings."""
     steps = document.get("steps")
     parameters = document.get("parameters")
     if isinstance(steps, list):
@@ -172,7 +175,6 @@ def _coerced(document: dict[str, Any]) -> dict[str, Any]:
     if isinstance(parameters, dict):
         for parameter in parameters.values():
             _number_to_text(parameter, "default")
-    return document
 
 
 def _number_to_text(table: object, key: str) -> None:
@@ -189,28 +191,30 @@ def _header_lines(text: str) -> list[int]:
     return line_numbers or [1]
 
 
-def _header_line(headers: Sequence[int], number: int) -> int:
-    """Return the line of the header of a step, counted from 1. A step beyond the last header gets that header's line."""
-    return headers[min(number, len(headers)) - 1]
-
-
-def _lines_of_step(text: str, number: int) -> list[tuple[int, str]]:
-    """Return the lines of a step with their numbers, from its header up to the next one."""
+def _header_line(text: str, step_number: int) -> int:
+    """Return the line of a step's header. A step beyond the last header gets that header's line."""
     headers = _header_lines(text)
-    first_line = _header_line(headers, number)
-    has_next_step = number < len(headers)
-    last_line = _header_line(headers, number + 1) - 1 if has_next_step else None
-    return list(enumerate(text.split("\n")[first_line - 1 : last_line], start=first_line))
+    return headers[min(step_number, len(headers)) - 1]
 
 
-def place_of(text: str, file_name: str, number: int, key: str = "") -> str:
+def _key_line(text: str, step_number: int, key: str) -> int:
+    """Return the line that sets a key of a step, or else the line of the step's header."""
+    header = _header_line(text, step_number)
+    lines = text.split("\n")
+    is_last_step = step_number >= len(_header_lines(text))
+    end_of_step = len(lines) + 1 if is_last_step else _header_line(text, step_number + 1)
+    for line_number in range(header, end_of_step):
+        if _sets_key(lines[line_number - 1], key):
+            return line_number
+    return header
+
+
+def place_of(text: str, file_name: str, number: int, key: str = _WHOLE_STEP) -> str:
     """Return the position of a step, or of one of the step's keys, such as `night.toml, line 9: step 2`.
     Steps count from 1.
     """
-    for line_number, line in _lines_of_step(text, number):
-        if key and _sets_key(line, key):
-            return f"{file_name}, line {line_number}: step {number}"
-    return f"{file_name}, line {_header_line(_header_lines(text), number)}: step {number}"
+    line_number = _header_line(text, number) if key == _WHOLE_STEP else _key_line(text, number, key)
+    return f"{file_name}, line {line_number}: step {number}"
 
 
 def _sets_key(line: str, key: str) -> bool:
@@ -224,7 +228,7 @@ def _line_of(text: str, message: str) -> str:
     if step is None:
         return ", line 1" if _MISSING.search(message) else ""
     number = int(step[1]) + 1
-    return f", line {_header_line(_header_lines(text), number)}"
+    return f", line {_header_line(text, number)}"
 
 
 def _in_file_terms(message: str) -> str:
@@ -271,11 +275,11 @@ def _check_step(step: FileStep, names: set[str], place: Callable[[str], str]) ->
 
     Args:
         names: The placeholders of the runbook. Only a step with `nodes` may use `node`.
-        place: Returns the position of a key of this step, for messages. For "", it returns that of the step.
+        place: Returns the position of a key of this step, for messages.
     """
     if step.do not in ACTIONS:
         raise _invalid(place("do"), f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
-    _check_keys(step, place(""))
+    _check_keys(step, place(_WHOLE_STEP))
     _check_until(step, place("until"))
     if step.time_limit is not None:
         parse_duration(step.time_limit, f"{place('time-limit')}: time-limit", code="config")

@@ -204,11 +204,9 @@ class FileRunbook(Runbook):
         return steps or [Step(name="nothing", title="Nothing to do", do=lambda _run: "no step applies to any node")]
 
     def _step(self, number: int, file_step: FileStep, node: int) -> Step:
-        name = f"{number}-{file_step.do}"
         title = file_step.name or file_step.do
         has_node = node != NO_NODE
         if has_node:
-            name += f"-{node}"
             title += f" (node {node})"
         restarts = file_step.do == "restart"
 
@@ -217,10 +215,10 @@ class FileRunbook(Runbook):
                 self._restart_step(file_step, node).try_tools(run)
 
         return Step(
-            name=name,
+            name=_step_name(number, file_step.do, node),
             title=title,
             do=partial(self._do, file_step=file_step, node=node, number=number),
-            rules=self._rules_of(file_step, node),
+            rules=self._quorum_rules(file_step, node) if has_node and _may_stop_node(file_step) else None,
             try_tools=try_tools,
             undo=self._undo_of(file_step, node),
             nodes=[node] if has_node else [],
@@ -229,7 +227,7 @@ class FileRunbook(Runbook):
             stops=restarts,
         )
 
-    def _rules_of(self, file_step: FileStep, node: int) -> Rules | None:
+    def _quorum_rules(self, file_step: FileStep, node: int) -> Rules:
         """Return the rules of a step that may stop its node.
 
         If the step would cost the quorum:
@@ -240,9 +238,6 @@ class FileRunbook(Runbook):
         - As the first step after a resume, a command or a manual step is refused unless overridden. The cluster may
           no longer be what the author of the file had in mind.
         """
-        may_stop = file_step.do in {"restart", "command"} or (file_step.do == "manual" and file_step.until == "down")
-        if node == NO_NODE or not may_stop:
-            return None
 
         def rules(run: Run, observed: Observation) -> list[Finding]:
             stays = self.state.quorum_stays(observed, node)
@@ -286,7 +281,7 @@ class FileRunbook(Runbook):
         """Run a trigger with its rules, and wait for its effect."""
 
         def send() -> Action:
-            action = self._action(run, file_step, node, number)
+            action = self._plan_trigger(run, file_step, node, number)
             enforce(action.findings, action.what)
             action.send()
             return action
@@ -295,7 +290,7 @@ class FileRunbook(Runbook):
         otherwise = f"the request to {action.what} was accepted, but its effect was not seen"
         return run.wait(lambda: action.seen(run.client.observe()), self._limit_s(file_step), otherwise)
 
-    def _action(self, run: Run, file_step: FileStep, node: int, number: int) -> Action:
+    def _plan_trigger(self, run: Run, file_step: FileStep, node: int, number: int) -> Action:
         observed = run.session.observe()
         match file_step.do:
             case "heartbeat":
@@ -328,10 +323,10 @@ class FileRunbook(Runbook):
         values = self._values_for_node(self.state.cluster, node)
         instruction = (file_step.say or "").format_map(values)
         limit_s = self._limit_s(file_step)
-        goal = _goal(file_step)
+        goal = _until_clause(file_step)
         limit = human_seconds(limit_s)
         run.output.say(f"please {instruction}; waiting up to {limit} until {goal}")
-        is_seen = partial(_is_goal_seen, run, file_step, node)
+        is_seen = partial(_until_holds, run, file_step, node)
         run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=file_step.until == "down")
         return goal
 
@@ -374,6 +369,16 @@ class FileRunbook(Runbook):
         ]
 
 
+def _may_stop_node(file_step: FileStep) -> bool:
+    if file_step.do == "manual":
+        return file_step.until == "down"
+    return file_step.do in {"restart", "command"}
+
+
+def _step_name(number: int, action: str, node: int) -> str:
+    return f"{number}-{action}" if node == NO_NODE else f"{number}-{action}-{node}"
+
+
 def _node_in_step_name(name: str) -> int | None:
     """Return the node of a step such as `2-restart-3`, or None for a step such as `1-wait`."""
     last_word = name.rpartition("-")[2]
@@ -399,9 +404,9 @@ def _sentence(file_step: FileStep, nodes: Sequence[int], values: Mapping[str, ob
             return f"{label}run {command}{on_nodes}{caveat}"
         case "manual":
             instruction = (file_step.say or "").format_map(values)
-            return f"{label}ask a person: {instruction}{on_nodes}, and wait until {_goal(file_step)}"
+            return f"{label}ask a person: {instruction}{on_nodes}, and wait until {_until_clause(file_step)}"
         case "wait":
-            return f"{label}wait until {_goal(file_step)}"
+            return f"{label}wait until {_until_clause(file_step)}"
         case _:
             upto = f" up to {str(file_step.upto).format_map(values)}" if file_step.upto is not None else ""
             return f"{label}{file_step.do}{upto}{on_nodes}"
@@ -415,7 +420,7 @@ def _on_nodes(file_step: FileStep, nodes: Sequence[int]) -> str:
     return ""
 
 
-def _is_goal_seen(run: Run, file_step: FileStep, node: int) -> bool:
+def _until_holds(run: Run, file_step: FileStep, node: int) -> bool:
     """Return whether the `until` of a manual step holds."""
     match file_step.until:
         case "up":
@@ -433,7 +438,7 @@ def _words(template: str, values: Mapping[str, object], where: str) -> list[str]
     return fill_parameters(shlex.split(template), values, where)
 
 
-def _goal(file_step: FileStep) -> str:
+def _until_clause(file_step: FileStep) -> str:
     """Return the `until` of a step as a clause."""
     of_cluster = {"leader": "there is a leader", "healthy": "the cluster is healthy"}
     return of_cluster.get(file_step.until or "", f"the node is {file_step.until}")
