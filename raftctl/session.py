@@ -76,7 +76,7 @@ class Session:
         self.flags = flags
         self.settings = Settings(flags, config)
         self.output = Output(self.settings)
-        self.changes = UnconfirmedChanges(self._has_acted)
+        self.changes = UnconfirmedChanges(self._mark_as_acted)
         self.exit_code = ExitCode.DONE
         self.command = "status"
         """The name of the command in the table of commands, such as `member add`."""
@@ -125,7 +125,7 @@ class Session:
         self._assumed_context = context
         self.settings = Settings(self.flags) if context is None else self.settings.assuming(context)
 
-    def _fall_back_to_directory(self) -> None:
+    def _use_directory_if_no_cluster_is_named(self) -> None:
         """Use the cluster of ./certs if nothing else names a cluster."""
         settings = self.settings
         if settings.endpoints_if_any or settings.context or settings.engine is Engine.ETCD:
@@ -170,11 +170,15 @@ class Session:
     @functools.cached_property
     def client(self) -> ClusterClient:
         """The client of the cluster. In a dry run it sends GET requests only."""
-        self._fall_back_to_directory()
-        self._fall_back_to_plaintext()
+        self._use_directory_if_no_cluster_is_named()
+        self._use_plaintext_if_nodes_do()
         self._resolve_bare_hosts()
         identity = self._expected_identity()
         return self._new_client(self.settings.endpoints, identity)
+
+    @property
+    def _has_client(self) -> bool:
+        return "client" in self.__dict__  # `cached_property` stores the client there
 
     def _resolve_bare_hosts(self) -> None:
         """Replace each endpoint that is a bare host with its URLs."""
@@ -219,16 +223,16 @@ class Session:
         before = self._addresses_before_change()
         if not before or self.flags.dry_run:
             return
-        has_context = bool(name) and self.settings.endpoints_are_of_context
-        if not has_context and not self._may_have_directory:
+        context_to_update = name if name and self.settings.endpoints_are_of_context else None
+        if not context_to_update and not self._may_have_directory:
             return
         self.deadline.restart()
         try:
             after = addresses_in(self.client.observe())
             if self._may_have_directory:
                 self._update_directory(before, after)
-            if name and has_context:
-                follow_members(name, before, after)
+            if context_to_update:
+                follow_members(context_to_update, before, after)
         except CtlError as error:
             message = f"the endpoints of the context were not updated: {error.message}"
             self.output.warn(message, "to update them later", Command("context refresh", c=name))
@@ -272,7 +276,7 @@ class Session:
         uses_ssh_driver = context is not None and context.driver == "ssh"
         return not observed.is_etcd and (is_shipped or uses_ssh_driver)
 
-    def _fall_back_to_plaintext(self) -> None:
+    def _use_plaintext_if_nodes_do(self) -> None:
         settings = self.settings
         if settings.engine is not Engine.ETCD and settings.may_mean_plaintext and servers_use_plaintext(settings.endpoints):
             about_token = ", and no token is sent" if settings.token is not None else ""
@@ -287,7 +291,7 @@ class Session:
 
         The context's token and certificates still apply.
         """
-        self._fall_back_to_plaintext()
+        self._use_plaintext_if_nodes_do()
         self.client = self._new_client(endpoints, ClusterIdentity(named=cluster_id))
 
     def pin_context(self, observed: Observation) -> None:
@@ -320,7 +324,7 @@ class Session:
                 to that cluster.
         """
         if tls is None:
-            self._fall_back_to_plaintext()
+            self._use_plaintext_if_nodes_do()
         return self._new_client(endpoints, ClusterIdentity(confirmed=self.flags.confirm), tls)
 
     def engine_at(self, endpoints: Sequence[str]) -> HttpClusterClient:
@@ -357,8 +361,8 @@ class Session:
         )
         if tls.always:
             http.check_tls()
-        if uses_own_credentials and self.warns_of_credentials:
-            self._warn_of_credentials(tls)
+        if uses_own_credentials:
+            self._warn_once_of_credentials(tls)
         return HttpClusterClient(http, endpoints, identity)
 
     def _own_engine_tls(self, endpoints: Sequence[str]) -> Tls:
@@ -375,21 +379,21 @@ class Session:
         if row.etcd is None or row.instead:  # `instead` names what replaces the command on etcd
             raise CtlError("not_supported", f"{self.command} does not work on etcd", hint=instead_on_etcd(self.command))
         settings = self.settings
-        is_first_client = "client" not in self.__dict__  # `cached_property` stores the client there
-        if settings.has_default_endpoint and is_first_client:
+        if settings.has_default_endpoint and not self._has_client:
             self.output.note(f"there is no context and no endpoint, so this command uses {settings.endpoints[0]}")
         # A member may advertise an http URL. `always` forbids such a URL, so that a login stays encrypted.
         logs_in_over_tls = settings.user is not None and all(url.startswith("https:") for url in endpoints)
         always = settings.always_tls or logs_in_over_tls
         tls = other_cluster_tls or Tls(settings.cacert, settings.cert, settings.key, always=always, direct=True)
-        if self.warns_of_credentials:
-            self._warn_of_credentials(tls)
+        self._warn_once_of_credentials(tls)
         return connect(
             settings, endpoints, tls, deadline=self.deadline, changes=self.changes, needs_quota=row.etcd.reads_quota
         )
 
-    def _warn_of_credentials(self, tls: Tls) -> None:
-        self.warns_of_credentials = False  # warn only once, however many clients there are
+    def _warn_once_of_credentials(self, tls: Tls) -> None:
+        if not self.warns_of_credentials:
+            return
+        self.warns_of_credentials = False
         for path in self.settings.secret_files:
             try:
                 is_own_and_exposed = path.stat().st_uid == os.geteuid() and why_exposed(path)
@@ -406,7 +410,7 @@ class Session:
             how = how_to_renew(path, is_of_etcd=self.settings.engine is Engine.ETCD)
             self.output.warn(Advice(how).under(f"{what} {expiry(ends_at)}; renew it"))
 
-    def _has_acted(self) -> None:
+    def _mark_as_acted(self) -> None:
         self.output.acted = True
 
     def observe(self, *, full_timeout_for: Container[int] = (), last: Observation | None = None) -> Observation:
@@ -454,8 +458,7 @@ class Session:
             CtlError: No node answers.
         """
         observed = self.observe(full_timeout_for=full_timeout_for)
-        election_ms = max((status.election_timeout_max_ms or 0.0 for status in observed.statuses), default=0.0)
-        time_to_elect = Deadline(max(_ELECTIONS * election_ms / 1000, TRANSIENT_S))
+        time_to_elect = Deadline(_time_to_elect_s(observed))
         while observed.leader is None and observed.quorum.reached:
             if time_to_elect.is_over or not self.deadline.again():
                 break
@@ -553,8 +556,13 @@ class Session:
             return None
 
     def close(self) -> None:
-        if "client" in self.__dict__:
+        if self._has_client:
             self.client.close()
+
+
+def _time_to_elect_s(observed: Observation) -> float:
+    election_ms = max((status.election_timeout_max_ms or 0.0 for status in observed.statuses), default=0.0)
+    return max(_ELECTIONS * election_ms / 1000, TRANSIENT_S)
 
 
 def _statuses_of_cluster(observed: Observation, endpoints: Sequence[str], cluster_id: str) -> dict[str, NodeStatus]:
