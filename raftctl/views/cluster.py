@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 from raft_engine.common.hosts import is_loopback
 from raft_engine.common.run_record import RunSummary
@@ -33,42 +33,50 @@ STATE_TONES = {
     "superseded": Tone.BAD,
     "unknown": Tone.WARN,
 }
+_ALWAYS_SHOWN: Final = 0
+"""The `Column.spare` of a column that a narrow terminal keeps. Of the others, it drops the highest number first."""
 _POSITIONS: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7}
-_ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": 0, "QUOTA": 0}
-"""The columns of `status` between TERM and LAG, each with its `Column.spare`: a narrow terminal drops the
-column with the highest number first, and never one with 0.
-"""
+_ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": _ALWAYS_SHOWN, "QUOTA": _ALWAYS_SHOWN}
+"""The columns of `status` between TERM and LAG, each with its `Column.spare`."""
+
+
+class _FilledColumn(NamedTuple):
+    """A column with one cell for each node."""
+
+    column: Column
+    cells: Sequence[Cell | str]
 
 
 def status_table(observed: Observation, *, wide: bool) -> Table:
     """One row per node: log position and problems."""
     columns = _status_columns(observed, wide=wide)
     rows = [_status_row(observed, node, wide=wide) for node in observed.nodes]
-
-    def add_column(column: Column, cells: Iterable[Cell | str]) -> None:
+    for column, cells in _trailing_columns(observed, wide=wide):
         columns.append(column)
         for row, cell in zip(rows, cells, strict=True):
             row.append(cell)
+    return Table(columns, rows)
 
+
+def _trailing_columns(observed: Observation, *, wide: bool) -> Iterator[_FilledColumn]:
+    """Yield the columns that follow `_status_columns`."""
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
     is_local = len(set(hosts)) <= 1 and all(map(is_loopback, hosts))
-    shows_hosts = not (wide or observed.is_etcd or is_local)
-    if shows_hosts:
-        add_column(Column("HOST", spare=2), hosts)
+    if not (wide or observed.is_etcd or is_local):
+        yield _FilledColumn(Column("HOST", spare=2), hosts)
 
     versions = [printable(node.status.application) if node.status else "" for node in observed.nodes]
-    if any(versions):
-        versions_differ = len(set(versions) - {""}) > 1
-        spare = 0 if versions_differ else 8
-        add_column(Column("APPLICATION", spare=spare), [version or "-" for version in versions])
+    known_versions = {version for version in versions if version}
+    if known_versions:
+        spare = _ALWAYS_SHOWN if len(known_versions) > 1 else 8
+        yield _FilledColumn(Column("APPLICATION", spare=spare), [version or "-" for version in versions])
 
-    add_column(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
+    yield _FilledColumn(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
 
     if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
-        cells_by_node = [[*_durations(observed, node), *_sizes(node.status)] for node in observed.nodes]
-        for position, title in enumerate(("SYNC", "RTT", "DATA", "LOG", "FREE")):
-            add_column(Column(title, right=True), [cells[position] for cells in cells_by_node])
-    return Table(columns, rows)
+        measurements = [_durations(observed, node) | _sizes(node.status) for node in observed.nodes]
+        for title in ("SYNC", "RTT", "DATA", "LOG", "FREE"):
+            yield _FilledColumn(Column(title, right=True), [of_node[title] for of_node in measurements])
 
 
 def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:
@@ -81,7 +89,7 @@ def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:
         Column("TERM", right=True, spare=4),
     ]
     columns += [Column(title, right=True, spare=spare) for title, spare in _position_columns(observed).items()]
-    columns.append(Column("LAG", right=True, spare=0))
+    columns.append(Column("LAG", right=True, spare=_ALWAYS_SHOWN))
     if wide:
         columns += [Column("CONTACT", right=True, spare=8), Column("MANAGEMENT", spare=9), Column("VERSION", spare=10)]
     return columns
@@ -95,27 +103,27 @@ def _replication_to(observed: Observation, node: NodeReport) -> Replication | No
     return observed.replication(node.node_id) if node.node_id is not None else None
 
 
-def _durations(observed: Observation, node: NodeReport) -> list[str]:
+def _durations(observed: Observation, node: NodeReport) -> dict[str, str]:
     """Return how long a node's syncs take, and a round trip from the leader to that node."""
     replication = _replication_to(observed, node)
     sync_ms = None if node.status is None else node.status.sync_ms
     round_trip_ms = None if replication is None else replication.round_trip_ms
-    return [_short_duration(sync_ms), _short_duration(round_trip_ms)]
+    return {"SYNC": _short_duration(sync_ms), "RTT": _short_duration(round_trip_ms)}
 
 
 def _short_duration(millis: float | None) -> str:
     return "<1 ms" if millis is not None and millis < 1 else human_ms(millis)
 
 
-def _sizes(status: NodeStatus | None) -> list[str]:
+def _sizes(status: NodeStatus | None) -> dict[str, str]:
     """Return the sizes of a node's data and log, and its free space. An application does not report the size of its state."""
     if status is None:
-        return ["-", "-", "-"]
+        return {"DATA": "-", "LOG": "-", "FREE": "-"}
     data_bytes = None
     if not status.application:
         data_bytes = status.file_bytes or status.data_bytes or None
-    sizes = (data_bytes, status.log_bytes, status.free_bytes)
-    return ["-" if size is None else human_bytes(size) for size in sizes]
+    sizes = {"DATA": data_bytes, "LOG": status.log_bytes, "FREE": status.free_bytes}
+    return {title: "-" if size is None else human_bytes(size) for title, size in sizes.items()}
 
 
 def _status_row(observed: Observation, node: NodeReport, *, wide: bool) -> list[Cell | str]:
