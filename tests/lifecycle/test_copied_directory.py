@@ -142,7 +142,7 @@ async def test_a_copy_that_is_fenced_while_it_asks_the_voters_stays_excluded(tmp
 
         async def confirm_after_a_fence(raft):
             await copy.fence(raft, "a peer knows a later run")
-            return Verdict(hard_state=HardState(Vote(2, 2), None))
+            return Verdict(hard_state=HardState(Vote(2, 2, committed=True), None))
 
         monkeypatch.setattr(data_dir, "fence", Mock())  # as if the thread had not stored the fence yet
         monkeypatch.setattr(copy, "_ask_all", confirm_after_a_fence)
