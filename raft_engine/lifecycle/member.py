@@ -16,9 +16,9 @@ a failed start of an engine depends on the error:
     damage that a rebuild repairs         no retry: the member has the alarm `cannot_start`, and *waits for a rebuild*
     any other error                       no retry: the failure is *final*
 
-`start_or_stay` follows this table for the first start, and raises a final failure. `_replace_engine` follows it
-for the starts that no caller waits for, and reports a final failure through `on_failure`. `start_raft` raises
-every error to its caller, and plans no retry.
+`start_or_stay` follows this table for the first start, and raises a final failure. `_handle_failed_restart`
+follows it for the starts that no caller waits for, and reports a final failure through `on_failure`. `start_raft`
+raises every error to its caller, and plans no retry.
 
 Source: docs/internals/design.md; docs/rejoin.md.
 """
@@ -29,7 +29,7 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 
 import msgspec
@@ -226,10 +226,6 @@ class Member:
         return (*waiting, *self._replaced.alarms(), *self._copy.alarms())
 
     @property
-    def _waits_for_rebuild(self) -> bool:
-        return self._rebuild_alarm is not None
-
-    @property
     def directory_alarms(self) -> tuple[Alarm, ...]:
         """The alarm of an empty node whose data seems to be elsewhere.
 
@@ -282,12 +278,16 @@ class Member:
         try:
             await self.start_raft()
         except RaftError as error:
-            damage = self._set_rebuild_alarm_if_damaged(error) if on_damage else None
-            can_be_put_right = self._waits_for_rebuild or may_pass(error)
-            if not can_be_put_right:
+            if may_pass(error):
+                await self.stay_stopped()
+                self._report_failure(error)
+                self._plan_retry()
+            elif on_damage and (damage := self._as_rebuildable_damage(error)) is not None:
+                self._set_rebuild_alarm(damage)
+                await self.stay_stopped()
+                self._report_damage(damage)
+            else:
                 raise
-            await self.stay_stopped()
-            self._note_failed_start(error if damage is None else damage)
 
     async def stay_stopped(self) -> None:
         """Read the metrics of a member from its hard state, instead of starting its engine.
@@ -455,27 +455,36 @@ class Member:
         self.data_dir.close()
 
     async def _start(self) -> None:
-        """Start the engine unless it runs. The caller holds the lock."""
+        """Start the engine unless it runs. The caller holds the lock.
+
+        A failed start always raises. If a restart finds damage, the member also begins to wait for a rebuild.
+        """
         if self.raft is not None:
             return
-        was_serving_status = await self._stopped_status.close()  # the engine needs the raft address
-        self._rebuild_alarm = None
         try:
-            await self._start_engine()
+            async with self._raft_address_released():
+                self._rebuild_alarm = None
+                await self._start_engine()
         except RaftError as error:
-            if was_serving_status:
-                await self._stopped_status.open()
-            if not may_pass(error):
-                self._end_retries()
+            if may_pass(error):
+                raise  # a retry that is planned stays planned
+            self._end_retries()
             if self._is_first_start:
-                raise  # `start_or_stay` decides whether damage ends the process
-            # After a later start the process goes on in any case, so it reports damage by an alarm.
-            damage = self._set_rebuild_alarm_if_damaged(error)
+                raise  # the caller decides whether the process goes on at all
+            damage = self._as_rebuildable_damage(error)
             if damage is None:
                 raise
+            self._set_rebuild_alarm(damage)
             raise damage from error
-        except Exception:  # an application's state machine may raise anything
-            if was_serving_status:
+
+    @contextlib.asynccontextmanager
+    async def _raft_address_released(self) -> AsyncIterator[None]:
+        """Close `_stopped_status`, so that an engine can listen at its address. Undo that if the block fails."""
+        was_open = await self._stopped_status.close()
+        try:
+            yield
+        except Exception:
+            if was_open:
                 await self._stopped_status.open()
             raise
 
@@ -484,21 +493,17 @@ class Member:
         """Whether no engine has ended in this process yet, and `stay_stopped` was not called. Both set `last_metrics`."""
         return self.last_metrics is None
 
-    def _set_rebuild_alarm_if_damaged(self, error: RaftError) -> Damaged | None:
-        """Set the alarm `cannot_start` if `error` is damage that only a rebuild of the node repairs.
-
-        Returns:
-            A copy of the error with the hint of that alarm, or None if the error is not such damage.
-        """
-        node_id = self.me.node_id
+    def _as_rebuildable_damage(self, error: RaftError) -> Damaged | None:
+        """Return a copy of `error` whose hint says how to rebuild this node, or None if a rebuild is not the remedy."""
         if not isinstance(error, Damaged):
             return None
-        hint = for_stopped_engine(error.hint, node_id, self.data_dir.path)
-        if hint is None:
-            return None
-        detail = f"the engine of node {node_id} cannot start from its files: {error.detail}"
-        self._rebuild_alarm = Alarm("cannot_start", detail, hint, node_id)
-        return with_hint(error, hint)
+        hint = for_stopped_engine(error.hint, self.me.node_id, self.data_dir.path)
+        return None if hint is None else with_hint(error, hint)
+
+    def _set_rebuild_alarm(self, damage: Damaged) -> None:
+        node_id = self.me.node_id
+        detail = f"the engine of node {node_id} cannot start from its files: {damage.detail}"
+        self._rebuild_alarm = Alarm("cannot_start", detail, damage.hint, node_id)
 
     async def _start_engine(self) -> None:
         """Open the stores, and start an engine on them."""
@@ -637,7 +642,8 @@ class Member:
             if self._is_closing:
                 return
             await self._stopped_status.open()
-            self._plan_retry()
+            if may_pass(self._error):
+                self._plan_retry()
 
     async def _watch_directory(self, raft: Raft) -> None:
         """End the engine when its directory is gone: writes to its open files would be lost."""
@@ -664,9 +670,8 @@ class Member:
         self._tasks.start(self._replace_engine(halted, "its data can be read again"))
 
     def _plan_retry(self) -> None:
-        """Plan one start after a pause, if `_error` may pass. If that start fails, `_note_failed_start` plans the next."""
-        if may_pass(self._error):
-            self._retry = self._tasks.start(self._retry_after(self.pauses.next_s()))
+        """Plan one start after a pause. If that start fails, `_handle_failed_restart` may plan the next."""
+        self._retry = self._tasks.start(self._retry_after(self.pauses.next_s()))
 
     async def _retry_after(self, pause_s: float) -> None:
         logger.warning("the engine will try to start again in %g s", pause_s)
@@ -694,7 +699,7 @@ class Member:
                 await self._start()
             except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
                 await self._stopped_status.open()
-                self._note_failed_start(error)
+                self._handle_failed_restart(error)
             self._carry_over_runtime_flags()
 
     def _carry_over_runtime_flags(self) -> None:
@@ -705,23 +710,39 @@ class Member:
         if had_previous_engine:
             self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
 
-    def _note_failed_start(self, error: Exception) -> None:
-        """Report why a start has failed, and plan the next one if the cause may pass."""
-        # An engine has ended before this start, or `stay_stopped` has run. Both set `last_metrics`.
-        assert self.last_metrics is not None, "the process outlives only an engine, or `stay_stopped`"
+    def _handle_failed_restart(self, error: Exception) -> None:
+        if may_pass(error):
+            self._report_failure(error)
+            self._plan_retry()
+        elif self._rebuild_alarm is not None:  # `_start` has found damage
+            self._report_damage(error)
+        else:
+            self._report_failure(error)
+            if self.final_failure():
+                self.on_failure()
+
+    # -- reports of a failed start -----------------------------------------------------------------
+
+    def _report_failure(self, error: Exception) -> None:
+        """Log the error, and show the member as failed."""
+        self._log_failed_start(error)
+        self._show_stopped(failure=error)
+
+    def _report_damage(self, damage: Exception) -> None:
+        """Log the damage, and show the member as merely stopped, because `_rebuild_alarm` describes the damage."""
+        self._log_failed_start(damage)
+        self._show_stopped(failure=None)
+
+    def _log_failed_start(self, error: Exception) -> None:
         name_node(error, self.me.node_id)
         logger.critical("the engine cannot start: %s", error)
-        alarms: tuple[Alarm, ...]
-        if self._waits_for_rebuild:  # the damage has its own alarm, and needs no retry
-            self._error = None
-            alarms = ()
-        else:
-            self._error = error
-            alarms = (failure_alarm(error),)
+
+    def _show_stopped(self, *, failure: Exception | None) -> None:
+        """Replace the error and the alarms that the last engine or start has left in the member's status."""
+        assert self.last_metrics is not None, "an engine has ended, or `stay_stopped` has run"
+        self._error = failure
+        alarms = () if failure is None else (failure_alarm(failure),)
         self.last_metrics = msgspec.structs.replace(self.last_metrics, alarms=alarms)
-        self._plan_retry()
-        if self.final_failure():
-            self.on_failure()
 
     # -- fencing -----------------------------------------------------------------------------------
 
