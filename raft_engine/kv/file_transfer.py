@@ -25,6 +25,7 @@ Source: sqlite.org/wal.html (2.2, concurrency), security.html (untrusted databas
 
 from __future__ import annotations
 
+import enum
 import logging
 import threading
 from collections.abc import Callable, Iterator
@@ -86,6 +87,14 @@ _SCHEMA: Final = (
 logger = logging.getLogger("raft_engine.kv")
 
 
+class _Checker(enum.Enum):
+    """The side of a transfer that checks the file."""
+
+    UNDECIDED = enum.auto()
+    SENDER = enum.auto()
+    RECEIVER = enum.auto()
+
+
 @dataclass(eq=False, repr=False)
 class HeldDatabase:
     """The database file as it was when `view` was taken, for one transfer. It implements the protocol `HeldState`.
@@ -93,16 +102,16 @@ class HeldDatabase:
     The transfer calls `size`, then `read` for each part, and then `close`. Meanwhile, the store's writing thread
     may call `switch_to_copy`. Several threads may use the object.
 
-    The sender's check is a part of computing a digest. One pass over `for_digest` verifies the rows and
-    hashes them. If that view's `checks_structure` is still set at the end of the pass, the structure is verified
-    too, and only then is the file *checked*. Clearing the flag leaves the check to the receiver.
+    The sender always computes a digest of the state, in one pass over `for_digest`. That pass verifies the rows
+    and then the structure, so it is also the sender's check. When the transfer reaches the last part of the file,
+    `read` decides whether to wait for that check or to leave the check to the receiver.
 
     Attributes:
         view: Keeps the file unchanged while it is sent.
         is_in_file: Whether the checkpoint before `view` was complete, so that the file has the whole state.
         for_digest: A second view of the same state, through which the sender verifies it.
         mark: Begins that pass over a view, and returns the digest that the pass will complete.
-        check: Begins the store's own search for damage. It is called only after the receiver has rejected the file.
+        check: Begins a search for damage in the live store, for `close_rejected`. It is not the check of this file.
     """
 
     database: Database
@@ -116,8 +125,7 @@ class HeldDatabase:
     def __post_init__(self) -> None:
         self._digest: Digest | None = None
         """The handle of the pass over `for_digest`, or None until that pass has begun."""
-        self._is_check_awaited = False
-        """Whether the end of the file is held back until the sender's check is over. Once set, it stays set."""
+        self._checker = _Checker.UNDECIDED
         self._lock = threading.RLock()
         self._size = 0
         """The size of the file that is sent. It is 0 until the method `size` has determined it."""
@@ -160,52 +168,48 @@ class HeldDatabase:
 
     def read(self, offset: int, count: int) -> bytes:
         """Return a part of the file, and begin the digest once enough has been sent. The part may be shorter than `count`."""
-        count = self._count_to_send(offset, count)
+        is_last_part = offset + count >= self._size
+        if is_last_part:
+            if self._checker is _Checker.UNDECIDED:
+                self._assign_check(self._faster_checker())
+            if self._is_waiting_for_check:
+                self._wait_briefly_for_check()
+            # The wait goes on over many calls. Each sends one byte, so that the receiver sees progress.
+            if self._is_waiting_for_check and offset + 1 < self._size:
+                count = 1
         with self._lock:
             if offset + count >= self._digest_begins_at():
                 self.begin_digest()
             return self._read_copy_or_live_file(offset, count)
 
-    def _count_to_send(self, offset: int, count: int) -> int:
-        """Return how many of the `count` bytes at `offset` to send. This may wait a moment for the sender's check.
+    def _faster_checker(self) -> _Checker:
+        """Return the side that would finish the check first.
 
-        Only the last part of the file is ever held back. When the transfer reaches it, there are three cases:
-
-        - The check is over. The part is sent.
-        - The check has not begun, or is not worth waiting for. The part is sent, and the receiver checks the file.
-        - The check is awaited. Until it is over, each call waits `_WAIT_S` and sends one byte, so that the
-          receiver sees progress. The last byte is sent in any case, which bounds the wait.
-        """
-        is_last_part = offset + count >= self._size
-        if not is_last_part:
-            return count
-        digest = self._digest
-        if digest is not None and digest.is_over:
-            return count
-
-        if self._is_check_worth_waiting_for():
-            self._is_check_awaited = True
-        if digest is None or not self._is_check_awaited:
-            self.for_digest.checks_structure = False  # the sender completes only the digest
-            return count
-
-        is_check_over = digest.value in wait([digest.value], _WAIT_S).done
-        is_last_byte = offset + 1 >= self._size
-        return count if is_check_over or is_last_byte else 1
-
-    def _is_check_worth_waiting_for(self) -> bool:
-        """Return whether the sender's check will end sooner than a check by the receiver would.
-
-        The receiver would start from the beginning. So waiting pays if the sender has at most half of the work
+        The receiver would start from the beginning. So the sender is faster if it has at most half of the work
         left, and does it at more than half speed.
         """
-        view = self.for_digest
-        if not view.checks_structure:  # the check is left to the receiver already
-            return False
-        if view.share_read < _WORTH_WAITING_SHARE:
-            return False
+        if self._digest is None:
+            return _Checker.RECEIVER
+        if self._digest.is_over:
+            return _Checker.SENDER
+        if self.for_digest.share_read < _WORTH_WAITING_SHARE:
+            return _Checker.RECEIVER
         pause_s_per_working_s = DEMAND.factor  # the check pauses between its steps while clients are served
-        return pause_s_per_working_s < 1
+        return _Checker.SENDER if pause_s_per_working_s < 1 else _Checker.RECEIVER
+
+    def _assign_check(self, checker: _Checker) -> None:
+        """Give the check to one side for good. If that is the receiver, the sender's pass only completes the digest."""
+        self._checker = checker
+        if checker is _Checker.RECEIVER:
+            self.for_digest.checks_structure = False
+
+    @property
+    def _is_waiting_for_check(self) -> bool:
+        return self._checker is _Checker.SENDER and self.is_checking
+
+    def _wait_briefly_for_check(self) -> None:
+        assert self._digest is not None, "the check has begun"
+        wait([self._digest.value], _WAIT_S)
 
     def _digest_begins_at(self) -> int:
         """Return after how many sent bytes the digest begins. The sender does not check a small file during the
@@ -219,7 +223,7 @@ class HeldDatabase:
             if self._copy is not None:
                 return self.files.pread(self._copy, count, offset)
             data = self.database.read_file(offset, count)
-            if not self.view.is_open:  # check after the read, because another thread may revoke the view
+            if not self.view.is_open:  # ask after the read, because another thread may revoke the view
                 raise StorageError("the transfer of the database was cancelled", path=str(self.database.path))
         except OSError as error:
             raise StorageError(f"the database cannot be read: {error.strerror}", path=str(self.database.path)) from error
@@ -313,7 +317,7 @@ class ArrivingPages:
         self._partial_page = b""
         """The beginning of a page whose end has not arrived yet."""
         self._is_doubtful = True
-        """Whether any page so far has failed its check, or could not be checked."""
+        """Whether any page so far has a wrong checksum, or could not be verified."""
 
     @property
     def are_intact(self) -> bool:
