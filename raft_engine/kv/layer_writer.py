@@ -152,7 +152,7 @@ class LayerWriter:
         failure: The error that has ended the thread.
         is_idle: Whether the thread has nothing to write, and must be woken after a change.
         write_s_per_byte: The writing speed, measured with the last large layer.
-        held_by_others_s: For how long an *outside reader* has prevented checkpoints, or at most 0 if none
+        held_by_others_s: For how long an *outside reader* has prevented checkpoints, or 0 if none
             does. That is any reader other than the store's own views, such as `raft-engine inspect`.
             The store raises the alarm `wal_held` from this value.
     """
@@ -344,7 +344,7 @@ class LayerWriter:
                     self._changed.notify_all()  # `flush` waits for this state
                     if self.is_closed:
                         return None
-                    self._wait_idle()
+                    self._wait_or_freeze_empty()
                 else:
                     self._freeze_when_due()
             return self.now.layers[-1]
@@ -355,7 +355,7 @@ class LayerWriter:
     def _is_written(self) -> bool:
         return not self._has_frozen_layer() and self._store.last_applied == self.durable
 
-    def _wait_idle(self) -> None:
+    def _wait_or_freeze_empty(self) -> None:
         """Wait for changes. If none come within `IDLE_S`, freeze the empty layer, so that it is committed."""
         self.is_idle = True
         is_woken = self._changed.wait(IDLE_S)
@@ -408,37 +408,20 @@ class LayerWriter:
             raise layer.failure
         begun = time.monotonic()
         free_pages_before = database.free_pages
-        self._check_files_and_measure_space(database)
-        vacuum_pages = self._pages_to_vacuum()
+        if self._state_files.is_parent_in_place():  # the node itself reports a data directory that is gone
+            database.check_in_place()
+            self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
+        changes_max = self._store.changes_max
+        vacuum_pages = _pages_to_vacuum(changes_max)
         self._write_and_checkpoint(database, layer, applied, vacuum_pages)
 
-        self._views.limit(database, is_disk_nearly_full=self._is_disk_nearly_full())
+        self._views.limit(database, is_disk_nearly_full=_is_disk_nearly_full(changes_max))
         _serve_waiters(layer, database)
         self._advance_conversion(layer, database)
         self._record_speed(layer, begun)
         if vacuum_pages and _is_vacuum_useful(layer, freed_pages=database.free_pages - free_pages_before):
             self._vacuum(database, applied, layer.window, vacuum_pages)
         self._drop_written(layer, applied, database)
-
-    def _check_files_and_measure_space(self, database: Database) -> None:
-        """Check that the database's files still exist, and set the store's `changes_max` from the free space."""
-        if not self._state_files.is_parent_in_place():
-            return  # the whole data directory is gone, which the node reports with its own error and advice
-        database.check_in_place()
-        self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
-
-    def _is_disk_nearly_full(self) -> bool:
-        """Return whether less than the reserve was free before this commit."""
-        estimated_free_bytes = self._store.changes_max * SPACE_PER_CHANGE_BYTES  # the inverse of `changes_that_fit`
-        return estimated_free_bytes < BULK_RESERVE_BYTES
-
-    def _pages_to_vacuum(self) -> int:
-        """Return how many pages one commit may move in order to shrink the file.
-
-        Moving a page needs as much space as changing a key. `changes_max` is at least `CHANGES_MIN` even on a
-        full disk, so only the part above that minimum is spent on moving pages.
-        """
-        return min(VACUUM_PAGES, self._store.changes_max - CHANGES_MIN)
 
     def _record_speed(self, layer: Layer, begun: float) -> None:
         """Set `write_s_per_byte` from the time since `begun`, if the layer is large."""
@@ -475,9 +458,11 @@ class LayerWriter:
         store had no view of its own.
         """
         is_blocked_from_outside = database.wal.held.size > 0 and not had_own_views
-        if not is_blocked_from_outside:
-            self._last_unblocked_at = time.monotonic()  # this is after `begun`, so the result is at most 0
-        self.held_by_others_s = begun - self._last_unblocked_at
+        if is_blocked_from_outside:
+            self.held_by_others_s = begun - self._last_unblocked_at
+        else:
+            self._last_unblocked_at = time.monotonic()
+            self.held_by_others_s = 0.0
 
     def _must_hurry(self) -> bool:
         """Return whether a pause of the thread would delay a stop or the applying of entries."""
@@ -558,3 +543,17 @@ def _scale_for(key_count: int) -> int:
 def changes_that_fit(free_bytes: int) -> int:
     """Return how many keys one commit should change at most, with this much free space."""
     return max(CHANGES_MIN, free_bytes // SPACE_PER_CHANGE_BYTES)
+
+
+def _is_disk_nearly_full(changes_max: int) -> bool:
+    """Return whether this result of `changes_that_fit` shows that less than the reserve is free."""
+    return changes_max * SPACE_PER_CHANGE_BYTES < BULK_RESERVE_BYTES
+
+
+def _pages_to_vacuum(changes_max: int) -> int:
+    """Return how many pages one commit may move in order to shrink the file.
+
+    Moving a page needs as much space as changing a key. `changes_max` is at least `CHANGES_MIN` even on a
+    full disk, so only the part above that minimum is spent on moving pages.
+    """
+    return min(VACUUM_PAGES, changes_max - CHANGES_MIN)
