@@ -170,14 +170,15 @@ async def initialise(
     if me not in members:
         raise NotInMembers(f"node {me} is not among the members {listed(sorted(members))}")
     replies = await _query_members(cluster, me, members, ask)
-    if all(reply.state is BootstrapState.BLANK for reply in replies.values()):
+    blank = {node_id for node_id, reply in replies.items() if reply.state is BootstrapState.BLANK}
+    if blank == set(replies):
         where = await in_thread(data_elsewhere)
         if where:
             raise NotAllowed(where, ELSEWHERE_HINT)
         cluster_id, membership = _new_attempt(replies, members)
     else:
         cluster_id, membership = _unfinished_attempt(replies, members)
-    await _prepare_all(cluster, cluster_id, membership, replies, ask)
+    await _prepare_all(cluster, cluster_id, membership, blank, ask)
     await _start_all(cluster, cluster_id, me, membership, ask)
 
 
@@ -283,12 +284,13 @@ def _unfinished_attempt(
     not_blank = {node_id: reply for node_id, reply in replies.items() if reply.state is not BootstrapState.BLANK}
     started = sorted(_started(not_blank))
     # One reply stands for the earlier attempt: that of a started member, if there is one.
-    witness = not_blank[started[0]] if started else next(iter(not_blank.values()))
-    is_one_attempt = all(reply.cluster_id == witness.cluster_id for reply in not_blank.values())
+    earlier = not_blank[started[0]] if started else next(iter(not_blank.values()))
+    is_one_attempt = all(reply.cluster_id == earlier.cluster_id for reply in not_blank.values())
     is_unfinished = len(started) < len(members)
-    if is_one_attempt and is_unfinished and _lists_exactly(witness.membership, replies, members):
-        assert witness.membership is not None
-        return witness.cluster_id, witness.membership
+    has_same_members = _lists_exactly(earlier.membership, replies, members)
+    if is_one_attempt and is_unfinished and has_same_members:
+        assert earlier.membership is not None
+        return earlier.cluster_id, earlier.membership
     if started:
         raise NotAllowed(f"{names(started)} already in a started cluster")
     raise InitializeError(
@@ -305,19 +307,15 @@ def _lists_exactly(
     return membership is not None and membership.configs == (incarnations,) and membership.nodes == dict(members)
 
 
-async def _prepare_all(
-    cluster: str, cluster_id: str, membership: Membership, before: Mapping[NodeId, BootstrapReply], ask: Ask
-) -> None:
-    """Prepare all members. If one refuses, undo the preparation of those that were blank `before`, and raise."""
+async def _prepare_all(cluster: str, cluster_id: str, membership: Membership, blank: set[NodeId], ask: Ask) -> None:
+    """Prepare all members. If one refuses, undo the preparation of those that were `blank`, and raise."""
     request = BootstrapPrepare(cluster, cluster_id, membership)
     outcomes = await _ask_all(membership.nodes, request, ask)
     refusals = _refusals(outcomes)
     if not refusals:
         return
     newly_prepared = {
-        node_id: address
-        for node_id, address in membership.nodes.items()
-        if before[node_id].state is BootstrapState.BLANK and node_id not in refusals
+        node_id: address for node_id, address in membership.nodes.items() if node_id in blank and node_id not in refusals
     }
     await _ask_all(newly_prepared, BootstrapAbort(cluster, cluster_id), ask)
     if any(isinstance(outcomes[node_id], TransportError) for node_id in refusals):

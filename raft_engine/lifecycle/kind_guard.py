@@ -24,7 +24,7 @@ log (`format_of_data`).
     the store's format, and a database `sm/state-<n>.db`       `STORE`          every application
     such a database alone                                      `DATABASE`       applications without files of their own
     the store's format alone                                   `STORE_FORMAT`   replicated classes
-    none of these                                              ""               no state machine
+    none of these                                              `_NO_EVIDENCE`   no state machine
 
 Each row refuses only the state machines that cannot have left this evidence. A refusal on mere
 suspicion could stop a whole cluster, because all its nodes have the same evidence.
@@ -57,6 +57,10 @@ from raft_engine.types.machine_kind import APPLICATION, DATABASE, STORE, STORE_F
 
 KIND_FILE: Final = Path(LOG_DIRECTORY, "kind")
 _NO_MARK: Final = ""
+_NO_EVIDENCE: Final = ""
+"""The kind of a log, or the format of its data, if nothing shows who wrote it."""
+_BOTH_KINDS: Final = ""
+"""What a node announces if it may work with peers of both kinds."""
 _WORDS: Final = {STORE: "the key-value store", APPLICATION: "an application's state machine"}
 
 
@@ -68,7 +72,7 @@ class KindGuard:
     """
 
     def __init__(self, data_dir: DataDir) -> None:
-        self.announced = ""
+        self.announced = _BOTH_KINDS
         self._data_dir = data_dir
         self._may_be_in_wrong_cluster = False
         """Whether the engine began with an empty log, and nothing has shown the cluster's kind since."""
@@ -83,7 +87,13 @@ class KindGuard:
         data_dir = self._data_dir
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
         self._may_be_in_wrong_cluster = is_empty
-        log_kind = _mark_empty_log(data_dir.path, machine) if is_empty else _check_and_mark_log(data_dir.path, machine)
+        if is_empty:
+            log_kind = machine.mark
+            write_mark(data_dir.path, _mark_for_empty_log(machine))
+        else:
+            log_kind = check_kind(data_dir.path, machine)
+            if log_kind == machine.mark:  # the mark spares later starts the search for evidence
+                write_mark(data_dir.path, machine.mark)
         self.announced = _kind_to_announce(machine, log_kind)
 
     def why_refused(self, announced: str) -> str:
@@ -96,7 +106,7 @@ class KindGuard:
         if peer_kind == own_kind:
             self._may_be_in_wrong_cluster = False
             return ""
-        if not own_kind:  # this node may work with both kinds
+        if own_kind == _BOTH_KINDS:
             return ""
         if peer_kind not in _WORDS:  # the peer reports no kind, or one that this version does not know
             return ""
@@ -121,33 +131,24 @@ class KindGuard:
         self._may_be_in_wrong_cluster = False
 
 
-def _mark_empty_log(path: Path, machine: MachineKind) -> str:
-    """Claim an empty log for this state machine, and return the kind of the log.
+def _mark_for_empty_log(machine: MachineKind) -> str:
+    """Return the mark with which this state machine claims an empty log.
 
     A replicated class leaves the log unmarked, because its first entry shows its kind anyway. Suppose that
     the class joins a cluster of stores by mistake, and the operator restarts the node as a store. The log
     then holds the store's entries, but a mark `application` would make the store refuse it.
     """
-    write_mark(path, _NO_MARK if machine is MachineKind.REPLICATED else machine.mark)
-    return machine.mark
-
-
-def _check_and_mark_log(path: Path, machine: MachineKind) -> str:
-    """Return what `check_kind` finds in a log with data, and mark the log if it has this state machine's kind."""
-    log_kind = check_kind(path, machine)
-    if log_kind == machine.mark:
-        write_mark(path, machine.mark)
-    return log_kind
+    return _NO_MARK if machine is MachineKind.REPLICATED else machine.mark
 
 
 def _kind_to_announce(machine: MachineKind, log_kind: str) -> str:
-    """Return the kind that a node reports to its peers, or "" if it may work with both kinds."""
+    """Return the kind that a node reports to its peers."""
     if machine is MachineKind.KEY_VALUE:
         return STORE
     if machine is MachineKind.BUILT_ON_STORE:
-        return ""
+        return _BOTH_KINDS
     if log_kind == STORE_FORMAT:  # this application uses the store's commands, so its peers may be stores
-        return ""
+        return _BOTH_KINDS
     return APPLICATION
 
 
@@ -156,7 +157,7 @@ def check_kind(path: Path, machine: MachineKind) -> str:
 
     Returns:
         The kind of the log: `STORE` or `APPLICATION`. If the evidence is weaker, `STORE_FORMAT` or
-        `DATABASE`. If there is no evidence, "".
+        `DATABASE`. Otherwise `_NO_EVIDENCE`.
 
     Raises:
         WrongDirectory: The log belongs to the other kind of state machine.
@@ -185,7 +186,7 @@ def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> 
         return STORE
     if has_database:
         return DATABASE
-    return data_format  # the last two rows: `STORE_FORMAT`, or "" if there is no data
+    return data_format  # the last two rows: `STORE_FORMAT` or `_NO_EVIDENCE`
 
 
 def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirectory:
@@ -209,7 +210,7 @@ def format_of_data(path: Path) -> str:
         there is a point, beside a database          `DATABASE`
         the log has other commands                   `APPLICATION`
 
-    The result is "" if there is no data, or if the data is damaged; a start reports damage with its own advice.
+    The result is `_NO_EVIDENCE` if the data is missing or damaged; a start reports damage with its own advice.
     """
     with suppress(StorageError, OSError):
         snapshot = newest_snapshot(path)
@@ -223,7 +224,7 @@ def format_of_data(path: Path) -> str:
         if has_database and commands_format != STORE_FORMAT:  # other commands may be ones that the store has skipped
             return DATABASE
         return commands_format
-    return ""
+    return _NO_EVIDENCE
 
 
 def _format_of_snapshot(chunks: Iterator[bytes]) -> str:
@@ -234,7 +235,7 @@ def _format_of_snapshot(chunks: Iterator[bytes]) -> str:
 
 
 def _format_of_commands(path: Path) -> str:
-    """Return `STORE_FORMAT` or `APPLICATION` for the commands in the log, or "" if there are none.
+    """Return `STORE_FORMAT` or `APPLICATION` for the commands in the log, or `_NO_EVIDENCE` if there are none.
 
     One command of the store outweighs any number of other commands, because the store skips those.
     """
@@ -244,7 +245,7 @@ def _format_of_commands(path: Path) -> str:
             if isinstance(decode_command(entry.data), Command):
                 return STORE_FORMAT
             has_other_commands = True
-    return APPLICATION if has_other_commands else ""
+    return APPLICATION if has_other_commands else _NO_EVIDENCE
 
 
 def write_mark(path: Path, mark: str) -> None:

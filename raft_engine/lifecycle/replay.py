@@ -176,9 +176,15 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     gaps = _copy_files(path, scratch, beginning.origin, report)
     with kind.open(scratch) as machine:
         if beginning.origin is _Origin.SNAPSHOT:
-            reached = _load_snapshot(machine, beginning, readable)
-        else:
-            reached = _load_files(machine, beginning, path, scratch, purged)
+            _restore_snapshot(machine, beginning, readable)
+            reached = beginning.entry
+        elif beginning.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
+            _restore_received_file(machine, beginning, path, scratch)
+            reached = beginning.entry
+        else:  # the state machine has opened the copied files
+            reached = machine.applied()
+            if reached < purged:
+                raise older_than_point(reached, beginning.entry, path)
         # Entries go to a salvaged database through `gaps`, because they may write a missing key or depend on one.
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
@@ -207,15 +213,15 @@ def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report
 
     intact = [beginning for beginning in beginnings if beginning.origin is not _Origin.SALVAGED]
     has_salvageable = any(beginning.origin is _Origin.SALVAGED for beginning in beginnings)
-    could_salvage = has_salvageable and not skip_damaged  # an error then suggests --skip-damaged
+    damage_hint = SKIP_DAMAGED_HINT if has_salvageable and not skip_damaged else REBUILD_NODE_HINT
     allowed = beginnings if skip_damaged else intact
     if not allowed:
-        _raise_if_damaged(report, could_salvage=could_salvage)
+        _raise_if_damaged(report, damage_hint)
         message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
         raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
     best = max(allowed, key=rank)
     if reach(best) == BEFORE_LOG:  # the empty state is accepted only from an undamaged directory
-        _raise_if_damaged(report, could_salvage=could_salvage)
+        _raise_if_damaged(report, damage_hint)
     return best
 
 
@@ -232,30 +238,20 @@ def _copy_files(path: Path, scratch: Path, origin: _Origin, report: Report) -> G
     return None
 
 
-def _load_snapshot(
+def _restore_snapshot(
     machine: StateMachine, beginning: _Beginning, readable: list[tuple[SnapshotMeta, Iterator[bytes]]]
-) -> LogId:
-    """Bring `machine` to a full snapshot or leave it empty, and return the last entry of its state."""
+) -> None:
+    """Bring `machine` to a full snapshot, or leave it empty if the beginning is the empty state."""
     if beginning.snapshot is not NO_SNAPSHOT:
         chunks = next(chunks for meta, chunks in readable if meta == beginning.snapshot)
         machine.restore(chunks, beginning.entry)
-    return beginning.entry
 
 
-def _load_files(machine: StateMachine, beginning: _Beginning, path: Path, scratch: Path, purged: LogId) -> LogId:
-    """Bring `machine` to a beginning that consists of files, and return the last entry of its state.
-
-    A leader's database file is installed here. The machine has already opened the files from `_copy_files`,
-    so they are only checked: the log must be able to continue them.
-    """
-    if beginning.origin is _Origin.RECEIVED and isinstance(machine, SendsFile):
-        received = received_path(path / SNAPSHOT_DIRECTORY, beginning.snapshot)
-        machine.restore_file(Path(shutil.copyfile(received, scratch / received.name)), beginning.entry)
-        return beginning.entry
-    applied = machine.applied()
-    if applied < purged:
-        raise older_than_point(applied, beginning.entry, path)
-    return applied
+def _restore_received_file(machine: SendsFile, beginning: _Beginning, path: Path, scratch: Path) -> None:
+    """Install a copy of the leader's database file in `machine`."""
+    received = received_path(path / SNAPSHOT_DIRECTORY, beginning.snapshot)
+    copy = Path(shutil.copyfile(received, scratch / received.name))
+    machine.restore_file(copy, beginning.entry)
 
 
 def _known_committed(report: Report, snapshots: list[SnapshotMeta]) -> LogId:
@@ -310,12 +306,11 @@ def _raise_if_newer_format(report: Report) -> None:
             raise NewerFormat(problem["message"], path=problem["path"], offset=problem["offset"])
 
 
-def _raise_if_damaged(report: Report, *, could_salvage: bool) -> None:
+def _raise_if_damaged(report: Report, hint: str) -> None:
     """Raise the last problem of the report as `Damaged`, if there is one. A lost vote does not count."""
     problems = [problem for problem in report["problems"] if problem["kind"] != Kind.LOST_VOTE.value]
     if problems:
         problem = problems[-1]
-        hint = SKIP_DAMAGED_HINT if could_salvage else REBUILD_NODE_HINT
         raise Damaged(problem["message"], path=problem["path"], offset=problem["offset"], hint=hint)
 
 
