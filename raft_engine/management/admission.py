@@ -130,24 +130,23 @@ class Admission:
         first_reserved = descriptors - reserved(descriptors)
         if len(self._clients) <= most and client.descriptor < first_reserved:
             return
-        idle = self._longest_idle(client, now)
+        idle = self._take_idle_connection(client, now)
         if idle is not None:
             idle.close_idle()
             return
         self._warn(most, descriptors)
         raise ProblemError("too_many_connections", f"{len(self._clients) - 1} connections are open, and all are in use")
 
-    def _longest_idle(self, newcomer: Client, now: float) -> Client | None:
-        """Return the best connection to close, or None. The candidates of the last search are used up first."""
-        client = self._next_candidate(newcomer)
-        if client is not None:
-            return client
-        if now < self._searched_at + _SEARCH_EVERY_S:
-            return None
-        self._search_candidates(now)
-        return self._next_candidate(newcomer)
+    def _take_idle_connection(self, newcomer: Client, now: float) -> Client | None:
+        """Take the next connection to close from the candidates. If none is left, search again when that is due."""
+        client = self._take_candidate(newcomer)
+        is_search_due = now >= self._searched_at + _SEARCH_EVERY_S
+        if client is None and is_search_due:
+            self._search_candidates(now)
+            return self._take_candidate(newcomer)
+        return client
 
-    def _next_candidate(self, newcomer: Client) -> Client | None:
+    def _take_candidate(self, newcomer: Client) -> Client | None:
         """Take the first candidate that has not been used since the search, or return None if none is left."""
         while self._candidates:
             since, client = self._candidates.popleft()

@@ -79,13 +79,14 @@ class ManagementApp:
     A request enters through `__call__`, or through `answer_call` from the fast path. Its answer leaves through
     `reply` or `stream`.
 
-    A client may lose access while its request is open, for example when its token is removed. `_open` checks the open
-    requests periodically, and ends such a request in one of two ways:
+    A client may lose access while its request is open, for example when its token is removed. `_open_requests`
+    looks for that periodically, and ends such a request in one of two ways:
 
     - For a read or a stream, it puts the refusal into `RequestState.revoked` and cancels the task. `_reply_error`
       gets the cancellation, and sends the refusal or ends the stream.
-    - A change must not be interrupted. So a second task, `RequestState.refusal_task`, answers the client. When the
-      handler is done, its reply goes only to the audit log.
+    - A change must not be interrupted. So a second task, `RequestState.refusal_task`, answers the client. It
+      calls `reply` with a copy of the state that has neither `change` nor `refusal_task`. When the handler is done,
+      its own reply goes only to the audit log.
 
     So that no data leaks between two checks, a read also asks `why_revoked` before it replies, and a stream before
     each piece.
@@ -95,7 +96,7 @@ class ManagementApp:
         self.context: Final = Context(node)
         self.events: Final = EventLog(self.context)
         self._key_values = KeyValueRoutes(self.context)
-        self._open = OpenRequests(self.context, self._reply_problem)
+        self._open_requests = OpenRequests(self.context, self._reply_problem)
         apps = [_EndpointApp(self, endpoint) for endpoint in (PAGE, *ENDPOINTS, DESCRIPTION)]
         method_call_apps = [app for app in apps if app.endpoint.is_method_call]
         other_apps = [app for app in apps if not app.endpoint.is_method_call]
@@ -116,7 +117,7 @@ class ManagementApp:
         state: RequestState = scope.setdefault(STATE_KEY, RequestState())  # our own server has added the connection's TLS
         arriving = Arriving(receive, self.context.bodies)  # stands in for `receive` from here on
         state.arriving = arriving
-        self._open.add(scope, send)
+        self._open_requests.add(scope, send)
         try:
             fields = read_fields(scope["headers"])
             state.fields = fields
@@ -136,7 +137,7 @@ class ManagementApp:
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (the last resort: everything has an answer)
             await self._reply_error(scope, send, error)
         finally:
-            self._open.discard(scope)
+            self._open_requests.discard(scope)
             arriving.close()
             # Break the reference cycle with `arriving`, which the garbage collector would have to free.
             state.arriving = None
@@ -151,7 +152,7 @@ class ManagementApp:
         state.role = endpoint.role
         state.is_known = True  # the fast path has checked the credentials
         state.is_read = endpoint.role is Role.READ
-        self._open.add(scope, send)
+        self._open_requests.add(scope, send)
         try:
             context.bodies.take(len(plain.body))
             try:
@@ -164,7 +165,7 @@ class ManagementApp:
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (everything has an answer)
             await self._reply_error(scope, send, error)
         finally:
-            self._open.discard(scope)
+            self._open_requests.discard(scope)
 
     async def reply_result(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
         """Send the reply of a handler.
@@ -206,7 +207,7 @@ class ManagementApp:
         """Finish a request that was cancelled because its client has lost access."""
         task = asyncio.current_task()
         if task is not None:
-            task.uncancel()  # the cancellation came from `_open` and is handled here, so the task goes on
+            task.uncancel()  # the cancellation came from `_open_requests` and is handled here, so the task goes on
         if state_of(scope).stream is not None:
             await self._end_stream(scope, send, problem)
         else:
@@ -235,14 +236,14 @@ class ManagementApp:
         """End a stream of events in the regular way. Any other stream is left incomplete, so that
         its client notices.
         """
-        self._open.discard(scope)
+        self._open_requests.discard(scope)
         self.context.node.audit.record_refusal(scope, problem)
         if state_of(scope).stream == EVENT_STREAM:
             await send({"type": "http.response.body", "body": b""})
 
     async def _drop_reply(self, scope: Scope, reply: Reply, refusal_task: asyncio.Task[None]) -> None:
         """Record a reply in the audit log, and wait until its client, which has lost access, has the refusal instead."""
-        self._open.discard(scope)
+        self._open_requests.discard(scope)
         if state_of(scope).change is not None:
             await self._end_change(scope, reply)
         await refusal_task
@@ -260,7 +261,7 @@ class ManagementApp:
 
         Only a client that the node knows gets `status_headers`.
         """
-        self._open.discard(scope)
+        self._open_requests.discard(scope)
         state = state_of(scope)
         if state.change is not None:
             await self._end_change(scope, reply)

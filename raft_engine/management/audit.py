@@ -155,7 +155,9 @@ class AuditLog:
         line, and its loss raises no alarm.
         """
         if len(self._writing) < _WAITING_MAX // 2:  # the other half is kept for lines whose loss raises the alarm
-            self._writing.start(self._append_in_order(self._line({"event": event, **facts}).encode(), warns=False))
+            self._writing.start(
+                self._append_in_order(self._line({"event": event, **facts}).encode(), is_loss_alarming=False)
+            )
 
     async def newest(self, limit: int) -> tuple[list[dict[str, Any]], bool]:
         """Return the last lines, oldest first and without refused clients, and whether the log has
@@ -203,12 +205,12 @@ class AuditLog:
         summary = " ".join(str(facts[name]) for name in ("event", "method", "path") if facts.get(name))
         extra = {"detail": summary, "audit": msgspec.Raw(line)}
         logger.info("%s", text, extra=extra)
-        is_in_file = await self._append_within_limit(line)
+        is_in_file = await self._append_with_timeout(line)
         if not is_in_file and not logger.isEnabledFor(logging.INFO):
             # The alarm promises that the node's log has the line, so use a level that is enabled.
             logger.log(logging.WARNING if logger.isEnabledFor(logging.WARNING) else logging.ERROR, "%s", text, extra=extra)
 
-    async def _append_within_limit(self, line: bytes) -> bool:
+    async def _append_with_timeout(self, line: bytes) -> bool:
         """Append a line, and return whether that has succeeded within a second."""
         if len(self._writing) > _WAITING_MAX:
             self.dropped += 1
@@ -217,23 +219,23 @@ class AuditLog:
         done, _ = await asyncio.wait([appending], timeout=WRITE_S)
         if done:
             return appending.result()
-        self._warn("the disk has not responded for one second")
+        self._set_alarm("the disk has not responded for one second")
         return False
 
-    async def _append_in_order(self, line: bytes, *, warns: bool = True) -> bool:
-        """Append a line after all earlier ones, and return whether that succeeded. With `warns`, a failure raises the alarm."""
+    async def _append_in_order(self, line: bytes, *, is_loss_alarming: bool = True) -> bool:
+        """Append a line after all earlier ones, and return whether that succeeded. A success clears the alarm."""
         async with self._in_order:
             try:
                 await in_daemon_thread(lambda: self._file.append(line), "raft-audit")
             except OSError as error:
                 self.dropped += 1
-                if warns:
-                    self._warn(error.strerror or str(error))
+                if is_loss_alarming:
+                    self._set_alarm(error.strerror or str(error))
                 return False
             self.alarms = ()
             return True
 
-    def _warn(self, why: str) -> None:
+    def _set_alarm(self, why: str) -> None:
         detail = f"changes are missing in {FILE_NAME}: {why}; the node's log has the missing lines"
         alarm = Alarm("audit_not_written", detail, "free disk space, or check the data directory", self._node_id)
         if alarm not in self.alarms:
