@@ -77,7 +77,7 @@ def doctor(
     if fix and (all_contexts or session.flags.override):
         raise usage(f"--fix cannot be used with {'--all-contexts' if all_contexts else '--override'}")
     if all_contexts:
-        show_all(session, _judge, timeout="5s")
+        show_all(session, _examine_as_health, timeout="5s")
         return
     session.flags = session.flags.but(rebuild_interval_s=interval_s)
     if fix:
@@ -130,7 +130,7 @@ def _data(facts: DoctorInput, report: Report) -> dict[str, Any]:
     return data
 
 
-def _judge(session: Session) -> tuple[Observation, Health]:
+def _examine_as_health(session: Session) -> tuple[Observation, Health]:
     """Examine the cluster, and return the result as the health checks that `--all-contexts` shows."""
     facts = _gather(session, only_judged=True)
     report = examine(facts)
@@ -148,7 +148,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         only_judged: Whether to leave out the figures of etcd that are only displayed.
         polls_twice: Whether to poll a second time, which the rules about elections and links need.
     """
-    session.warns_of_credentials = False
+    session.warns_of_credentials = False  # the rules report these problems as findings
 
     # The nodes. With only one poll, `before` and `now` are the same.
     before = session.client.observe()
@@ -185,7 +185,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         is_local=entry is not None and bool(entry.sandbox),
         known_cluster=known_cluster,
         lost_cluster=lost_cluster,
-        living_cluster=_living_cluster(session, now),
+        living_cluster=_refusal_of_init(session, now),
         unfinished_runs=unfinished,
         half_restored=half_restored,
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
@@ -272,7 +272,7 @@ def _revoked_names(session: Session, observed: Observation, settings: Mapping[in
     return revoked_names(log.items for log in audit_logs.values())
 
 
-def _living_cluster(session: Session, observed: Observation) -> Finding | None:
+def _refusal_of_init(session: Session, observed: Observation) -> Finding | None:
     """If the nodes know no cluster, return the finding that refuses `init` because a cluster exists nevertheless."""
     if observed.is_etcd or observed.membership.configs:
         return None
@@ -455,7 +455,8 @@ def _finding_lines(session: Session, found: Sequence[Diagnosis], fixes: Sequence
     """Yield each finding with its fix. Consecutive findings with the same fix print the fix once."""
     for one, fix, next_fix in itertools.zip_longest(found, fixes, fixes[1:]):
         yield _finding_line(session, one)
-        if fix and fix != next_fix:
+        is_last_with_this_fix = fix != next_fix
+        if fix and is_last_with_this_fix:
             yield Labelled("      fix: ", fix)
 
 

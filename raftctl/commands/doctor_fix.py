@@ -85,36 +85,10 @@ class _Round(NamedTuple):
     why_not_fixed: list[str]
 
 
-class _GracePeriod:
-    """The time in which the problems that a fix or a restart has caused may go away by themselves.
-
-    - A successful fix begins a new period, and a failed fix ends the period.
-    - Before any fix, the signs of a restart begin a period, but only once.
-    """
-
-    def __init__(self, first_report: Report) -> None:
-        self._first_report = first_report
-        self._deadline: Deadline | None = None  # None until a fix or a restart is seen
-
-    def note_fix(self, fix: Fix) -> None:
-        seconds = _SETTLE_S if fix.exit_code == ExitCode.DONE else 0.0
-        self._deadline = Deadline(seconds)
-
-    def wait_if_problems_may_pass(self, latest: _Round, fixes: list[Fix]) -> bool:
-        """Sleep for a moment and return True, unless the period is over or waiting would change nothing."""
-        may_be_restarting = _may_be_due_to_restart(latest)
-        if may_be_restarting and self._deadline is None:
-            self._deadline = Deadline(_SETTLE_S)
-        may_pass = may_be_restarting or _may_be_after_effect(latest.report, self._first_report, fixes)
-        if not may_pass or self._deadline is None:
-            return False
-        return self._deadline.again()
-
-
 def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     """Fix problems until no problem with an automatic fix is left. A dry run only lists the fixes.
 
-    Each turn either runs one fix or waits a moment of the grace period, and then diagnoses the cluster again.
+    A restart or a successful fix may cause problems that go away by themselves, so each gets time to settle.
 
     Args:
         gather: Examines the cluster. The argument says whether to poll twice. Only rules without an automatic
@@ -131,16 +105,25 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     first = _diagnose(session, gather, fixes, polls_twice=False)
     # One poll is enough to begin fixing. Any other diagnosis may become the result, and so needs both polls.
     latest = first if first.due else _diagnose(session, gather, fixes, polls_twice=True)
-    grace = _GracePeriod(first.report)
-    while True:
-        if latest.due:
-            fix = latest.due[0]
-            fixes.append(fix)
-            _carry_out(session, fix)
-            grace.note_fix(fix)
-        elif not grace.wait_if_problems_may_pass(latest, fixes):
-            break
+
+    def diagnose_until_settled(current: _Round, deadline: Deadline) -> _Round:
+        """Return the first round that has a fix to run or nothing to wait for, or else the round at the deadline."""
+        while not current.due:
+            may_go_away = _may_be_due_to_restart(current) or _may_be_after_effect(current.report, first.report, fixes)
+            if not may_go_away or not deadline.again():
+                break
+            current = _diagnose(session, gather, fixes, polls_twice=True)
+        return current
+
+    if _may_be_due_to_restart(latest):
+        latest = diagnose_until_settled(latest, Deadline(_SETTLE_S))
+    while latest.due:
+        fix = _carry_out(session, latest.due[0])
+        fixes.append(fix)
+        time_to_settle = Deadline(_SETTLE_S)
         latest = _diagnose(session, gather, fixes, polls_twice=True)
+        if fix.exit_code == ExitCode.DONE:
+            latest = diagnose_until_settled(latest, time_to_settle)
     return _healing(latest, fixes)
 
 
@@ -298,24 +281,27 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
     return located.needs_person
 
 
-def _carry_out(session: Session, fix: Fix) -> None:
-    """Run the command of a fix, and record the outcome. The audit logs get the finding as the reason for the command."""
+def _carry_out(session: Session, fix: Fix) -> Fix:
+    """Run the command of a fix, and return the fix with its outcome. The audit logs get the finding as the reason."""
     problem = f"{_named(fix)}: {fix.evidence}"
     session.output.note(session.output.tone(printable(f"Fixing {problem}"), Tone.STRONG))
     session.output.note(Labelled("  with: ", fix.command))
     reason = _audit_reason(session.flags.reason, problem)
     nested, error = session.run_nested(fix.command, session.flags.but(reason=reason, is_fix=True))
     session.output.acted |= nested.output.acted
-    fix.exit_code = int(nested.exit_code if error is None else error.exit_code)
-    fix.run = nested.changes.run or None
-    if error is not None:
-        if error.exit_code is ExitCode.INTERRUPTED:
-            raise error
-        fix.error = error.message
-        fix.changed = nested.output.acted
+    run = nested.changes.run or None
+    if error is None:
+        ended = msgspec.structs.replace(fix, run=run, exit_code=int(nested.exit_code))
+    elif error.exit_code is ExitCode.INTERRUPTED:
+        raise error
+    else:
+        ended = msgspec.structs.replace(
+            fix, run=run, exit_code=int(error.exit_code), error=error.message, changed=nested.output.acted
+        )
         if session.output.for_people:
             nested.show_error(error)
     session.output.note("")
+    return ended
 
 
 def _audit_reason(typed_reason: str | None, problem: str) -> str:
