@@ -146,8 +146,8 @@ def node(
             _warn_of_lost_names(session, folder, one.typed.node_id, one.lost_names, [*one.typed.hosts, *shared_hosts])
     if renew:
         # The steps of a move already cover the certificate of a node that has moved.
-        moved_ids = {one.typed.node_id for one in issued if one.moved_machine is not None}
-        _tell_to_deliver_certificates(session, folder, node_count=len(issued) - len(moved_ids))
+        if any(one.moved_machine is None for one in issued):
+            _tell_to_deliver_certificates(session, folder)
     else:
         session.output.note(
             "Copy ca.crt and each node's certificate and key to its machine, and set them under [tls] in its node.toml. "
@@ -163,7 +163,7 @@ def _issue_nodes(
         machines = _known_machines(folder) if renew else {}  # only a renewal can move a machine
         hosts_before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
         wanted = [wanted_node(typed.node_id, [*typed.hosts, *shared_hosts], days) for typed in typed_nodes]
-        made = _issue(folder, wanted, renew=renew)
+        made = _issue_distinct(folder, wanted, renew=renew)
         moved = _moved_machines(machines, typed_nodes, shared_hosts)
         settings_files = _rewrite_local_settings(folder, moved.values())
 
@@ -223,10 +223,8 @@ def _warn_of_lost_names(
     )
 
 
-def _tell_to_deliver_certificates(session: Session, folder: CertificateFolder, *, node_count: int) -> None:
-    """Say how new certificates reach the nodes, unless no node has got one."""
-    if node_count:
-        tell_to_deliver(session, folder, "the new certificates and keys")
+def _tell_to_deliver_certificates(session: Session, folder: CertificateFolder) -> None:
+    tell_to_deliver(session, folder, "the new certificates and keys")
 
 
 def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine, settings: Path | None) -> None:
@@ -271,7 +269,7 @@ def client(
         # The new certificate overwrites the files of the earlier one, but the tokens file has no line for the new id.
         # Carry the earlier role over, so that the client keeps its access.
         wanted = [one._replace(role=_role_of(folder, one.stem)) for one in wanted]
-    _issue_all(session, folder, wanted, renew=renew or new_id)
+    _issue_and_report(session, folder, wanted, renew=renew or new_id)
 
 
 def _role_of(folder: CertificateFolder, stem: str) -> str:
@@ -303,7 +301,7 @@ def renew(
     if not stems:
         message = f"there are no certificates to renew in {folder.path}"
         raise CtlError("not_found_here", message, hint="pass the certificate directory with --dir")
-    _issue_all(session, folder, [Wanted(stem, (), days) for stem in dict.fromkeys(stems)], renew=True)
+    _issue_and_report(session, folder, [Wanted(stem, (), days) for stem in dict.fromkeys(stems)], renew=True)
 
 
 def _stem_to_renew(folder: CertificateFolder, name: str, stems: Sequence[str]) -> str:
@@ -348,7 +346,7 @@ def _earlier(folder: CertificateFolder, stem: str) -> _Earlier:
     )
 
 
-def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
+def _issue_and_report(session: Session, folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> None:
     """Issue certificates. Say what happens to the earlier certificates, and where the new files must be copied."""
     with folder.together():
         earlier = {one.stem: _earlier(folder, one.stem) for one in wanted}
@@ -356,21 +354,19 @@ def _issue_all(session: Session, folder: CertificateFolder, wanted: Sequence[Wan
         # Revoked certificates may be overwritten without --renew.
         replaces_only_revoked = bool(replaced) and all(one.is_revoked for one in replaced)
         tokens_before = set(folder.tokens())
-        made = _issue(folder, wanted, renew=renew or replaces_only_revoked)
+        made = _issue_distinct(folder, wanted, renew=renew or replaces_only_revoked)
     _show_made(session, made)
     if session.flags.dry_run:
         return
-    client_files = []
-    for request, new in zip(wanted, made, strict=True):
-        if request.is_node:
-            continue
-        client_files.append(new.certificate)
+    clients = [(request, new) for request, new in zip(wanted, made, strict=True) if not request.is_node]
+    for request, new in clients:
         _tell_if_earlier_stays_refused(session, request, earlier[request.stem])
         _tell_of_access(session, folder, request, new, earlier[request.stem])
     if set(folder.tokens()) != tokens_before:
         tell_of_tokens(session, folder)
-    _tell_to_deliver_certificates(session, folder, node_count=len(made) - len(client_files))
-    tell_how_to_hand_over(session, folder, client_files)
+    if any(request.is_node for request in wanted):
+        _tell_to_deliver_certificates(session, folder)
+    tell_how_to_hand_over(session, folder, [new.certificate for _request, new in clients])
 
 
 def _tell_if_earlier_stays_refused(session: Session, wanted: Wanted, earlier: _Earlier) -> None:
@@ -467,7 +463,7 @@ def _show_node(session: Session, text: str, authority: Path) -> None:
     session.output.show_items("certificates", [data], lines, names=[url])
 
 
-def _issue(folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> Sequence[Made]:
+def _issue_distinct(folder: CertificateFolder, wanted: Sequence[Wanted], *, renew: bool) -> Sequence[Made]:
     stems = [one.stem for one in wanted]
     twice = next((stem for stem in stems if stems.count(stem) > 1), None)
     if twice is not None:
@@ -487,9 +483,14 @@ def _show_files(session: Session, files: Sequence[Path], *, details: bool) -> No
     """Print a table of certificates or, with `details`, every field of each certificate."""
     found = [(str(path), about) for path in files for about in certificates_in(path)]
     items = [{"file": file, **_data(about)} for file, about in found]
-    view: Sequence[Table | str] = [_table(found, wide=session.output.wide)]
+    view: list[Table | str] = []
     if details:
-        view = [line for _file, about in found for line in ("", *_details(about))][1:]  # with empty lines between
+        for _file, about in found:
+            if view:
+                view.append("")
+            view.extend(_details(about))
+    else:
+        view.append(_table(found, wide=session.output.wide))
     session.output.show_items("certificates", items, view, names=[file for file, _about in found])
 
 

@@ -67,6 +67,8 @@ from raftctl.session import Session
 from raftctl.text import listed
 
 _ANSWER_WITHIN: Final = "2s"
+_TYPED_WITHOUT_ID: Final = 0
+"""The `node_id` of a machine that was typed as a mere host, until `numbered` gives it an id."""
 
 
 @timeout_means(None)
@@ -125,7 +127,7 @@ def _other_cluster_error(folder: CertificateFolder, admin: Wanted) -> CtlError:
     """Return the error for another cluster's directory. Deleting it is advised only if that cluster was never formed."""
     hint = Advice("check the cluster name", "for a different cluster, work in another directory or pass --dir")
     context = context_of(folder)
-    if context and not _protected_ids(folder, machines_of(folder), admin):
+    if context and not _ask_for_possible_members(folder, machines_of(folder), admin):
         context_name, _entry = context
         directories = listed(f"{path}/" for path in (folder.path, *folder.machines.values()))
         hint = Advice(hint, f"to begin again, delete {directories}, then", Command("context remove", context_name))
@@ -136,30 +138,28 @@ class _Changes(NamedTuple):
     """What the command line means for the machines of a directory.
 
     Attributes:
-        named: The machines of the command line, with their ids.
-        changed: The named machines whose directories must be written.
-        replaced: The earlier and the new machine of each node that gets other addresses.
-        dropped: The earlier machines that are removed.
-        others: The earlier machines that stay, although they were not named.
+        typed: The machines of the command line, each with an id.
+        to_write: The typed machines that are new, or differ from the present machine with their id.
+        replaced: The present and the typed machine of each node that gets other addresses.
+        dropped: The present machines that are removed.
+        untouched: The present machines that stay, although they were not typed.
         protected_ids: The ids whose directories must not change, because they are, were or may be members.
     """
 
-    named: list[Machine]
-    changed: list[Machine]
+    typed: list[Machine]
+    to_write: list[Machine]
     replaced: list[tuple[Machine, Machine]]
     dropped: list[Machine]
-    others: list[Machine]
+    untouched: list[Machine]
     protected_ids: set[int]
 
     @property
-    def gone(self) -> list[Machine]:
-        """The earlier machines that are dropped or replaced."""
+    def dropped_or_replaced(self) -> list[Machine]:
         return [*self.dropped, *(old for old, _new in self.replaced)]
 
     @property
-    def waiting(self) -> list[Machine]:
-        """The machines whose nodes are not members yet."""
-        return sorted(one for one in (*self.named, *self.others) if one.node_id not in self.protected_ids)
+    def not_yet_members(self) -> list[Machine]:
+        return sorted(one for one in (*self.typed, *self.untouched) if one.node_id not in self.protected_ids)
 
     @property
     def is_formed(self) -> bool:
@@ -175,20 +175,20 @@ def _plan_changes(
     Raises:
         CtlError: A typed machine has the id or the address of a member.
     """
-    member_ids = _protected_ids(folder, present, admin)
+    possible_members = _ask_for_possible_members(folder, present, admin)
     removed_ids = notes_of(folder).former
-    protected_ids = member_ids | removed_ids
+    protected_ids = possible_members | removed_ids
     protected_machines = {node_id: present[node_id] for node_id in present.keys() & protected_ids}
-    _check_no_member_is_named(folder, name, typed, protected_machines)
-    named, dropped = numbered(typed, present, protected_ids)
-    changed = [one for one in named if one != present.get(one.node_id)]
-    affected = {one.node_id for one in (*named, *dropped)}
+    _check_no_member_is_typed(folder, name, typed, protected_machines)
+    typed_with_ids, dropped = numbered(typed, present, protected_ids)
+    to_write = [one for one in typed_with_ids if one != present.get(one.node_id)]
+    affected = {one.node_id for one in (*typed_with_ids, *dropped)}
     return _Changes(
-        named=named,
-        changed=changed,
-        replaced=[(present[one.node_id], one) for one in changed if one.node_id in present],
+        typed=typed_with_ids,
+        to_write=to_write,
+        replaced=[(present[one.node_id], one) for one in to_write if one.node_id in present],
         dropped=dropped,
-        others=[one for one in present.values() if one.node_id not in affected],
+        untouched=[one for one in present.values() if one.node_id not in affected],
         protected_ids=protected_ids,
     )
 
@@ -208,9 +208,9 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
             folder.issue([admin])
         for one in changes.dropped:
             folder.remove_machine(one.node_id)
-        for one in changes.changed:
+        for one in changes.to_write:
             folder.put_machine(name, one, admin.days)
-        if changes.changed:
+        if changes.to_write:
             ignore_secrets(folder, name)
         # The calls above only collect files, which are written when the block ends. The context is saved just before
         # that, so that no file is written if it cannot be saved.
@@ -248,17 +248,8 @@ def _check_is_new(session: Session, name: str) -> None:
             )
 
 
-def _protected_ids(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
-    """Ask the nodes, and return the ids whose directories must not change. There are none before the cluster is formed.
-
-    If a node reports members, the result is the highest id that a member has ever had, and every present id below it.
-    Ids are given out in ascending order, so a lower id may be that of a removed member. For example, with the present
-    ids 1 to 5 and the members 1, 2 and 4, only 5 is unprotected. The highest id is included even if it is not present,
-    so that new ids begin above it.
-
-    If no node reports members, the cluster may exist all the same. Then every present id is protected, because
-    it may be a member's.
-    """
+def _ask_for_possible_members(folder: CertificateFolder, present: Mapping[int, Machine], admin: Wanted) -> set[int]:
+    """Ask the nodes, and return the ids that are, were or may be members. There are none before the cluster is formed."""
     if not present:
         return set()
     context, entry = context_of(folder) or (None, None)
@@ -268,14 +259,15 @@ def _protected_ids(folder: CertificateFolder, present: Mapping[int, Machine], ad
 
     are_members_reported = any(status.membership.members for status in statuses)
     if are_members_reported:
+        # Ids are given out in ascending order. With the members 1, 2 and 4, node 3 may have been a member, but not node 5.
         highest = _highest_id(statuses, removed_ids, remembered)
-        return {highest, *(node_id for node_id in present if node_id < highest)}
+        lower_ids = {node_id for node_id in present if node_id < highest}
+        return lower_ids | {highest}  # even if the folder lacks that machine, new ids must begin above it
 
     is_known_to_context = bool(remembered) or (entry is not None and bool(entry.cluster_id))
     is_unverifiable = context is None and not statuses  # neither a context nor a node can tell
-    if is_known_to_context or _is_denied(answers) or is_unverifiable:
-        return set(present)
-    return set()
+    may_be_formed = is_known_to_context or _is_denied(answers) or is_unverifiable
+    return set(present) if may_be_formed else set()
 
 
 def _is_denied(answers: Sequence[NodeStatus | CtlError]) -> bool:
@@ -319,22 +311,21 @@ def _removed(client: HttpClusterClient, answers: Sequence[NodeStatus | CtlError]
     return set()
 
 
-def _check_no_member_is_named(
-    folder: CertificateFolder, name: str, typed: Sequence[Machine], members: Mapping[int, Machine]
+def _check_no_member_is_typed(
+    folder: CertificateFolder, name: str, typed: Sequence[Machine], protected: Mapping[int, Machine]
 ) -> None:
     """Refuse a machine that has the id of a member, or of a removed node.
 
     Also refuse a machine at the address of a current member, unless the machine is given a new id to take over that
-    address. `members` has all machines with protected ids, including those that are no longer in use.
+    address.
     """
-    in_use = machines_in_use(folder) if members else []
-    current_members = [one for one in members.values() if one in in_use]
+    in_use = machines_in_use(folder) if protected else []
+    current_members = [one for one in protected.values() if one in in_use]
     next_id = _next_id(folder, typed)
     for one in typed:
         with_next_id = folder.command(Command("cluster new", name, f"{next_id}={one.full}"))
-        _check_id_is_free(folder, name, one, members, with_next_id)
-        has_typed_id = one.node_id != 0  # a machine that was typed without an id has the id 0
-        if not has_typed_id:
+        _check_id_is_free(folder, name, one, protected, with_next_id)
+        if one.node_id == _TYPED_WITHOUT_ID:
             _check_address_is_free(name, one, current_members, with_next_id)
 
 
@@ -345,14 +336,14 @@ def _next_id(folder: CertificateFolder, typed: Sequence[Machine]) -> int:
 
 
 def _check_id_is_free(
-    folder: CertificateFolder, name: str, machine: Machine, member_ids: Container[int], with_next_id: Command
+    folder: CertificateFolder, name: str, machine: Machine, protected_ids: Container[int], with_next_id: Command
 ) -> None:
     """Refuse the id of a removed node or of a member. `with_next_id` adds the machine under a free id instead."""
     node_id = machine.node_id
     if node_id in notes_of(folder).former:
         message = f"node {node_id} was removed from cluster {name}; nothing was written"
         raise CtlError("refused", message, hint=Advice("use another id", with_next_id))
-    if node_id in member_ids:
+    if node_id in protected_ids:
         move = folder.command(Command("cert node", f"{node_id}={machine.place[0]}", renew=True))
         hint = Advice("if its machine has moved", move, "for a new machine, use another id", with_next_id)
         message = f"node {node_id} is already part of cluster {name}; nothing was written"
@@ -372,12 +363,12 @@ def _check_address_is_free(name: str, machine: Machine, members: Sequence[Machin
 def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: _Changes, *, dry_run: bool) -> None:
     """Change the endpoints of the folder's context. If there is none, a cluster that is not formed yet gets a new one."""
     # A dropped or replaced machine loses its endpoint, unless another machine has taken its place.
-    places_in_use = {one.place for one in (*changes.named, *changes.others)}
-    stale_places = {one.place for one in changes.gone} - places_in_use
+    places_in_use = {one.place for one in (*changes.typed, *changes.untouched)}
+    stale_places = {one.place for one in changes.dropped_or_replaced} - places_in_use
 
     def with_new_endpoints(earlier: ContextEntry) -> ContextEntry:
         urls = [url for url in earlier.endpoints if host_and_port(url) not in stale_places]
-        urls += [one.url for one in changes.named]
+        urls += [one.url for one in changes.typed]
         return msgspec.structs.replace(earlier, endpoints=tuple(dict.fromkeys(urls)))
 
     if (context := context_of(folder)) is not None:
@@ -385,7 +376,7 @@ def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: 
         change_context(context_name, with_new_endpoints, dry_run=dry_run)
     elif not changes.is_formed and name not in read_config().contexts:
         entry = ContextEntry(
-            endpoints=tuple(one.url for one in changes.others),
+            endpoints=tuple(one.url for one in changes.untouched),
             cacert=str(folder.certificate("ca").absolute()),
             cert=str(folder.certificate(admin.stem).absolute()),
         )
@@ -407,14 +398,14 @@ def _view(session: Session, folder: CertificateFolder, name: str, changes: _Chan
         view.append(prose(f"Keep {folder.path}/ on this machine: it has the keys of the CA and of the admin."))
     # If machines of an earlier command are not members yet and none was replaced, the user may have meant to correct
     # one of them, but has added one more.
-    has_unnamed_waiting = len(changes.waiting) > len(changes.named)
-    if has_unnamed_waiting and not changes.gone:
-        nodes = listed(f"{one.node_id} ({one.short})" for one in changes.waiting)
+    are_earlier_machines_waiting = len(changes.not_yet_members) > len(changes.typed)
+    if are_earlier_machines_waiting and not changes.dropped_or_replaced:
+        nodes = listed(f"{one.node_id} ({one.short})" for one in changes.not_yet_members)
         correct = Advice("To correct a mistyped host", folder.command(Command("cluster new", name, f"ID={HOST}")))
         view += [prose(f"Nodes {nodes} are not members yet."), correct]
     if dry_run:
         return view
-    if can_be_services(changes.waiting):
+    if can_be_services(changes.not_yet_members):
         return [*view, *_steps_over_ssh(folder, changes)]
     return [*view, *_steps_by_hand(folder, changes)]
 
@@ -427,25 +418,25 @@ def _show_machines(session: Session, folder: CertificateFolder, name: str, chang
             "folder": str(_directory_of(folder, one)),
             "raft": one.raft,
             "management": one.url,
-            "changed": one in changes.changed,
+            "changed": one in changes.to_write,
         }
-        for one in changes.named
+        for one in changes.typed
     ]
     data = {
         "cluster": name,
         "certificates": str(folder.path),
         "items": items,
         "removed": [one.node_id for one in changes.dropped],
-        "changed": bool(changes.changed or changes.dropped),
+        "changed": bool(changes.to_write or changes.dropped),
     }
-    directories = [_directory_of(folder, one) for one in changes.named]
+    directories = [_directory_of(folder, one) for one in changes.typed]
     session.output.show("plan" if session.flags.dry_run else "machines", data, view, items=items, names=directories)
 
 
 def _what_changed(folder: CertificateFolder, changes: _Changes, *, dry_run: bool) -> Iterator[str]:
     wrote, removed = ("Would write", "Would remove") if dry_run else ("Wrote", "Removed")
-    if changes.changed:
-        directories = listed(f"{_directory_of(folder, one)}/" for one in changes.changed)
+    if changes.to_write:
+        directories = listed(f"{_directory_of(folder, one)}/" for one in changes.to_write)
         yield f"{wrote} {directories}."
     else:
         yield "The directories are up to date."
@@ -465,9 +456,9 @@ def _steps_over_ssh(folder: CertificateFolder, changes: _Changes) -> list[Part]:
 
 def _steps_by_hand(folder: CertificateFolder, changes: _Changes) -> list[Part]:
     """Return the steps for nodes that cannot be services, because they are local or share a machine."""
-    shown = changes.changed or changes.named
+    shown = changes.to_write or changes.typed
     steps: list[Part] = []
-    if len(shown) < len(changes.named):
+    if len(shown) < len(changes.typed):
         steps.append("The steps for the other machines stay the same.")
     steps += ["", "Start each node:"]
     for one in shown:
@@ -484,7 +475,7 @@ def _last_step(folder: CertificateFolder, changes: _Changes) -> list[Part]:
     context = other_context(folder)
     if not changes.is_formed:
         return ["Form the cluster:", Labelled("  ", Command("init", **context))]
-    hosts = [one.short for one in changes.named]
+    hosts = [one.short for one in changes.typed]
     steps: list[Part] = ["Add to the cluster:", Labelled("  ", Command("member add", *hosts, voter=True, **context))]
     if len(hosts) == 1:
         replace = Command("replace-node", NODE, with_=hosts[0], **context)
