@@ -211,11 +211,7 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
     # stored only for https endpoints.
     uses_tls = any(url.startswith("https:") for url in settings.endpoints)
     user = _user_to_store(settings, session.flags.user or variable("USER") or settings.user_of_etcdctl)
-    request_timeout = session.flags.request_timeout
-    is_set_for_raftctl = settings.where("request_timeout") is not None
-    if not is_set_for_raftctl and settings.request_timeout_s > REQUEST_TIMEOUT_S:
-        # Only etcdctl's variables can have raised the timeout above the default.
-        request_timeout = f"{settings.request_timeout_s:.0f}s"
+    request_timeout = _request_timeout_of_etcdctl(settings) or session.flags.request_timeout
     return ContextEntry(
         endpoints=settings.endpoints,
         engine=Engine.ETCD.value,
@@ -227,6 +223,14 @@ def _connection_of_etcd(session: Session, settings: Settings) -> ContextEntry:
         password_file=stored_path("password_file"),
         request_timeout=request_timeout,
     )
+
+
+def _request_timeout_of_etcdctl(settings: Settings) -> str | None:
+    """Return the request timeout if etcdctl's variables, and no setting of raftctl, have raised it above the default."""
+    is_set_for_raftctl = settings.where("request_timeout") is not None
+    if is_set_for_raftctl or settings.request_timeout_s <= REQUEST_TIMEOUT_S:
+        return None
+    return f"{settings.request_timeout_s:.0f}s"
 
 
 def _user_to_store(settings: Settings, written: str | None) -> str | None:
@@ -274,20 +278,18 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     settings = session.settings
     # A bare host has one candidate URL if its port is known, and otherwise one for each port that it may use.
     candidates_by_url = session.candidate_urls_of_bare_hosts()
-    flags = session.flags
-    is_plain = settings.endpoints[0].startswith("http:")
-    stores_certificates = flags.cacert is not None or flags.cert is not None
-    # Later commands choose https for a bare host if the context has certificates. Without them, only a full URL keeps
-    # the scheme, so an https endpoint is stored with its first candidate port.
-    may_stay_bare = is_plain or stores_certificates
+    needs_https = not settings.endpoints[0].startswith("http:")
+    stores_certificates = session.flags.cacert is not None or session.flags.cert is not None
+    # Later commands choose https for a bare host only if they have certificates. Otherwise the URL must say it.
+    needs_full_url = needs_https and not stores_certificates
     stored = []
     for url in settings.endpoints:
-        candidates = candidates_by_url.get(url, [url])
-        is_port_unknown = len(candidates) > 1
-        if is_port_unknown and may_stay_bare:
-            stored.append(settings.bare_hosts[url])  # as it was typed
+        first_candidate, *other_candidates = candidates_by_url.get(url, [url])
+        is_port_known = not other_candidates
+        if is_port_known or needs_full_url:
+            stored.append(first_candidate)
         else:
-            stored.append(candidates[0])
+            stored.append(settings.bare_hosts[url])  # as it was typed
     return tuple(stored)
 
 

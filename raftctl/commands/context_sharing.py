@@ -12,6 +12,7 @@ import ssl
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
 from urllib.parse import urlsplit
@@ -61,12 +62,12 @@ def export(
     entry = settings.context
     if name is None or entry is None:
         raise usage("no context is in use, so there is none to export", "choose a context with -c NAME")
-    source = _credential_to_export(session)
+    credential_file = _credential_to_export(session)
     folder = CertificateFolder(settings.cacert.parent) if settings.cacert else None
     check_confirmed(session, _cluster_name(settings, folder))
     access, chain = _access_file(session, name, entry.engine)
-    _refuse_privileged_key(access, source)
-    path = _export_path(to, source, name)
+    _refuse_privileged_key(access, credential_file)
+    path = _export_path(to, credential_file, name)
     write(
         [NewFile(path, access.encoded())],
         replaces=_is_access_file(path),
@@ -74,7 +75,7 @@ def export(
         dry_run=flags.dry_run,
     )
     if folder is not None:
-        _warn_if_not_admitted(session, folder, source, chain, access.token)
+        _warn_if_not_admitted(session, folder, credential_file, chain, access.token)
     _show_exported(session, name, path, access.endpoints)
 
 
@@ -86,17 +87,17 @@ def _cluster_name(settings: Settings, folder: CertificateFolder | None) -> str:
     return cluster_of(folder, settings)
 
 
-def _refuse_privileged_key(access: AccessFile, source: Path) -> None:
+def _refuse_privileged_key(access: AccessFile, credential_file: Path) -> None:
     """Refuse to export the key of a CA or of a node."""
-    credentials = _verified_credentials(access, source)
+    credentials = _verified_credentials(access, credential_file)
     if holder := _privileged_holder(access, credentials):
-        message = f"{source} is the certificate of {holder}, whose key is never exported"
+        message = f"{credential_file} is the certificate of {holder}, whose key is never exported"
         raise CtlError("refused", message, unchanged=True, hint="pass a certificate that is only for a client")
 
 
-def _export_path(to: Path | None, source: Path, context_name: str) -> Path:
+def _export_path(to: Path | None, credential_file: Path, context_name: str) -> Path:
     """Return the file of `--to`, or else one that is named after the credential's owner and the context."""
-    owner = source.stem.removeprefix("client-")
+    owner = credential_file.stem.removeprefix("client-")
     path = path_of(str(to or f"{owner}-{context_name}.toml"), "--to", code="usage")
     if str(path) == "-":
         raise usage("--to -: the file holds a secret, so it is never printed", "name a file")
@@ -124,8 +125,8 @@ def _credential_to_export(session: Session) -> Path:
         raise usage(
             "an access file holds only one credential", "pass either --cert or --token-file; the CA is included anyway"
         )
-    if source := flags.cert or flags.token_file:
-        return source
+    if credential_file := flags.cert or flags.token_file:
+        return credential_file
     if session.settings.engine is Engine.ETCD:
         hint = Advice("an access file holds no password, so a colleague who logs in with one adds a context instead")
         raise usage("pass the colleague's client certificate with --cert", hint)
@@ -188,7 +189,7 @@ def _privileged_holder(access: AccessFile, credentials: Credentials) -> str:
 
 
 def _warn_if_not_admitted(
-    session: Session, folder: CertificateFolder, source: Path, chain: Sequence[Certificate], token: str
+    session: Session, folder: CertificateFolder, credential_file: Path, chain: Sequence[Certificate], token: str
 ) -> None:
     """Warn if the tokens file next to the CA lacks the credential. This is only a warning, as the nodes
     may have a different file.
@@ -201,7 +202,7 @@ def _warn_if_not_admitted(
         has_certificate = any(line.host in hosts for line in lines)
         is_admitted = has_token if token else has_certificate
         if lines and not is_admitted:
-            session.output.warn(f"{folder.tokens_file} does not admit {source}: it was revoked, or has no role")
+            session.output.warn(f"{folder.tokens_file} does not admit {credential_file}: it was revoked, or has no role")
 
 
 def _pem(certificates: Sequence[Certificate]) -> str:
@@ -229,8 +230,9 @@ def import_context(
     access = read_access(path_of(str(file), "FILE", code="usage"))
     name = _valid_context_name(name or access.name, file)
     endpoints = tuple(endpoint_url(url, f"{file}: endpoints") for url in access.endpoints)
+    access = msgspec.structs.replace(access, endpoints=endpoints)
     credentials = _verified_credentials(access, file)
-    if holder := _privileged_holder(msgspec.structs.replace(access, endpoints=endpoints), credentials):
+    if holder := _privileged_holder(access, credentials):
         session.output.warn(f"{file} holds the private key of {holder}", "tell the cluster's admin to replace that key")
     folder = config_path().absolute().parent / "credentials" / name
     new_files = _files_by_field(access, folder, _stem_of(credentials.chain))
@@ -243,13 +245,7 @@ def import_context(
                 raise _name_taken_error(name, file)
             if _is_older(credentials.chain, new_files["cert"].path):
                 session.output.warn(f"{file} has an older certificate than context {name}, and it may have been revoked")
-
-        def save_context() -> None:
-            if present is None:
-                add_context(name, ContextEntry(endpoints=endpoints, engine=access.engine, **paths), dry_run=dry_run)  # type: ignore[arg-type]
-            else:
-                change_context(name, lambda now: msgspec.structs.replace(now, endpoints=endpoints, **paths), dry_run=dry_run)
-
+        save_context = partial(_save_context, name, access, paths, is_new=present is None, dry_run=dry_run)
         files_to_write = [new for new in new_files.values() if new.contents]
         # `write` creates temporary files, calls `first`, and only then renames them. So if the context cannot be saved,
         # the old files stay in place.
@@ -258,6 +254,18 @@ def import_context(
         session.output.show("plan", {"add": name}, [f"would import the context {name}"], names=[name])
         return
     _show_imported(session, name, endpoints, folder, is_new=present is None)
+
+
+def _save_context(name: str, access: AccessFile, paths: dict[str, str | None], *, is_new: bool, dry_run: bool) -> None:
+    """Store the endpoints and the paths of the imported files. An existing context keeps its other settings."""
+
+    def with_access(entry: ContextEntry) -> ContextEntry:
+        return msgspec.structs.replace(entry, endpoints=access.endpoints, **paths)
+
+    if is_new:
+        add_context(name, with_access(ContextEntry(endpoints=(), engine=access.engine)), dry_run=dry_run)
+    else:
+        change_context(name, with_access, dry_run=dry_run)
 
 
 def _valid_context_name(name: str, file: Path) -> str:
