@@ -53,7 +53,7 @@ from raftctl.text import for_shell
 _SHELL_SAFE: Final = re.compile(r"\w[\w.:@%+/\[\]-]*")
 """A name or a URL: word characters and the punctuation of URLs. It cannot begin with `-`, as an option does."""
 _NAME_EACH: Final = "name each member with --member NAME=PEER-URL,CLIENT-URL"
-_FORGETS_S: Final = 10.0
+_DEAD_LEADER_FORGOTTEN_S: Final = 10.0
 """The time after which a follower has forgotten a leader that has just died."""
 
 
@@ -75,15 +75,18 @@ def restore_etcd(
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
     observed = _observe(session, needs_survivor=snapshot is None)
-    listed = session.etcd.listed_members()
-    numbering = _numbering(entry, listed)
-    on_record = _members_on_record(session, observed, listed)
+    of_cluster = session.etcd.listed_members()
+    numbering = _numbering(entry, of_cluster)
+    # If the answering members have lost data, only the context still describes the cluster as it was before.
+    has_lost_data = observed.went_back_from != 0
+    of_context = _members_of_context(session) if has_lost_data or not of_cluster else {}
     pod_options = _pod_options(session)
-    is_list_from_snapshot = not on_record
+    is_list_from_snapshot = not of_cluster and not of_context
     if is_list_from_snapshot:
-        existing = _only_complete(_numbered(numbering, _members_of_snapshot(session, snapshot, pod_options)))
+        of_snapshot = _numbered(numbering, _members_of_snapshot(session, snapshot, pod_options))
+        existing = _having_name_and_urls(of_snapshot)
     else:
-        existing = _only_complete(on_record)
+        existing = _having_name_and_urls(of_context | of_cluster)
 
     requested = _numbered(numbering, _requested_members(member_options, existing))
     to_restore = _members_to_restore(requested, existing, pod_options)
@@ -97,7 +100,7 @@ def restore_etcd(
         timeout_s=session.timeout_s,
         before=_changed_members_as_they_are(to_restore, existing),
         # Any snapshot matches its own member list, so other URLs must show that it belongs to this cluster.
-        own_urls=_own_urls(session, requested.values(), pod_options) if is_list_from_snapshot else None,
+        own_urls=_urls_not_from_snapshot(session, requested.values(), pod_options) if is_list_from_snapshot else None,
         quota_bytes=_quota(session, observed, pod_options),
     )
     session.seen = observed
@@ -128,7 +131,7 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
     observed = session.etcd.observe(full_timeout_for=ALL_NODES)
     # A restore from a survivor is meant for a lost quorum. For a few seconds after the loss, a survivor may still lead or
     # name its dead leader, as if the cluster worked. Poll until that has ended.
-    again = poll(_FORGETS_S, every_s=0.5)
+    again = poll(_DEAD_LEADER_FORGOTTEN_S, every_s=0.5)
     while needs_survivor and observed.doubt_of_lost_quorum and again():
         observed = session.unless_cut_short(session.etcd.observe(full_timeout_for=ALL_NODES), observed)
     if observed.statuses:
@@ -143,18 +146,6 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
     return observed
 
 
-def _members_on_record(session: Session, observed: Observation, listed: dict[int, Member]) -> dict[int, Member]:
-    """Return the members that the cluster has listed, or that the context remembers.
-
-    The cluster's list is enough, unless it is empty or the answering members have lost data. Then the remembered
-    members are added, because the context still describes the cluster as it was before.
-    """
-    has_lost_data = observed.went_back_from != 0
-    if listed and not has_lost_data:
-        return listed
-    return _remembered(session) | listed
-
-
 def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
     """Return the source of node numbers. A known name keeps its number, and the number of a new name is not saved."""
     of_context = {node.member: number for number, node in entry.nodes.items() if node.member is not None}
@@ -163,7 +154,7 @@ def _numbering(entry: ContextEntry, listed: Mapping[int, Member]) -> Numbering:
     return Numbering(number_by_name, keep=lambda _new_numbers: None)
 
 
-def _only_complete(members: Mapping[int, Member]) -> dict[int, Member]:
+def _having_name_and_urls(members: Mapping[int, Member]) -> dict[int, Member]:
     return {number: member for number, member in members.items() if member.name and member.peer_urls and member.client_urls}
 
 
@@ -184,7 +175,7 @@ def _changed_members_as_they_are(members: Mapping[int, Member], existing: Mappin
     }
 
 
-def _own_urls(session: Session, requested: Iterable[Member], pod_options: Mapping[str, str]) -> list[str]:
+def _urls_not_from_snapshot(session: Session, requested: Iterable[Member], pod_options: Mapping[str, str]) -> list[str]:
     """Return URLs of this cluster that do not come from the snapshot. The rule `same-cluster` looks for them there.
 
     These are the peer URLs of the command line and of the manifest. If the manifest has none, the endpoints take
@@ -256,7 +247,7 @@ def _snapshot(file: Path, etcdutl: Etcdutl) -> SnapshotFile:
     )
 
 
-def _remembered(session: Session) -> dict[int, Member]:
+def _members_of_context(session: Session) -> dict[int, Member]:
     """Return the voters that the context has last seen."""
     settings = session.settings
     last_seen = recall(settings.context_name or "") if settings.endpoints_are_of_context else None
