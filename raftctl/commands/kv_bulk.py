@@ -216,7 +216,7 @@ def _export_to_file(session: Session, prefix: bytes, path: Path) -> _Exported:
 
 def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, has_bar: bool = True) -> _Exported:
     """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
-    committed_before = _committed(session)
+    committed_before = _poll_commit_index(session)
     total = count_keys(session, prefix)
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
@@ -230,13 +230,13 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
         writer.finish()
         bar.finish()
     # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
-    is_consistent = page_count == 1 or (committed_before is not None and committed_before == _committed(session))
+    is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
     return _Exported(writer.count, is_consistent)
 
 
-def _committed(session: Session) -> int | None:
+def _poll_commit_index(session: Session) -> int | None:
     session.deadline.restart()
     leader = session.client.observe().leader
     return None if leader is None else index_of(leader.committed)
@@ -261,6 +261,8 @@ def import_keys(
         added, replaced, kept, reserved = _compare_with_cluster(session, rows, changes, only_missing=missing)
         session.deadline.restart()
         replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
+        if not completeness.keys:
+            session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
         remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
         plan = Plan(
             name="import_keys",
@@ -268,7 +270,7 @@ def import_keys(
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
-            findings=[_whole_export(session, completeness, name)],
+            findings=[_whole_export(completeness)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
@@ -307,7 +309,9 @@ def _compare_with_cluster(
 ) -> _Comparison:
     """Compare sorted keys and values with those of the cluster, and add the necessary writes to `changes`."""
     keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys())
-    for key, value, present in _with_present(session, rows):
+    cluster_keys = _ClusterKeys(session)
+    for key, value in rows:
+        present = cluster_keys.read(key)
         if key.startswith(OWN_PREFIX):
             keys.reserved.add(key)
             continue
@@ -324,10 +328,8 @@ def _compare_with_cluster(
     return keys
 
 
-def _whole_export(session: Session, completeness: Completeness, name: str) -> Finding:
-    """Return the rule that no export in the file is truncated. An empty file is only a warning."""
-    if not completeness.keys:
-        session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
+def _whole_export(completeness: Completeness) -> Finding:
+    """Return the rule that no export in the file is truncated."""
     measured = (
         f"the export ends after {counted(completeness.keys, 'key')}, without its last line"
         if completeness.is_cut
@@ -337,21 +339,20 @@ def _whole_export(session: Session, completeness: Completeness, name: str) -> Fi
     return finding("whole-export", not completeness.is_cut, measured, "a complete export", hint=hint, overridable=True)
 
 
-def _with_present(
-    session: Session, rows: Iterable[tuple[bytes, bytes]]
-) -> Iterator[tuple[bytes, bytes, tuple[bytes, int] | None]]:
-    """Yield the sorted keys and values, each with the value and revision that the cluster has now, or None.
+class _ClusterKeys:
+    """Reads the cluster's keys for a caller that asks in ascending order, so that one page at a time is enough."""
 
-    Both sides are sorted, so one page of the cluster's keys is held at a time. It answers for all keys of `rows` up to
-    its end. For a key beyond that end, reading jumps ahead to near that key, and goes on until a page covers it.
-    """
-    page: KeyPage | None = None
-    present: dict[bytes, tuple[bytes, int]] = {}
-    for key, value in rows:
-        while page is None or _ends_before(page, key):
-            page = _page_near(session, key, previous=page)
-            present = {name: (stored, revision) for name, stored, revision in page.rows}
-        yield key, value, present.get(key)
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._page: KeyPage | None = None
+        self._rows_of_page: dict[bytes, tuple[bytes, int]] = {}
+
+    def read(self, key: bytes) -> tuple[bytes, int] | None:
+        """Return the value and the revision of a key, or None if the cluster does not have it."""
+        while self._page is None or _ends_before(self._page, key):
+            self._page = _page_near(self._session, key, previous=self._page)
+            self._rows_of_page = {name: (value, revision) for name, value, revision in self._page.rows}
+        return self._rows_of_page.get(key)
 
 
 def _ends_before(page: KeyPage, key: bytes) -> bool:
