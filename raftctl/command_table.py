@@ -552,7 +552,8 @@ def repeated_options(path: str, typed: Mapping[str, object]) -> Mapping[str, obj
 def works_on_etcd(path: str) -> bool:
     """Return whether a command, or any command of a group, works on etcd."""
     row = COMMANDS.get(path, Entry())
-    return (row.etcd is not None and not row.instead) or any(map(works_on_etcd, subcommands(path)))
+    works_itself = row.etcd is not None and not row.instead  # `snapshot` is refused, although `snapshot save` works
+    return works_itself or any(map(works_on_etcd, subcommands(path)))
 
 
 def has_own_nodes(path: str) -> bool:

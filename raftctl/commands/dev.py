@@ -64,11 +64,21 @@ def up(
         if dry_run:
             session.output.show("plan", {"directory": str(path), "nodes": nodes}, [f"would start {nodes} nodes in {path}"])
             return
-        started = [number for number in sandbox.state.nodes if sandbox.start(number)]
+        started = _start_stopped_nodes(sandbox)
     session.output.note(f"{_started_text(started, nodes)} in {path}; waiting for a leader")
     observed = _wait_until_healthy(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
     _show_cluster(session, observed, path, is_current=is_current, changed=bool(started))
+
+
+def _start_stopped_nodes(sandbox: Sandbox) -> list[int]:
+    """Start the nodes that are not running, and return their numbers."""
+    started = []
+    for number in sandbox.state.nodes:
+        was_stopped = sandbox.start(number)
+        if was_stopped:
+            started.append(number)
+    return started
 
 
 def _show_cluster(session: Session, observed: Observation, path: Path, *, is_current: bool, changed: bool) -> None:
@@ -174,8 +184,8 @@ def _data_lost(nodes: list[int], hint: Advice) -> CtlError:
 
 def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
     """Return how to restart the nodes that hang or have failed. Such a node needs a new process."""
-    ill = [node.node_id or 0 for node in observed.nodes if node.status is None or node.status.fatal is not None]
-    logs = ", ".join(str(sandbox.log_path(node)) for node in ill if node in sandbox.state.nodes)
+    ill = [node.node_id for node in observed.nodes if node.status is None or node.status.fatal is not None]
+    logs = ", ".join(str(sandbox.log_path(node)) for node in ill if node is not None and node in sandbox.state.nodes)
     if not logs:
         doctor = Command("doctor", c=CONTEXT)
         return Advice("to find the cause", doctor, f"the logs are in {sandbox.directory}")
@@ -269,7 +279,8 @@ def _show_nodes(session: Session, sandbox: Sandbox, numbers: list[int], state: s
 
 def _stop(session: Session, sandbox: Sandbox, numbers: list[int]) -> None:
     for number in numbers:
-        if not sandbox.stop(number):
+        exited_in_time = sandbox.stop(number)
+        if not exited_in_time:
             session.output.warn(f"node {number} did not exit in time and was killed; see the log")
 
 

@@ -196,9 +196,11 @@ def _own_parameters(
     if len(node_parameters) != 1:
         return own
     [node] = node_parameters
-    # The alias of an option is an argument NODE, which could not be told from a subcommand or from another argument.
-    is_alias_ambiguous = not _is_argument(node) and (subcommands(path) or any(map(_is_argument, own)))
-    return own if is_alias_ambiguous else [*own, _alias_of(node)]
+    is_alias_positional = not _is_argument(node)
+    takes_other_positionals = bool(subcommands(path)) or any(map(_is_argument, own))
+    if is_alias_positional and takes_other_positionals:
+        return own  # NODE could not be told from a subcommand or from another argument
+    return [*own, _alias_of(node)]
 
 
 def _alias_of(node: inspect.Parameter) -> inspect.Parameter:
@@ -250,21 +252,22 @@ def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: F
 
     The line omits the common options except `--override`, and the values of `--set`, which may be secret.
     """
-    arguments = []
+    arguments: list[Any] = []
     options: dict[str, Any] = {}
     for parameter in ctx.command.params:
         name = parameter.name or ""
         is_default = _source_of(ctx, name) == "DEFAULT"
         if name not in values or is_default or "--set" in parameter.opts:
             continue
-        value = list(values[name]) if isinstance(values[name], list | tuple) else values[name]
+        value = values[name]
+        is_repeatable = isinstance(value, list | tuple)
         if parameter.param_type_name == "argument":
-            arguments += value if isinstance(value, list) else [value]
+            arguments.extend(value if is_repeatable else [value])
         elif value is False:  # a negative flag, such as --no-pre-vote
             negative_names = parameter.secondary_opts or parameter.opts
             options[negative_names[0].lstrip("-")] = True
         else:
-            options[parameter.opts[0].lstrip("-")] = value
+            options[parameter.opts[0].lstrip("-")] = list(value) if is_repeatable else value
     command = Command(path, *arguments, **options, override=[*flags.override])
     return without_passwords(" ".join(map(quoted, command.argv[1:])))
 
