@@ -15,16 +15,12 @@ An undo also stores its plan first, as `restore.json`, and is completed in the s
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
 identified by the *generation* of its log, a unique name that a log gets in a wipe or an undo (`generations`).
-Two generations are stored beside the vote (`Generations`, called `stored` here): `generation` is that of the
-current log, and `retired` is that of the log that may be restored. For example:
+Two generations are stored beside the vote (`_Stored`): that of the *current* log, and that of the *restorable* log.
 
-                      log in place                 `stored.generation`   `stored.retired`
-    at first          A                            A                     ""
-    after a wipe      B, which is empty            B                     A
-    after its undo    the first log, renamed C     C                     ""
-
-The plan of that wipe has B in `generation`, A in `retires`, and "" in `retired_before`. In a plan or a note,
-`retired` is not a generation, but the name of the directory with the retired data.
+                      log in place                 current   restorable
+    at first          A                            A         none
+    after a wipe      B, which is empty            B         A
+    after its undo    the first log, renamed C     C         none
 
 Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
 Described in docs/rejoin.md.
@@ -35,7 +31,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -74,17 +70,39 @@ from raft_engine.storage.log.checks import MARKS_NAME
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY, SegmentLog
 from raft_engine.storage.log_reading import last_log_id, read_marks
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, read_snapshot_metas, received_path
-from raft_engine.types.hard_state import HardState, Recovery
+from raft_engine.types.hard_state import Recovery
 from raft_engine.types.log_id import BEFORE_LOG, LogId, entry_text
 from raft_engine.types.snapshot import NO_SNAPSHOT
 
+_UNNAMED: Final = ""
+"""The generation of a log that has not been given one: it was never wiped, or only by version 0.1.0."""
+_NOTHING_RESTORABLE: Final = ""
+"""The restorable generation while no log may be restored."""
 
-class _BeforeWipe(NamedTuple):
-    """What an undo stores beside the vote again."""
+
+class _Stored(NamedTuple):
+    """What is stored beside the vote: the recovery marker, and the two generations."""
 
     marker: Recovery | None
-    restorable_generation: str
-    """The generation of the log that an earlier wipe retired, or "" if no such log may be restored."""
+    current: str
+    restorable: str
+
+    def as_generations(self) -> Generations:
+        return Generations(generation=self.current, retired=self.restorable)
+
+
+class _Restorable(NamedTuple):
+    """The restorable generation after a wipe, and after the undo of that wipe."""
+
+    after_wipe: str
+    after_undo: str
+
+
+class _BeforeWipe(NamedTuple):
+    """The part of `_Stored` that an undo puts back."""
+
+    marker: Recovery | None
+    restorable: str
 
 
 def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | None:
@@ -147,7 +165,9 @@ def restore(path: Path, name: str, files: Files) -> str:
         if interrupted is not None and interrupted.retired == name:
             return interrupted.aside  # the requested undo is the one that has just been completed
         _check_holds_a_log(path, name, files)
-        before_wipe = _check_may_be_undone(path, name, files)
+        stored = _read_stored(path, files)
+        _check_may_be_undone(path, name, stored, files)
+        before_wipe = _state_before_wipe(path, name, stored, files)
         parts = tuple(part for part in PARTS if files.exists(path / name / part))
         plan = Restore(
             retired=name,
@@ -155,7 +175,7 @@ def restore(path: Path, name: str, files: Files) -> str:
             parts=parts,
             recovery=before_wipe.marker,
             generation=new_generation(files),
-            retired_before=before_wipe.restorable_generation,
+            retired_before=before_wipe.restorable,
         )
         files.replace(path / RESTORE_NAME, msgspec.json.encode(plan))
         _finish_restore(path, plan, files)
@@ -175,7 +195,7 @@ def finish_interrupted(path: Path, files: Files) -> None:
             _finish_wipe(path, wipe_plan, files)
         restore_plan = load_plan(path / RESTORE_NAME, Restore, files)
         if restore_plan is not None:
-            if not restore_plan.generation:  # a version without generations began the undo
+            if restore_plan.generation == _UNNAMED:  # a version without generations began the undo
                 restore_plan = msgspec.structs.replace(restore_plan, generation=new_generation(files))
                 files.replace(path / RESTORE_NAME, msgspec.json.encode(restore_plan))
             _finish_restore(path, restore_plan, files)
@@ -186,42 +206,36 @@ def finish_interrupted(path: Path, files: Files) -> None:
 
 
 def _new_wipe(path: Path, files: Files) -> Wipe:
-    """Return the plan of a wipe, with all that an undo needs. The caller sets its barrier."""
-    hard_state, stored = _read_stored(path, files)
-    if files.exists(path / LOG_DIRECTORY):
-        log_generation = read_generation(path, files)
-        generation_to_retire = _generation_to_retire(log_generation, stored, files)
-        restorable_after_undo = _restorable_after_undo(log_generation, stored)
-    else:
-        generation_to_retire = ""  # there is no log to restore
-        restorable_after_undo = stored.retired
+    """Return the plan of a wipe, with all that an undo needs. `_run_wipe` sets its barrier."""
+    stored = _read_stored(path, files)
+    restorable = _choose_restorable(path, stored, files)
+    retired_directory = new_name(path, files)
     return Wipe(
-        retired=new_name(path, files),
-        recovery=hard_state.recovery or Recovery(BEFORE_LOG, ""),
-        before=hard_state.recovery,
+        retired=retired_directory,
+        # What the wipe stores beside the vote:
+        recovery=stored.marker or Recovery(BEFORE_LOG, ""),
         generation=new_generation(files),
-        retires=generation_to_retire,
-        retired_before=restorable_after_undo,
+        retires=restorable.after_wipe,
+        # What its undo puts back:
+        before=stored.marker,
+        retired_before=restorable.after_undo,
     )
 
 
-def _generation_to_retire(log_generation: str, stored: Generations, files: Files) -> str:
-    """Return the generation under which the log in place may be restored, or "" if it may never be restored."""
-    if not belongs(log_generation, stored):
-        return ""  # it is neither of the two logs that the vote names, so it may lack acknowledged entries
-    if log_generation:
-        return log_generation
-    return new_generation(files)  # a log that was never wiped has no generation yet
-
-
-def _restorable_after_undo(log_generation: str, stored: Generations) -> str:
-    """Return the generation of the log that may be restored once a wipe of the log in place is undone.
-
-    That is the log that the previous wipe retired, unless an operator has moved it back by hand.
-    It is then the log in place, and the log that it has displaced is the one that may be restored.
-    """
-    was_moved_back = stored.retired != "" and log_generation == stored.retired
-    return stored.generation if was_moved_back else stored.retired
+def _choose_restorable(path: Path, stored: _Stored, files: Files) -> _Restorable:
+    """Normally a wipe makes the log in place restorable, and its undo goes back to the one that is restorable now."""
+    if not files.exists(path / LOG_DIRECTORY):
+        return _Restorable(after_wipe=_NOTHING_RESTORABLE, after_undo=stored.restorable)
+    in_place = read_generation(path, files)
+    if not belongs(in_place, stored.as_generations()):
+        # This log is neither the current nor the restorable one, so it may lack acknowledged entries.
+        return _Restorable(after_wipe=_NOTHING_RESTORABLE, after_undo=stored.restorable)
+    if in_place == _UNNAMED:
+        return _Restorable(after_wipe=new_generation(files), after_undo=stored.restorable)
+    if in_place == stored.restorable:
+        # An operator has moved the restorable log back by hand, so the two logs have swapped roles.
+        return _Restorable(after_wipe=in_place, after_undo=stored.current)
+    return _Restorable(after_wipe=in_place, after_undo=stored.restorable)
 
 
 def _run_wipe(path: Path, plan: Wipe, recover_until: LogId, reason: str, files: Files) -> str:
@@ -236,123 +250,58 @@ def _run_wipe(path: Path, plan: Wipe, recover_until: LogId, reason: str, files: 
 def _finish_wipe(path: Path, plan: Wipe, files: Files) -> None:
     """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
     retired_path = path / plan.retired
-    # The old log gets its generation first, so that the log matches as soon as that generation is stored with the vote.
-    _write_generation_of_old_log(path, plan, files)
-    old_log_generation = plan.retires
-    _save(path, plan.recovery, Generations(generation=plan.generation, retired=old_log_generation), files)
-    make_directory(retired_path, files)
-    for part in PARTS:
-        # An earlier attempt may have created the new log. If there was no old log, `retired_path` has none, so
-        # only the generation shows that the log in place must stay.
-        is_new_log = part == LOG_DIRECTORY and read_generation(path, files) == plan.generation
-        is_still_in_place = files.exists(path / part) and not files.exists(retired_path / part)
-        if is_still_in_place and not is_new_log:
-            files.rename(path / part, retired_path / part)
-    files.fsync_dir(retired_path)
-    files.fsync_dir(path)
-    write_generation(path, plan.generation, files)
+    after_wipe = _Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retires)
+    # The old log is named first, so that it matches as soon as its generation is stored beside the vote.
+    _name_old_log(path, retired_path, after_wipe, files)
+    _save_stored(path, after_wipe, files)
+
+    _move_old_data(path, retired_path, after_wipe, files)
+    write_generation(path, after_wipe.current, files)
     SegmentLog(path, files=files, prepare_ahead=False).close()  # creates the empty log
+
     files.rename(path / WIPE_NAME, retired_path / NOTE_NAME)
     files.fsync_dir(retired_path)
     files.fsync_dir(path)
 
 
-def _write_generation_of_old_log(path: Path, plan: Wipe, files: Files) -> None:
-    """Give the generation `plan.retires` to the log that is being retired, whether or not it was moved already."""
-    retired_path = path / plan.retired
-    log_parent = retired_path if files.exists(retired_path / LOG_DIRECTORY) else path
-    if not plan.retires:
-        return  # there is no log that may be restored
-    is_new_log = read_generation(log_parent, files) == plan.generation
-    if not is_new_log:
-        write_generation(log_parent, plan.retires, files)
+def _name_old_log(path: Path, retired_path: Path, after_wipe: _Stored, files: Files) -> None:
+    """Give the restorable generation to the log that is being retired, wherever that log is by now."""
+    was_moved = files.exists(retired_path / LOG_DIRECTORY)
+    log_parent = retired_path if was_moved else path
+    if after_wipe.restorable == _NOTHING_RESTORABLE:
+        return
+    if _holds_new_log(log_parent, after_wipe, files):
+        return  # the wipe is being repeated, and an operator has taken the old log away
+    write_generation(log_parent, after_wipe.restorable, files)
 
 
-def _load_and_upgrade_wipe_plan(path: Path, files: Files) -> Wipe | None:
-    """Return the plan of an interrupted wipe, or None. A plan of version 0.1.0 is first upgraded on disk."""
-    plan = load_plan(path / WIPE_NAME, Wipe, files)
-    if plan is None or plan.generation:
-        return plan
-    return _upgrade_old_plan(path, plan, files)
-
-
-def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
-    """Rewrite a plan of version 0.1.0 with generations, and return it. Return None if its wipe is complete.
-
-    That version kept `wipe.json` with the retired data, so the file may have been moved back by hand with
-    that data. It then describes a completed wipe, and is deleted.
-    """
-    hard_state, stored = _read_stored(path, files)
-    has_retired_directory = files.exists(path / plan.retired)
-    if stored.generation:
-        # An interrupted wipe of version 0.1.0 leaves no generation beside the vote, so this wipe was completed.
-        _delete_wipe_plan(path, files)
-        return None
-    if has_retired_directory and hard_state.recovery is None:
-        # An interrupted wipe stores the marker before it makes the directory, so this wipe was completed too.
-        # The node has recovered since. With a generation beside its vote, it refuses the old log that was moved back.
-        save_generations(path, files, generation=new_generation(files))
-        _delete_wipe_plan(path, files)
-        return None
-    return _rewrite_with_generations(path, plan, hard_state.recovery, files)
-
-
-def _delete_wipe_plan(path: Path, files: Files) -> None:
-    files.unlink(path / WIPE_NAME)
+def _move_old_data(path: Path, retired_path: Path, after_wipe: _Stored, files: Files) -> None:
+    """Move each part of the old data that is not yet in `retired_path` there, durably."""
+    make_directory(retired_path, files)
+    for part in PARTS:
+        # If there was no old log, `retired_path` has none, and the new log would look like one that is yet to move.
+        is_new_log = part == LOG_DIRECTORY and _holds_new_log(path, after_wipe, files)
+        is_yet_to_move = files.exists(path / part) and not files.exists(retired_path / part)
+        if is_yet_to_move and not is_new_log:
+            files.rename(path / part, retired_path / part)
+    files.fsync_dir(retired_path)
     files.fsync_dir(path)
 
 
-def _rewrite_with_generations(path: Path, plan: Wipe, marker: Recovery | None, files: Files) -> Wipe:
-    """Store and return a plan of version 0.1.0 with generations added. `marker` is the node's recovery marker."""
-    has_log = any(files.exists(directory / LOG_DIRECTORY) for directory in (path / plan.retired, path))
-    retires = new_generation(files) if has_log else ""
-    recovery = plan.recovery
-    if marker is not None and marker.until > recovery.until:
-        recovery = marker  # the later barrier counts
-    plan = msgspec.structs.replace(plan, recovery=recovery, generation=new_generation(files), retires=retires)
-    files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
-    return plan
+def _holds_new_log(directory: Path, after_wipe: _Stored, files: Files) -> bool:
+    """Return whether the log in `directory` is the empty one that an earlier attempt at this wipe has begun."""
+    return read_generation(directory, files) == after_wipe.current
 
 
 def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
     """Return the last wipe if the node has received nothing since, otherwise None."""
-    hard_state, stored = _read_stored(path, files)
-    if hard_state.recovery is None or not stored.generation or files.names(path / SNAPSHOT_DIRECTORY):
+    stored = _read_stored(path, files)
+    if stored.marker is None or stored.current == _UNNAMED or files.names(path / SNAPSHOT_DIRECTORY):
         return None
     with suppress(StorageError, FileNotFoundError):
-        if last_log_id(path, files) == BEFORE_LOG and read_generation(path, files) == stored.generation:
-            return next((note for note in notes_in(path, files) if note.generation == stored.generation), None)
+        if last_log_id(path, files) == BEFORE_LOG and read_generation(path, files) == stored.current:
+            return next((note for note in notes_in(path, files) if note.generation == stored.current), None)
     return None
-
-
-def _add_generations_after_old_wipe(path: Path, files: Files) -> None:
-    """After a wipe by version 0.1.0, give generations to the current log and to the log that may be restored."""
-    retired_names = [
-        name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)
-    ]
-    if not retired_names or not _has_log(path, files):
-        return
-    hard_state, stored = _read_stored(path, files)
-    if stored.generation:
-        return
-    restorable = _add_generation_to_restorable_log(path, hard_state.recovery, files)
-    save_generations(path, files, generation=ensure_generation(path, files), retired=restorable)
-
-
-def _add_generation_to_restorable_log(path: Path, marker: Recovery | None, files: Files) -> str:
-    """Give a generation to the retired log that may be restored, and return it. Return "" if there is no such log.
-
-    It is the log of the newest wipe that set the node's recovery `marker`. It may be restored only
-    if the current log is readable and has no entry beyond that wipe's barrier.
-    """
-    wipes_with_marker = (note for note in notes_in(path, files) if note.recovery == marker)
-    newest = max(wipes_with_marker, key=lambda note: age_of(note.retired), default=None)
-    if newest is None or not _has_log(path / newest.retired, files):
-        return ""
-    with suppress(StorageError):
-        if last_log_id(path, files).index <= newest.recovery.until.index:
-            return ensure_generation(path / newest.retired, files)
-    return ""
 
 
 # --- the steps of an undo -------------------------------------------------------------------------
@@ -367,7 +316,8 @@ def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
             files.rename(retired_path / part, path / part)
     sync_directories(files, retired_path, path)
     write_generation(path, plan.generation, files)
-    _save(path, plan.recovery, Generations(generation=plan.generation, retired=plan.retired_before), files)
+    after_undo = _Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retired_before)
+    _save_stored(path, after_undo, files)
     for name in (NOTE_NAME, WIPE_NAME):  # the second is the name of the note in version 0.1.0
         unlink_if_present(files, retired_path / name)
     if files.exists(retired_path) and not files.names(retired_path):
@@ -382,8 +332,7 @@ def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
     aside = path / plan.aside
     if not files.exists(aside / NOTE_NAME):
         make_directory(aside, files)
-        hard_state, _stored = _read_stored(path, files)
-        marker = hard_state.recovery
+        marker = _read_stored(path, files).marker
         note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
         files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
     for part in PARTS:
@@ -397,58 +346,55 @@ def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
 def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
     if is_name(name) and files.is_directory(path / name) and _has_log(path / name, files):
         return
-    _hard_state, stored = _read_stored(path, files)
-    if stored.retired and read_generation(path, files) == stored.retired:
+    stored = _read_stored(path, files)
+    if _holds_restorable_log(path, stored, files):
         hint = "start the node: it continues with that log, and recovers until it holds the barrier"
         raise StorageError("the retired data was moved back already: its log is in place", path=str(path), hint=hint)
-    restorable = _last_retired(path, stored, files)
-    hint = f"the data of the last wipe is in {restorable}" if restorable else ""
+    right_name = _find_restorable_directory(path, stored, files)
+    hint = f"the data of the last wipe is in {right_name}" if right_name else ""
     raise StorageError(f"{name!r} is not a directory with retired data", path=str(path), hint=hint)
 
 
-def _check_may_be_undone(path: Path, name: str, files: Files) -> _BeforeWipe:
-    """Check that the wipe that retired `name` may be undone, and return what the undo stores beside the vote.
+def _check_may_be_undone(path: Path, name: str, stored: _Stored, files: Files) -> None:
+    """Check that the wipe that retired `name` may be undone.
 
     An undo is possible until the node has acknowledged an entry beyond its barrier, and only with
     the data of the last wipe.
     """
-    hard_state, stored = _read_stored(path, files)
-    # `stored.retired` is cleared before the log grows beyond the barrier (`HardStateFile.forbid_restore`).
-    if hard_state.recovery is None or not stored.retired:
+    # `stored.restorable` is cleared before the log grows beyond the barrier (`HardStateFile.forbid_restore`).
+    if stored.marker is None or stored.restorable == _NOTHING_RESTORABLE:
         raise WouldLose(
             f"the node has continued since it was wiped ({_end_of_log(path, files)}): entries that it acknowledged would be lost",
             path=str(path),
             hint="a rollback is no longer possible: let the node catch up",
         )
-    generation = read_generation(path / name, files)
-    if generation != stored.retired:
-        restorable = _last_retired(path, stored, files)
-        where = f"in {restorable}" if restorable else "no longer there"
+    if not _holds_restorable_log(path / name, stored, files):
+        right_name = _find_restorable_directory(path, stored, files)
+        where = f"in {right_name}" if right_name else "no longer there"
         raise WouldLose(
             f"{name} does not belong to the last wipe, whose data is {where}: entries that the "
             "node acknowledged in between would be lost",
             path=str(path),
-            hint="restore that directory, or let the node catch up" if restorable else "let the node catch up",
+            hint="restore that directory, or let the node catch up" if right_name else "let the node catch up",
         )
     _check_is_complete(path / name, files)
-    return _state_before_wipe(path, name, generation, hard_state.recovery, files)
 
 
-def _state_before_wipe(path: Path, name: str, generation: str, marker: Recovery, files: Files) -> _BeforeWipe:
-    """Return the state before the wipe that retired the log with this `generation` to `name`.
+def _state_before_wipe(path: Path, name: str, stored: _Stored, files: Files) -> _BeforeWipe:
+    """Return the state before the wipe that moved the restorable log to `name`.
 
-    That state is unknown if the wipe's note is missing, or names another marker than the node's present
-    `marker`. The undo then keeps the present marker, so that the node goes on recovering.
+    That state is unknown if the wipe's note is missing, or names another marker than the stored one.
+    The undo then keeps the stored marker, so that the node goes on recovering.
     """
     notes = (
         note
         for note in notes_in(path, files)
-        if note.retired == name and note.retires in {generation, ""}  # a note of version 0.1.0 names no generation
+        if note.retired == name and note.retires in {stored.restorable, _UNNAMED}  # unnamed in a note of version 0.1.0
     )
     note = next(notes, None)
-    if note is None or note.recovery != marker:
-        return _BeforeWipe(marker=marker, restorable_generation="")
-    return _BeforeWipe(marker=note.before, restorable_generation=note.retired_before)
+    if note is None or note.recovery != stored.marker:
+        return _BeforeWipe(marker=stored.marker, restorable=_NOTHING_RESTORABLE)
+    return _BeforeWipe(marker=note.before, restorable=note.retired_before)
 
 
 def _check_is_complete(retired: Path, files: Files) -> None:
@@ -472,18 +418,100 @@ def _readable_ends(path: Path, files: Files) -> Iterator[LogId]:
         yield from (meta.last_log_id for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files))
 
 
-def _last_retired(path: Path, stored: Generations, files: Files) -> str:
-    """Return the directory that may be restored; "" if there is none."""
+def _find_restorable_directory(path: Path, stored: _Stored, files: Files) -> str | None:
     for name in files.names(path):
-        if files.is_directory(path / name) and stored.retired and read_generation(path / name, files) == stored.retired:
+        if files.is_directory(path / name) and _holds_restorable_log(path / name, stored, files):
             return name
-    return ""
+    return None
+
+
+def _holds_restorable_log(directory: Path, stored: _Stored, files: Files) -> bool:
+    return stored.restorable != _NOTHING_RESTORABLE and read_generation(directory, files) == stored.restorable
 
 
 def _end_of_log(path: Path, files: Files) -> str:
     with suppress(StorageError, OSError):
         return f"its log ends with {last_log_id(path, files)}"
     return "its log cannot be read"
+
+
+# --- plans and logs of version 0.1.0 ----------------------------------------------------------------
+
+
+def _load_and_upgrade_wipe_plan(path: Path, files: Files) -> Wipe | None:
+    """Return the plan of an interrupted wipe, or None. A plan of version 0.1.0 is first upgraded on disk."""
+    plan = load_plan(path / WIPE_NAME, Wipe, files)
+    if plan is None or plan.generation != _UNNAMED:
+        return plan
+    return _upgrade_old_plan(path, plan, files)
+
+
+def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
+    """Rewrite a plan of version 0.1.0 with generations, and return it. Return None if its wipe is complete.
+
+    That version kept `wipe.json` with the retired data, so the file may have been moved back by hand with
+    that data. It then describes a completed wipe, and is deleted.
+    """
+    stored = _read_stored(path, files)
+    has_retired_directory = files.exists(path / plan.retired)
+    if stored.current != _UNNAMED:
+        # An interrupted wipe of version 0.1.0 leaves no generation beside the vote, so this wipe was completed.
+        _delete_wipe_plan(path, files)
+        return None
+    if has_retired_directory and stored.marker is None:
+        # An interrupted wipe stores the marker before it makes the directory, so this wipe was completed too.
+        # The node has recovered since. With a generation beside its vote, it refuses the old log that was moved back.
+        save_generations(path, files, generation=new_generation(files))
+        _delete_wipe_plan(path, files)
+        return None
+    return _rewrite_with_generations(path, plan, stored.marker, files)
+
+
+def _delete_wipe_plan(path: Path, files: Files) -> None:
+    files.unlink(path / WIPE_NAME)
+    files.fsync_dir(path)
+
+
+def _rewrite_with_generations(path: Path, plan: Wipe, marker: Recovery | None, files: Files) -> Wipe:
+    """Store and return a plan of version 0.1.0 with generations added. `marker` is the node's recovery marker."""
+    has_log = any(files.exists(directory / LOG_DIRECTORY) for directory in (path / plan.retired, path))
+    restorable = new_generation(files) if has_log else _NOTHING_RESTORABLE
+    recovery = plan.recovery
+    if marker is not None and marker.until > recovery.until:
+        recovery = marker  # the later barrier counts
+    plan = msgspec.structs.replace(plan, recovery=recovery, generation=new_generation(files), retires=restorable)
+    files.replace(path / WIPE_NAME, msgspec.json.encode(plan))
+    return plan
+
+
+def _add_generations_after_old_wipe(path: Path, files: Files) -> None:
+    """After a wipe by version 0.1.0, give generations to the current log and to the log that may be restored."""
+    retired_names = [
+        name for name in files.names(path) if RETIRED_PATTERN.fullmatch(name) and files.is_directory(path / name)
+    ]
+    if not retired_names or not _has_log(path, files):
+        return
+    stored = _read_stored(path, files)
+    if stored.current != _UNNAMED:
+        return
+    restorable = _add_generation_to_restorable_log(path, stored.marker, files)
+    save_generations(path, files, generation=ensure_generation(path, files), retired=restorable)
+
+
+def _add_generation_to_restorable_log(path: Path, marker: Recovery | None, files: Files) -> str:
+    """Give a generation to the retired log that may be restored, if there is one. Return the restorable generation.
+
+    It is the log of the newest wipe that set the node's recovery `marker`. It may be restored only
+    if the current log is readable and has no entry beyond that wipe's barrier.
+    """
+    wipes_with_marker = (note for note in notes_in(path, files) if note.recovery == marker)
+    newest = max(wipes_with_marker, key=lambda note: age_of(note.retired), default=None)
+    if newest is None or not _has_log(path / newest.retired, files):
+        return _NOTHING_RESTORABLE
+    with suppress(StorageError):
+        if last_log_id(path, files).index <= newest.recovery.until.index:
+            return ensure_generation(path / newest.retired, files)
+    return _NOTHING_RESTORABLE
 
 
 # --- shared helpers -------------------------------------------------------------------------------
@@ -493,11 +521,13 @@ def _has_log(directory: Path, files: Files) -> bool:
     return files.exists(directory / LOG_DIRECTORY / MARKS_NAME)
 
 
-def _read_stored(path: Path, files: Files) -> tuple[HardState, Generations]:
-    return read_hard_state(path, files)[0], read_generations(path, files)
+def _read_stored(path: Path, files: Files) -> _Stored:
+    hard_state, _is_whole = read_hard_state(path, files)
+    generations = read_generations(path, files)
+    return _Stored(marker=hard_state.recovery, current=generations.generation, restorable=generations.retired)
 
 
-def _save(path: Path, recovery: Recovery | None, stored: Generations, files: Files) -> None:
+def _save_stored(path: Path, stored: _Stored, files: Files) -> None:
     with closing(HardStateFile(path, files)) as hard_state:
-        hard_state.save(msgspec.structs.replace(hard_state.value, recovery=recovery), stored)
+        hard_state.save(msgspec.structs.replace(hard_state.value, recovery=stored.marker), stored.as_generations())
         hard_state.sync()
