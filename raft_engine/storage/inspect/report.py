@@ -41,6 +41,7 @@ from raft_engine.storage.directory.replacement import (
     why_replaced,
 )
 from raft_engine.storage.directory.spare_point import POINT_NAME, read_spare_point
+from raft_engine.storage.directory.state_note import Note
 from raft_engine.storage.directory.state_note import read_note as read_state_note
 from raft_engine.storage.directory.wipe_plans import PARTS, PLAN_NAMES, holds_retired_data, read_note
 from raft_engine.storage.files import Files, open_file
@@ -201,6 +202,26 @@ class _ReadSegments(NamedTuple):
     is_complete: bool
 
 
+class _MachineFaults(NamedTuple):
+    """What may be wrong with a state machine.
+
+    Attributes:
+        own_note: What the node has found while it ran, such as a difference from the other nodes.
+        cluster_id: The cluster that the state machine's files name, if any.
+        foreign_part: If the identity names another cluster, which of the two does not belong here.
+        damage: The problems in the state machine's files.
+    """
+
+    own_note: Note
+    cluster_id: str
+    foreign_part: Part | None
+    damage: list[Report]
+
+    @property
+    def is_intact(self) -> bool:
+        return not (self.foreign_part is Part.STATE_MACHINE or self.own_note.differs or self.damage)
+
+
 class _Inspection:
     """One inspection of a directory.
 
@@ -241,7 +262,7 @@ class _Inspection:
             del self.problems[problem_count:]
             del self.notes[note_count:]
             before = fingerprint(path)
-            result = self._inspect(part, path, look)
+            result = self._attempt(part, path, look)
             is_clean = len(self.problems) == problem_count and len(self.notes) == note_count
             if is_clean or fingerprint(path) == before:
                 break
@@ -298,7 +319,7 @@ class _Inspection:
         identity = load_identity(self._path, self._files)
         if identity is None:
             if not self._is_retired:
-                self._problem(
+                self._add_problem(
                     Damaged(f"there is no {IDENTITY_NAME}", path=str(self._path), hint=NEW_INCARNATION_HINT), Part.IDENTITY
                 )
             return None
@@ -345,22 +366,22 @@ class _Inspection:
         marks = read_marks(self._path, self._files)
         by_first_index = segment_paths(directory, self._files)
         paths = [by_first_index[index] for index in sorted(by_first_index) if index <= marks.newest]
-        self._inspect(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
+        self._attempt(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
         self._log_state = None  # `inspect_until_stable` may have called this method before
         segments, outline, last, is_complete = self._read_segments(paths, marks)
         if is_complete:
-            self._inspect(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
+            self._attempt(Part.LOG, directory, partial(check_purge_mark, marks, last, outline.runs, directory))
             self._log_state = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
         outline.forget_upto(marks.purged.index)
         self._log_memberships = outline.memberships
-        self._inspect(Part.LOG, directory, partial(self._add_noted_damage, directory, paths))
+        self._attempt(Part.LOG, directory, partial(self._add_noted_damage, directory, paths))
         if self._is_vote_readable:
             self._check_belongs_to_vote(directory)
         return {
             "purged": log_id_report(marks.purged),
             "first_index": marks.purged.index + 1 if last.index > marks.purged.index else None,
             "last": log_id_report(last),
-            "is_complete": self._log_state is not None,
+            "is_complete": is_complete,
             "runs": [{"first_index": run.first_index, "term": run.term, "node_id": run.node_id} for run in outline.runs],
             "memberships": [
                 {"log_id": log_id_report(stored.log_id), **_membership_report(stored.membership)}
@@ -383,7 +404,7 @@ class _Inspection:
             outline.add_scanned(segment.scan.runs, segment.scan.memberships, last_readable.index)
             reports.append(self._segment_report(segment))
             if previous is not None:  # its index can be checked only with the header of this segment
-                reports[-2]["index"] = self._index(previous, segment.header)
+                reports[-2]["index"] = self._inspect_index_file(previous, segment.header)
             if not segment.is_sound:
                 return _ReadSegments(reports, outline, last_readable, is_complete=False)
             previous = segment
@@ -399,14 +420,16 @@ class _Inspection:
             return _LoadedSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]), is_sound)
 
         end_of_previous = None if previous is None else previous.scan.last
-        load = partial(load_segment, data, path, end_of_previous, marks, is_newest=is_newest)
-        whole = self._inspect(Part.LOG, path, load)
+        try:
+            header, scan = load_segment(data, path, end_of_previous, marks, is_newest=is_newest)
+        except StorageError as error:
+            self._add_problem(error, Part.LOG)
+            self._progress(len(data), path.name)
+            is_in_a_record = error.record is not None
+            start = salvaged(data, path) if is_in_a_record else None
+            return None if start is None else loaded(*start, is_sound=False)
         self._progress(len(data), path.name)
-        if whole is not None:
-            return loaded(*whole, is_sound=True)
-        damage = self.problems[-1]  # `_inspect` has just added it
-        start = _readable_start(data, path, damage)
-        return None if start is None else loaded(*start, is_sound=False)
+        return loaded(header, scan, is_sound=True)
 
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check that the vote and the log belong together.
@@ -417,144 +440,115 @@ class _Inspection:
         problem_count = len(self.problems)
         if (identity := self.found_identity) is not None:
             check = partial(check_vote, self._path, identity.incarnation, self._files)
-            self._inspect(Part.HARD_STATE, self._path / HARD_STATE_NAME, check)
-        if len(self.problems) == problem_count:
-            self._inspect(Part.LOG, directory, partial(check_generation, self._path, self._files))
+            self._attempt(Part.HARD_STATE, self._path / HARD_STATE_NAME, check)
+        is_vote_right = len(self.problems) == problem_count
+        if is_vote_right:
+            self._attempt(Part.LOG, directory, partial(check_generation, self._path, self._files))
 
     def snapshots(self) -> list[Report]:
         directory = self._path / SNAPSHOT_DIRECTORY
         self._note_strays(directory, lambda name: name.endswith((SNAPSHOT_SUFFIX, RECEIVED_SUFFIX)))
         self._newest_snapshot = None
         paths = sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
-        inspected = [self._inspect(Part.SNAPSHOT, path, partial(self._snapshot, path)) for path in paths]
+        inspected = [self._attempt(Part.SNAPSHOT, path, partial(self._inspect_snapshot, path)) for path in paths]
         reports = [report for report in inspected if report is not None]
-        stand_in = self._check_purged_entries_covered(directory, are_all_readable=len(reports) == len(paths))
-        if stand_in is not None:
-            self._newest_snapshot = stand_in
-            reports.append(_snapshot_report(stand_in, is_whole=True))
-        return reports
+        are_all_readable = len(reports) == len(paths)
 
-    def _check_purged_entries_covered(self, directory: Path, *, are_all_readable: bool) -> SnapshotMeta | None:
-        """Add a problem if no snapshot covers the entries that the log has purged.
-
-        The *spare point* is a description of a snapshot that the node keeps beside its log (`spare_point.py`).
-
-        Returns:
-            The spare point, if it stands in for a missing snapshot, or else None.
-        """
-        if self._log_state is None:
-            return None
-        purged = self._log_state.purged
+        log = self._log_state
         covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
-        if purged.index <= covered:
-            return None
-        spare_point = read_spare_point(self._path, self._files, self._log_state)
+        if log is None or log.purged.index <= covered:
+            return reports
+        # No snapshot covers the purged entries. A start would fall back on the *spare point*, which is a
+        # description of the snapshot that the node keeps beside its log (`spare_point.py`).
+        spare_point = read_spare_point(self._path, self._files, log)
         if spare_point is not None and has_state_files(self._path, self._files) and are_all_readable:
             self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
-            return spare_point
-        message = f"entries up to {purged} are purged, but the newest snapshot ends with entry {covered}"
-        self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
-        return None
+            self._newest_snapshot = spare_point
+            return [*reports, _snapshot_report(spare_point, is_whole=True)]
+        message = f"entries up to {log.purged} are purged, but the newest snapshot ends with entry {covered}"
+        self._add_problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
+        return reports
 
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
         """Add the state machine's problems, and check that it matches the log and the snapshots.
 
         Args:
-            report: What was read from the state machine's files, or None if nothing was. `_check_trusted` amends it.
+            report: What was read from the state machine's files, or None if nothing was. `_mark_salvageable` amends it.
             problems: The damage that was found in those files.
 
         Returns:
             False if the newest snapshot is a point (it has no data of its own), and the state machine
             lacks that data too.
         """
-        point = self._point()
+        is_installing = self._is_installation_pending()
+        if is_installing:
+            self.notes.append("the installation of a leader's database was interrupted; the next start finishes it")
+        required_point = None if is_installing else self._newest_point()
         # A point has no data of its own, so it cannot rebuild a damaged state machine.
-        damage_kind = Kind.REBUILDABLE if point is None else Kind.LOST_ENTRIES
-        is_trusted = self._check_trusted(report, damage_kind)
-        for problem in problems:
-            error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
-            self._problem(error, Part.STATE_MACHINE, damage_kind)
-        is_intact = is_trusted and not problems
+        damage_kind = Kind.REBUILDABLE if required_point is None else Kind.LOST_ENTRIES
 
+        faults = self._machine_faults(report, problems)
+        self._add_machine_faults(faults, damage_kind)
         if report is not None:
-            applied = log_id_in(report.get("applied"))
-            is_applied_known = True
+            _mark_salvageable(report, faults)
+
+        # Without a report, either the state machine has no files and so is empty, or only the application can read them.
+        applied = BEFORE_LOG if report is None else log_id_in(report.get("applied"))
+        is_applied_known = report is not None or not self.application_files()
+        if required_point is None:
+            has_data = True
+        elif not faults.is_intact:
+            has_data = False
+        elif is_applied_known and self._is_stopped_before(required_point, applied):
+            self._add_problem(older_than_point(applied, required_point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+            has_data = False
         else:
-            # Either the state machine has no files and so is empty, or only the application can read them.
-            applied = BEFORE_LOG
-            is_applied_known = not self.application_files()
-        has_data = self._check_holds_data_of(point, applied if is_applied_known else None, is_intact=is_intact)
+            has_data = True
         self._check_continued(applied)
         return has_data
 
-    def _check_trusted(self, report: Report | None, damage_kind: Kind) -> bool:
-        """Return whether the state machine's undamaged keys can be trusted, and add a problem if not.
+    def _is_stopped_before(self, point: LogId, applied: LogId) -> bool:
+        """Return whether the state machine ends before `point`. A running node may have gone on since `applied` was read."""
+        return applied < point and holder_of(self._path) is None
 
-        They cannot if they belong to another cluster, or if the running node has found that they differ from
-        those of the other nodes. `report` gets the field `is_salvageable`, which says whether they may be saved.
-        """
-        difference = self._read_state_note()
-        if report is not None:
-            foreign_part = self._check_same_cluster(report.get("cluster_id", ""), damage_kind)
-            if foreign_part is Part.STATE_MACHINE:
-                del report["applied"]  # that entry belongs to another cluster's history
-                report["is_salvageable"] = False
-                return False
-            report["is_salvageable"] = not difference and "applied" in report
-        if difference:
-            note_path = self._path / STATE_MACHINE_DIRECTORY / DAMAGE_FILE
-            self._problem(Damaged(difference, path=str(note_path)), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
-            return False
-        return True
+    def _machine_faults(self, report: Report | None, damage: list[Report]) -> _MachineFaults:
+        own_note = read_state_note(self._path / STATE_MACHINE_DIRECTORY)
+        cluster_id = "" if report is None else report.get("cluster_id", "")
+        return _MachineFaults(own_note, cluster_id, self._foreign_part(cluster_id), damage)
 
-    def _check_holds_data_of(self, point: LogId | None, applied: LogId | None, *, is_intact: bool) -> bool:
-        """Return whether the state machine holds the data of `point`, and add a problem if it is older than the point.
-
-        Args:
-            point: None if there is no point whose data the state machine must hold.
-            applied: The state machine's last entry, or None if that is not known.
-        """
-        if point is None:
-            return True
-        if not is_intact:
-            return False
-        if applied is None:
-            return True  # nothing shows that the data is missing
-        # A running node passes the check, because it may have applied more entries since `applied` was read.
-        if applied < point and holder_of(self._path) is None:
-            self._problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
-            return False
-        return True
-
-    def _read_state_note(self) -> str:
-        """Add the node's own notes on its state machine. Return how it differs from the other nodes, or ""."""
-        note = read_state_note(self._path / STATE_MACHINE_DIRECTORY)
-        if note.reason:
-            self.notes.append(f"the running node has found damage in its state machine: {note.reason}")
-        if note.is_copy:
-            self.notes.append(
-                "the state machine was copied from a running node and not yet compared with the other voters: it may hold old values"
-            )
-        return note.differs
-
-    def _check_same_cluster(self, cluster_id: str, damage_kind: Kind) -> Part | None:
-        """Add a problem if the state machine's `cluster_id` is not that of the identity. Return the foreign part, if any.
-
-        If the log and the snapshot do not know the identity's node either, the identity is the foreign part.
-        """
+    def _foreign_part(self, cluster_id: str) -> Part | None:
+        """Return which part is from another cluster, if the state machine's `cluster_id` is not that of the identity."""
         identity = self.found_identity
         if identity is None or not identity.cluster_id or not cluster_id:
             return None  # there is nothing to compare
         if identity.cluster_id == cluster_id:
             return None
-        if self._is_unknown_member():
-            message = f"the identity belongs to another cluster than the data, which belongs to cluster {cluster_id[:8]}"
-            self._problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
-            return Part.IDENTITY
+        return Part.IDENTITY if self._is_unknown_member() else Part.STATE_MACHINE
+
+    def _add_machine_faults(self, faults: _MachineFaults, damage_kind: Kind) -> None:
+        """Put the faults into words, as notes and problems."""
         directory = self._path / STATE_MACHINE_DIRECTORY
-        error = Damaged(f"the state machine holds the data of cluster {cluster_id[:8]}", path=str(directory))
-        self._problem(error, Part.STATE_MACHINE, damage_kind)
-        return Part.STATE_MACHINE
+        own_note = faults.own_note
+        if own_note.reason:
+            self.notes.append(f"the running node has found damage in its state machine: {own_note.reason}")
+        if own_note.is_copy:
+            self.notes.append(
+                "the state machine was copied from a running node and not yet compared with the other voters: it may hold old values"
+            )
+        if faults.foreign_part is Part.IDENTITY:
+            message = (
+                f"the identity belongs to another cluster than the data, which belongs to cluster {faults.cluster_id[:8]}"
+            )
+            self._add_problem(Damaged(message, path=str(self._path / IDENTITY_NAME)), Part.IDENTITY)
+        if faults.foreign_part is Part.STATE_MACHINE:
+            message = f"the state machine holds the data of cluster {faults.cluster_id[:8]}"
+            self._add_problem(Damaged(message, path=str(directory)), Part.STATE_MACHINE, damage_kind)
+        elif own_note.differs:
+            difference = Damaged(own_note.differs, path=str(directory / DAMAGE_FILE))
+            self._add_problem(difference, Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+        for problem in faults.damage:
+            error = StorageError(problem["message"], path=problem["path"], offset=problem["offset"])
+            self._add_problem(error, Part.STATE_MACHINE, damage_kind)
 
     def _is_unknown_member(self) -> bool:
         """Return whether the log and the snapshot name members, but never the node of the identity."""
@@ -588,17 +582,15 @@ class _Inspection:
             return None
         return name if re.fullmatch(r"[\w.:]+", name) else None
 
-    def _point(self) -> LogId | None:
-        """Return the entry that the state machine must have, if the newest snapshot is a point.
+    def _newest_point(self) -> LogId | None:
+        """Return the last entry of the newest snapshot, if that snapshot is a point."""
+        newest = self._newest_snapshot
+        return newest.last_log_id if newest is not None and newest.is_point else None
 
-        If a leader's database still waits for its installation, add a note and return None.
-        """
-        if self._newest_snapshot is None or not self._newest_snapshot.is_point:
-            return None
-        if received_path(self._path / SNAPSHOT_DIRECTORY, self._newest_snapshot).exists():
-            self.notes.append("the installation of a leader's database was interrupted; the next start finishes it")
-            return None
-        return self._newest_snapshot.last_log_id
+    def _is_installation_pending(self) -> bool:
+        """Return whether the data of the newest point is in a leader's database that is not installed yet."""
+        newest = self._newest_snapshot
+        return newest is not None and newest.is_point and received_path(self._path / SNAPSHOT_DIRECTORY, newest).exists()
 
     def _check_continued(self, machine_end: LogId) -> None:
         """Check that the log continues where the state machine or the newest snapshot ends, as a start would."""
@@ -612,7 +604,7 @@ class _Inspection:
             )
             log = LogState(purged=snapshot_end, last=snapshot_end)
         applied = max(machine_end, snapshot_end)
-        self._inspect(Part.LOG, self._path, lambda: check_agreement(log, applied, str(self._path)))
+        self._attempt(Part.LOG, self._path, lambda: check_agreement(log, applied, str(self._path)))
 
     def retired(self) -> list[Report]:
         reports: list[Report] = []
@@ -653,7 +645,7 @@ class _Inspection:
         self.notes.append(f"{NOTE_NAME}: damage was found at {note.found_at} while the node ran: {note.message}")
         error = note.error(directory)
         if all(problem["path"] != error.path for problem in self.problems):
-            self._problem(error, Part.LOG)
+            self._add_problem(error, Part.LOG)
 
     def _check_never_created(self, directory: Path) -> None:
         """Report a missing log as a loss. Only a node that has acknowledged nothing may lack a log."""
@@ -661,9 +653,10 @@ class _Inspection:
         if self._is_retired or (identity is not None and not identity.log_created):
             return
         message = "the log is missing: entries that this node acknowledged are lost"
-        self._problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.LOG)
+        self._add_problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.LOG)
 
-    def _snapshot(self, path: Path) -> Report:
+    def _inspect_snapshot(self, path: Path) -> Report:
+        """Verify one snapshot. It becomes `_newest_snapshot` if it is the newest so far, even if its data is damaged."""
         with open_file(self._files, path, write=False) as descriptor:
             size = self._files.size(descriptor)
 
@@ -680,7 +673,7 @@ class _Inspection:
                 if not meta.is_point:
                     check_snapshot(read_at, meta, str(path))
             except StorageError as error:
-                self._problem(error, Part.SNAPSHOT, Kind.REBUILDABLE)
+                self._add_problem(error, Part.SNAPSHOT, Kind.REBUILDABLE)
                 whole = False
         return _snapshot_report(meta, is_whole=whole)
 
@@ -701,7 +694,7 @@ class _Inspection:
             "index": None,
         }
 
-    def _index(self, full: _LoadedSegment, following: SegmentHeader) -> str:
+    def _inspect_index_file(self, full: _LoadedSegment, following: SegmentHeader) -> str:
         """Return the state of a segment's index: "valid", "absent" or "wrong". None of them loses data."""
         stored = read_index(self._files, full.path, full.size)
         if stored is None:
@@ -715,23 +708,27 @@ class _Inspection:
         )
         return "wrong"
 
-    def _inspect(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
+    def _attempt(self, part: Part, path: Path, look: Callable[[], T]) -> T | None:
         """Return the result of `look`. If `look` fails, add a problem and return None."""
         try:
             return look()
         except StorageError as error:
-            self._problem(error, part)
+            self._add_problem(error, part)
         except OSError as error:
             self.problems.append(unreadable(error, part, path))
         return None
 
-    def _problem(self, error: StorageError, part: Part, kind: Kind | None = None) -> None:
+    def _add_problem(self, error: StorageError, part: Part, kind: Kind | None = None) -> None:
         self.problems.append(problem_of(error, part, kind))
 
 
-def _readable_start(data: bytes, path: Path, problem: Report) -> tuple[SegmentHeader, Scan] | None:
-    """Return the part of a segment before its damaged record, or None if `problem` is not about a record."""
-    return None if problem["record"] is None else salvaged(data, path)
+def _mark_salvageable(report: Report, faults: _MachineFaults) -> None:
+    """Say in a state machine's report whether its undamaged keys may be saved."""
+    if faults.foreign_part is Part.STATE_MACHINE:
+        del report["applied"]  # that entry belongs to another cluster's history
+        report["is_salvageable"] = False
+    else:
+        report["is_salvageable"] = not faults.own_note.differs and "applied" in report
 
 
 def _is_temporary(name: str) -> bool:
