@@ -249,7 +249,7 @@ class BackupReader:
         self._read = read
         self._path = path
         self._checksum = BackupChecksum()
-        self._last = b""
+        self._last_piece = b""
         self.description, header = self.describe(read, path)
         self._checksum.update(header)
         self._snapshot_at = self._checksum.size_bytes
@@ -304,7 +304,7 @@ class BackupReader:
         if not fixed:
             raise Damaged("the file is empty", path=path)
         # A file that ends inside the magic counts as cut short, so only the bytes that exist are compared.
-        if fixed[: len(_MAGIC)] != _MAGIC[: len(fixed)]:
+        if not _MAGIC.startswith(fixed[: len(_MAGIC)]):
             tool = next((tool for magic, tool in _UNPACKED_BY.items() if fixed.startswith(magic)), "")
             hint = f"it is compressed; unpack it first with {tool}" if tool else ""
             raise Damaged("not a backup", path=path, offset=0, hint=hint)
@@ -325,16 +325,17 @@ class BackupReader:
         """Return `count` bytes at `offset` within the snapshot, although the backup cannot be read backwards.
 
         The snapshot's reader goes back only once: it reads the start of the trailer, and then the whole
-        trailer. For that, the last piece is kept in `_last`.
+        trailer. For that, the last piece is kept in `_last_piece`.
         """
         first_unread = self._checksum.size_bytes - self._snapshot_at  # an offset within the snapshot too
-        reread = self._last if offset < first_unread else b""
+        goes_back = offset < first_unread
+        reread = self._last_piece if goes_back else b""
         assert offset == first_unread - len(reread), "a backup is read from front to end"
-        self._last = b""  # frees the previous piece before the next one is read
+        self._last_piece = b""  # frees the previous piece before the next one is read
         fresh = _exactly(self._read, count - len(reread))
         self._checksum.update(fresh)
-        self._last = reread + fresh
-        return self._last
+        self._last_piece = reread + fresh
+        return self._last_piece
 
 
 def _exactly(read: Callable[[int], bytes], count: int) -> bytes:

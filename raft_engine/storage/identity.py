@@ -174,7 +174,8 @@ def open_or_create(directory: Path, cluster: str, node_id: NodeId, files: Files,
     if identity is None:
         identity = Identity(cluster, node_id, new_incarnation(files))
     check_belongs(identity, directory, cluster, node_id)
-    if not starts and identity.boot_count:
+    was_opened_before = identity.boot_count != 0
+    if was_opened_before and not starts:
         return identity
     identity = msgspec.structs.replace(as_running(identity, directory, files), boot_count=identity.boot_count + 1)
     save_identity(directory, identity, files)
@@ -198,10 +199,13 @@ def _copied(identity: Identity, created_at: str) -> Copied:
     """Return what kind of copy this directory is. The directory counts as a copy until it is confirmed."""
     recorded = identity.hard_state_created_at
     is_other_file = recorded and created_at and recorded != created_at  # an unknown time proves nothing
-    if not (is_other_file and identity.has_promised):
+    if not is_other_file:
         return identity.copied
-    # A copy of an unconfirmed copy always counts as `RUNNING`, even after a clean shutdown.
-    return Copied.MOVED if identity.ended_in_order and identity.copied is Copied.NO else Copied.RUNNING
+    if not identity.has_promised:
+        return identity.copied  # the node had no vote or entry yet
+    if identity.copied is not Copied.NO:
+        return Copied.RUNNING  # a copy of an unconfirmed copy, for which a clean shutdown proves nothing
+    return Copied.MOVED if identity.ended_in_order else Copied.RUNNING
 
 
 def check_belongs(identity: Identity, directory: Path, cluster: str, node_id: NodeId) -> None:

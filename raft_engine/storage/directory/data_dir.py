@@ -34,7 +34,7 @@ import threading
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -103,6 +103,12 @@ BOOTS_KEPT: Final = 16
 directory descends from the start that it knows."""
 
 
+class _OpenedIdentity(NamedTuple):
+    identity: Identity
+    must_count_boot: bool
+    """Whether a full disk has kept this boot out of `boot_count`, so that `name_boot` has to count it."""
+
+
 class DataDir:
     """The locked data directory of one node. `log` and `snapshots` are open between `open_stores`
     and `close_stores`.
@@ -150,8 +156,6 @@ class DataDir:
         self._identity_lock = threading.Lock()
         self._is_appending_first = False
         """Whether `ensure_first_entry` is writing. It marks the log as created only after the entry is durable."""
-        self._is_boot_counted = True
-        """False while a full disk has kept this boot out of the stored `boot_count`."""
         self._log: SegmentLog | None = None
         self._snapshots: SnapshotFiles | None = None
         with disk_errors("opening the data directory", path), ExitStack() as undo:
@@ -160,29 +164,25 @@ class DataDir:
             undo.callback(self._lock.release)
             self._files.reserve_descriptors()
             finish_replacement(path, self._files)
-            self._check_before_identity()
-            self._identity = self._open_identity(cluster, node_id, may_be_full=may_be_full)
+            self._ensure_hard_state()
+            self._identity, self._must_count_boot = self._open_identity(cluster, node_id, may_be_full=may_be_full)
             if open_stores:
                 self.open_stores()
             undo.pop_all()
 
-    def _open_identity(self, cluster: str, node_id: NodeId, *, may_be_full: bool) -> Identity:
-        """Read or create the identity.
-
-        With `may_be_full`, a full disk is no error if an identity is already stored. That identity is
-        then used, and `name_boot` counts this boot later.
-        """
+    def _open_identity(self, cluster: str, node_id: NodeId, *, may_be_full: bool) -> _OpenedIdentity:
+        """Read or create the identity. With `may_be_full`, a full disk is no error if an identity is already stored."""
         try:
-            return open_or_create(self.path, cluster, node_id, self._files, starts=self._will_run)
+            identity = open_or_create(self.path, cluster, node_id, self._files, starts=self._will_run)
         except OSError as error:
             if not may_be_full or error.errno not in NO_SPACE:
                 raise
             stored = load_identity(self.path, self._files)
             if stored is None:
                 raise
-        # The disk is full, so the identity is changed only in memory.
-        self._is_boot_counted = False
-        return as_running(stored, self.path, self._files)
+            only_in_memory = as_running(stored, self.path, self._files)
+            return _OpenedIdentity(only_in_memory, must_count_boot=True)
+        return _OpenedIdentity(identity, must_count_boot=False)
 
     @property
     def identity(self) -> Identity:
@@ -221,7 +221,7 @@ class DataDir:
         """
         with self._identity_lock:
             identity = self._identity
-            count = identity.boot_count if self._is_boot_counted else identity.boot_count + 1
+            count = identity.boot_count + 1 if self._must_count_boot else identity.boot_count
             newest_first = (Boot(count, name), *identity.boots)
             try:
                 self._save_identity(identity, boot_count=count, boots=newest_first[:BOOTS_KEPT])
@@ -231,7 +231,7 @@ class DataDir:
                 if error.error_name in {"ENOSPC", "EDQUOT"}:
                     error.may_pass = True
                 raise
-            self._is_boot_counted = True
+            self._must_count_boot = False
 
     def keep_known_boots(
         self,
@@ -351,7 +351,7 @@ class DataDir:
             undo.callback(log.close)
             snapshots = SnapshotFiles(self.path, files=self._files, keep=self.snapshots_to_keep)
             undo.callback(snapshots.close)
-            self._cover_purged(log, snapshots)
+            self._ensure_snapshot_of_purged(log, snapshots)
             if log.state().last.index > 0:
                 self.mark_log_created()
             undo.pop_all()
@@ -526,7 +526,7 @@ class DataDir:
         if not self._is_appending_first:
             self.mark_log_created()
 
-    def _check_before_identity(self) -> None:
+    def _ensure_hard_state(self) -> None:
         """Create the hard state of a new directory. Refuse a directory that has an identity without
         a hard state, or the reverse.
         """
@@ -550,8 +550,8 @@ class DataDir:
             message = "the log is missing: entries that this node acknowledged are lost"
             raise Damaged(message, path=str(self.path / LOG_DIRECTORY), hint=REBUILD_NODE_HINT)
 
-    def _cover_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
-        """Check that a snapshot covers the purged entries.
+    def _ensure_snapshot_of_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
+        """Make sure that a snapshot covers the purged entries, or refuse the directory.
 
         If the snapshot is lost but the state machine still has its files, the *spare point* takes the snapshot's
         place. That is a copy of the snapshot's last log id and membership, without its data (`spare_point`).

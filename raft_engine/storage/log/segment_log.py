@@ -38,7 +38,7 @@ from contextlib import ExitStack, suppress
 from functools import wraps
 from itertools import accumulate, pairwise
 from pathlib import Path
-from typing import Concatenate, Final, ParamSpec
+from typing import Concatenate, Final, NamedTuple, ParamSpec
 from zlib import crc32
 
 import msgspec
@@ -101,9 +101,19 @@ VERIFIED_BYTES: Final = 256 * 1024 * 1024
 """The number of bytes in full segments that a start verifies. Verifying them takes less than half a
 second, and covers a log that is purged regularly.
 """
+_NO_SEGMENT: Final = LogIndex(0)
+"""The marks' `newest` in a log without segments. Otherwise `newest` is the first index of the active segment."""
 
 _logger = logging.getLogger("raft_engine.storage")
 _P = ParamSpec("_P")
+
+
+class _SegmentFile(NamedTuple):
+    """A segment of which only the header has been read."""
+
+    path: Path
+    header: SegmentHeader
+    size: int
 
 
 def _fail_stop(method: Callable[Concatenate[SegmentLog, _P], None]) -> Callable[Concatenate[SegmentLog, _P], None]:
@@ -162,7 +172,7 @@ class SegmentLog:
         self.failure: StorageFailed | None = None
         self.removed_bytes = 0
         """The total size of the purged segments that were not kept for reuse."""
-        self._unwanted_upto = -1
+        self._no_reuse_upto = -1
         """A purged segment that ends at or before this index is not kept for reuse (`free_space`)."""
         self._files = files or Files()
         self._segment_bytes = segment_bytes
@@ -175,7 +185,7 @@ class SegmentLog:
         self._verification = Verification(self._reader.verify)
         self._index_writer = IndexWriter(self._files, self._reader, in_background=prepare_ahead)
         self._removal = SegmentRemoval(self._files, in_background=prepare_ahead)
-        self._is_unsealed = False
+        self._owes_seal = False
         """Whether the last durable record has no seal after it yet."""
         self._last = BEFORE_LOG
         self._lent_tail: Tail | None = None
@@ -243,7 +253,7 @@ class SegmentLog:
         Raises:
             StorageFailed: A file could not be deleted. The log remains usable.
         """
-        self._unwanted_upto = max(self._unwanted_upto, upto)
+        self._no_reuse_upto = max(self._no_reuse_upto, upto)
         with disk_errors("deleting the spare files of the log", self.directory):
             size = self._spare.drop()
         self._removal.wait(wait_s)
@@ -336,7 +346,7 @@ class SegmentLog:
         new_active.outline.forget_after(after)
 
         # Erase the entries on disk too, so that no start finds them again. Only then is the truncation over.
-        self._remove(removed)
+        self._delete_now(removed)
         file_size = self._files.size(_open_file(new_active))
         self._zero_tail(new_active, min(old_data_end, file_size))
         self._mark(truncate_after=None, durable=after)
@@ -354,7 +364,7 @@ class SegmentLog:
         with self._reader.cutting():
             removed = [segment for segment in self._segments[:-1] if segment.last_index <= upto.index]
             del self._segments[: len(removed)]
-        self._remove_purged(removed)
+        self._reuse_or_delete(removed)
         self._outline.forget_upto(upto.index)
 
     @_fail_stop
@@ -383,7 +393,7 @@ class SegmentLog:
     @_fail_stop
     def seal(self) -> None:
         """Write the seal that `sync_unsealed` has left out, unless a later write has done so."""
-        if self._is_unsealed:
+        if self._owes_seal:
             self._write_seal(self._segments[-1])
 
     def close(self) -> None:
@@ -394,7 +404,7 @@ class SegmentLog:
         if self.failure is None:
             with suppress(StorageFailed):
                 self.seal()
-        self._mark_end()
+        self._save_end_in_marks()
         self._close_segments()
         self._marks_file.close()
         self._hard_state.close()
@@ -428,7 +438,7 @@ class SegmentLog:
     def _sync_segment_and_seal(self) -> None:
         """Make the active segment durable, and seal it."""
         self._sync_segment_unsealed()
-        if self._is_unsealed:
+        if self._owes_seal:
             self._write_seal(self._segments[-1])
 
     def _sync_segment_unsealed(self) -> None:
@@ -437,7 +447,7 @@ class SegmentLog:
         if active is not None and active.durable < active.end:
             self._files.fdatasync(_open_file(active))
             active.durable = active.end
-            self._is_unsealed = True
+            self._owes_seal = True
 
     def _write_seal(self, segment: Segment) -> None:
         """Write a seal after the last record, which tells a later start that all records were durable.
@@ -446,7 +456,7 @@ class SegmentLog:
         so that corruption of the segment's last record can be detected.
         """
         self._files.pwrite(_open_file(segment), segment.seals.encode(segment.end, segment.end), segment.end)
-        self._is_unsealed = False
+        self._owes_seal = False
 
     def _write(self, segment: Segment, records: list[bytes]) -> int:
         """Write a seal and as many records as fit, at least one, and return the number of these records."""
@@ -460,7 +470,7 @@ class SegmentLog:
         checksums = checksums_of(records) if segment.seals.covers_batches else b""
         seal = segment.seals.encode(segment.end, segment.durable, batch_bytes, checksums)
         self._files.pwrite(_open_file(segment), b"".join((seal, *records)), segment.end)
-        self._is_unsealed = False
+        self._owes_seal = False
         with self._reader.lock:
             segment.add(offsets[:count], offsets[count])
         return count
@@ -487,7 +497,7 @@ class SegmentLog:
         Args:
             previous: The segment that becomes full, if there is one. It must be durable.
         """
-        if self._marks.newest == 0:  # the log has no segment
+        if self._marks.newest == _NO_SEGMENT:
             self._before_first_segment()
         salt = self._files.random_bits(32)
         # The salt identifies this segment, and the *owner* identifies the whole log (`checks`). The header
@@ -507,7 +517,7 @@ class SegmentLog:
         segment.durable = segment.end
         self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
         if previous is not None:
-            self._begin_index(previous, header)
+            self._begin_index_file(previous, header)
         self._reader.add(segment)
         return segment
 
@@ -518,7 +528,7 @@ class SegmentLog:
         # An earlier release drops the owner from the marks, but not from the segments.
         return max((segment.header.owner for segment in self._segments), default=0)
 
-    def _begin_index(self, segment: Segment, following: SegmentHeader) -> None:
+    def _begin_index_file(self, segment: Segment, following: SegmentHeader) -> None:
         """Begin to write the index of a full segment, for later starts."""
         descriptor = _open_file(segment)
         offsets = segment.offsets
@@ -528,8 +538,8 @@ class SegmentLog:
 
     def _reactivate(self, segment: Segment) -> None:
         """Reopen a full segment for writing. The later segments are about to be removed."""
-        index = self._reader.reactivate(segment)
-        segment.outline.add_scanned(index.runs, index.memberships, index.last.index)
+        segment_index = self._reader.reactivate(segment)
+        segment.outline.add_scanned(segment_index.runs, segment_index.memberships, segment_index.last.index)
         segment.descriptor = self._files.open(segment.path)
         unlink_if_present(self._files, index_path(segment.path))
 
@@ -538,7 +548,7 @@ class SegmentLog:
         self._hard_state.forbid_restore(upto.index)
         self._sync_all_and_seal()
         self._index_writer.wait()
-        self._mark(purged=upto, newest=LogIndex(0), truncate_after=None, durable=upto.index)
+        self._mark(purged=upto, newest=_NO_SEGMENT, truncate_after=None, durable=upto.index)
         self._before_first_segment()
         with self._reader.cutting():
             removed = self._segments[:]
@@ -546,8 +556,8 @@ class SegmentLog:
         self._last = upto
         # The indexes after `upto` will be written again. A segment with such entries is deleted at once, so that
         # neither its name nor its records can meet the new ones. The other segments are treated as after a purge.
-        self._remove([segment for segment in removed if segment.last_index > upto.index])
-        self._remove_purged([segment for segment in removed if segment.last_index <= upto.index])
+        self._delete_now([segment for segment in removed if segment.last_index > upto.index])
+        self._reuse_or_delete([segment for segment in removed if segment.last_index <= upto.index])
         self._outline = Outline(upto.index)
 
     def _mark(self, *, durable: int, **changes: object) -> None:
@@ -558,7 +568,7 @@ class SegmentLog:
         self._marks = marks
         self._reader.purged = marks.purged
 
-    def _mark_end(self) -> None:
+    def _save_end_in_marks(self) -> None:
         """Store in the marks that the last entry is durable, if it is.
 
         The last seal says the same, but one damaged sector can destroy both that seal and the last
@@ -572,7 +582,7 @@ class SegmentLog:
             with suppress(OSError):
                 self._mark(durable=self._last.index)
 
-    def _remove(self, segments: list[Segment]) -> None:
+    def _delete_now(self, segments: list[Segment]) -> None:
         """Remove files whose names may be used again, newest first, so that a crash leaves no
         gap.
         """
@@ -582,13 +592,13 @@ class SegmentLog:
         if segments:
             self._files.fsync_dir(self.directory)
 
-    def _remove_purged(self, segments: list[Segment]) -> None:
+    def _reuse_or_delete(self, segments: list[Segment]) -> None:
         """Keep some of the files for later segments, and remove the other files, newest first."""
         unwanted: list[Path] = []
         for segment in reversed(segments):
             size = max(segment.size, segment.end)
             with self._spare.lock:
-                is_kept = segment.last_index > self._unwanted_upto and self._spare.keep(segment.path, size)
+                is_kept = segment.last_index > self._no_reuse_upto and self._spare.keep(segment.path, size)
             if is_kept:
                 unlink_if_present(self._files, index_path(segment.path))
             else:
@@ -671,15 +681,13 @@ class SegmentLog:
         paths = _paths_in_log(on_disk, marks)
         check_segment_names(paths, marks, self.directory)
         self._refuse_noted_damage(paths)
-        headers_and_sizes = [read_segment_header(path, self._files) for path in paths]
-        headers = [header for header, _ in headers_and_sizes]
-        sizes = [size for _, size in headers_and_sizes]
-        for path, header in zip(paths, headers, strict=True):
-            check_owner(header, path, marks)
+        segment_files = [_SegmentFile(path, *read_segment_header(path, self._files)) for path in paths]
+        for file in segment_files:
+            check_owner(file.header, file.path, marks)
         # This must follow the check of the owners: with the marks of another log, it could remove needed segments.
         self._remove_leftovers(on_disk, paths)
         self._last = marks.purged
-        self._load_full_segments(paths, headers, sizes)
+        self._load_full_segments(segment_files)
         if paths:
             self._load_newest(paths[-1])
         check_purge_mark(marks, self._last, self._outline.runs, self.directory)
@@ -694,59 +702,58 @@ class SegmentLog:
             raise note.error(self.directory)
         self._files.unlink(self.directory / NOTE_NAME)
 
-    def _load_full_segments(self, paths: list[Path], headers: list[SegmentHeader], sizes: list[int]) -> None:
+    def _load_full_segments(self, segment_files: list[_SegmentFile]) -> None:
         """Add every segment but the last, and verify the newest of them as far as `verified_bytes` allows."""
-        remaining_bytes = sum(sizes[:-1])  # the size of the current segment and all later full segments
-        for number, path in enumerate(paths[:-1]):
-            fits_budget = remaining_bytes <= self._verified_bytes
-            self._load_full(path, headers[number], sizes[number], following=headers[number + 1], must_verify=fits_budget)
-            remaining_bytes -= sizes[number]
+        unloaded_bytes = sum(file.size for file in segment_files[:-1])
+        for file, following in pairwise(segment_files):
+            rest_fits_budget = unloaded_bytes <= self._verified_bytes
+            self._load_full(file, following.header, must_verify=rest_fits_budget)
+            unloaded_bytes -= file.size
 
-    def _load_full(
-        self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader, *, must_verify: bool
-    ) -> None:
-        """Add a full segment from its index or, without a valid index, from its records.
+    def _load_full(self, file: _SegmentFile, following: SegmentHeader, *, must_verify: bool) -> None:
+        """Add a full segment from its index file or, without a valid one, from its records.
 
         Args:
             following: The header of the next segment.
-            must_verify: Whether to compare the segment's bytes with the checksum in its index now.
+            must_verify: Whether to compare the segment's bytes with the checksum in its index file now.
         """
-        last = self._last if self._segments else None
-        check_segment_header(header, path, last)
-        index = self._read_matching_index(path, header, size, following)
-        if index is None or (must_verify and not is_unchanged(self._files, path, index)):
-            index = self._rebuild_index(path, header, last, following)
-            is_verified = True
+        check_segment_header(file.header, file.path, self._last_loaded())
+        stored = self._read_usable_index(file, following, must_verify=must_verify)
+        if stored is None:
+            self._add_full(file, self._rebuild_index(file, following), is_verified=True)
         else:
-            is_verified = must_verify
-        self._segments.append(Segment.full(path, size, index, is_verified=is_verified))
-        self._last = index.last
-        self._outline.add_scanned(index.runs, index.memberships, index.last.index)
+            self._add_full(file, stored, is_verified=must_verify)
 
-    def _read_matching_index(
-        self, path: Path, header: SegmentHeader, size: int, following: SegmentHeader
-    ) -> SegmentIndex | None:
-        """Return the index of a full segment, or None if it is missing, damaged, or describes another segment."""
-        index = read_index(self._files, path, size)
-        if index is None or not index.describes(header, size, following):
+    def _add_full(self, file: _SegmentFile, segment_index: SegmentIndex, *, is_verified: bool) -> None:
+        self._segments.append(Segment.full(file.path, file.size, segment_index, is_verified=is_verified))
+        self._last = segment_index.last
+        self._outline.add_scanned(segment_index.runs, segment_index.memberships, self._last.index)
+
+    def _last_loaded(self) -> LogId | None:
+        """Return the entry that the next segment must follow, or None if it is the first segment."""
+        return self._last if self._segments else None
+
+    def _read_usable_index(self, file: _SegmentFile, following: SegmentHeader, *, must_verify: bool) -> SegmentIndex | None:
+        """Return the index of a full segment, or None if it is missing, damaged, or does not match the segment."""
+        stored = read_index(self._files, file.path, file.size)
+        if stored is None or not stored.describes(file.header, file.size, following):
             return None
-        return index
+        if must_verify and not is_unchanged(self._files, file.path, stored):
+            return None
+        return stored
 
-    def _rebuild_index(
-        self, path: Path, header: SegmentHeader, last: LogId | None, following: SegmentHeader
-    ) -> SegmentIndex:
-        """Verify every record of a full segment, and write and return its index. `last` is as in `load_segment`."""
-        data = self._files.read_whole(path)
-        _, scan = load_segment(data, path, last, self._marks, is_newest=False)
+    def _rebuild_index(self, file: _SegmentFile, following: SegmentHeader) -> SegmentIndex:
+        """Verify every record of a full segment, and write and return its index."""
+        data = self._files.read_whole(file.path)
+        _, scan = load_segment(data, file.path, self._last_loaded(), self._marks, is_newest=False)
         content_crc = crc32(memoryview(data)[: scan.end])
-        index = make_index(header, scan, following.salt, content_crc)
-        write_index(self._files, path, index, scan.offsets)
-        return index
+        segment_index = make_index(file.header, scan, following.salt, content_crc)
+        write_index(self._files, file.path, segment_index, scan.offsets)
+        return segment_index
 
     def _load_newest(self, path: Path) -> None:
         data = self._files.read_whole(path)
-        last = self._last if self._segments else None
-        header, scan = load_segment(data, path, last, self._marks, is_newest=True)
+        header, scan = load_segment(data, path, self._last_loaded(), self._marks, is_newest=True)
         segment = Segment.scanned(path, len(data), header, scan)
         segment.descriptor = self._files.open(path)
         self._segments.append(segment)
@@ -774,12 +781,12 @@ class SegmentLog:
         self._files.fdatasync(descriptor)
         segment.durable = segment.end
         self._write_seal(segment)
-        if self._marks.truncate_after is not None or _may_have_cut_batch(segment, scan):
-            # One write of the marks serves both cases:
-            # - `truncate_after=None` ends an interrupted truncation.
-            # - `durable` protects the remaining records of a batch that has lost its end. In a reused file, they
-            #   no longer match the checksum in their seal, so the next start could drop them as stale.
+        if self._marks.truncate_after is not None:  # the interrupted truncation is complete
             self._mark(truncate_after=None, durable=segment.last_index)
+        elif _may_have_cut_batch(segment, scan):
+            # The rest of that batch no longer matches the checksum in its seal. Unless the marks call its
+            # records durable, the next start could take them for leftovers in a reused file, and drop them.
+            self._mark(durable=segment.last_index)
 
 
 def _paths_in_log(on_disk: dict[LogIndex, Path], marks: Marks) -> list[Path]:
