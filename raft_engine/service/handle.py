@@ -145,7 +145,7 @@ class ServiceRaft(Raft):
             if expect is not NOTHING_EXPECTED:
                 raise ValueError("forward=True cannot be combined with expectations (expect=…)")
             return self._write_anywhere(data, timeout_s)
-        is_on_engines_thread = get_ident() == self._thread
+        is_on_engines_thread = get_ident() == self._thread  # an id from the base class, unlike `self.thread`
         has_expectation = expect is not NOTHING_EXPECTED  # the queue of `_hand_over` cannot carry one
         if is_on_engines_thread or has_expectation:
             return Raft.client_write(self, data, timeout_s=timeout_s, expect=expect)
@@ -295,15 +295,20 @@ class ServiceRaft(Raft):
             reason: Accepted for compatibility with `Raft.shutdown`.
         """
         if not self._home.is_current:
-            if self._home.loop.is_running():
-                with contextlib.suppress(Stopped):  # another caller has already stopped the loop
-                    await self._home.run(lambda: self.shutdown(reason))
-                if self.thread is not None:
-                    await in_daemon_thread(self.thread.stop, "raft-stop")
+            await self._shut_down_from_other_loop(reason)
             return
         if self._shutdown_task is None:
             self._shutdown_task = asyncio.create_task(self._shut_down_once(), name="raft-shutdown")
         await asyncio.shield(self._shutdown_task)
+
+    async def _shut_down_from_other_loop(self, reason: str) -> None:
+        """Call `shutdown` on the engine's loop, and then end the engine's own thread, if it has one."""
+        if not self._home.loop.is_running():
+            return
+        with contextlib.suppress(Stopped):  # another caller has already stopped the loop
+            await self._home.run(lambda: self.shutdown(reason))
+        if self.thread is not None:
+            await in_daemon_thread(self.thread.stop, "raft-stop")
 
     async def _shut_down_once(self) -> None:
         if self.before_shutdown is not None:

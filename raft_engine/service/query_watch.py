@@ -45,10 +45,12 @@ RUNS_MAX: Final = 65_536
 """The most queries whose latest run is remembered."""
 
 _Outcome = Reply | Exception | None
-"""What ends a caller's wait: a new result, the query's error, or None if this node may miss changes."""
+"""What ends a caller's wait: a new result, the query's error, or `_NO_NEWS`."""
+_NO_NEWS: Final = None
+"""The caller keeps the result that it has, because its time is up or this node may miss changes."""
 
 
-class _Waiting(NamedTuple):
+class _Caller(NamedTuple):
     """A waiting caller: the fingerprint of the result that it has, and the leader and applied index when it came."""
 
     fingerprint: bytes
@@ -62,6 +64,10 @@ class _LatestRun(NamedTuple):
 
     applied: int
     result_hash: int
+
+
+_NEVER_RUN: Final = _LatestRun(applied=-1, result_hash=0)
+"""Sorts before every real run."""
 
 
 class _Result(NamedTuple):
@@ -116,14 +122,14 @@ class QueryWatch:
         self._machine = machine
         self._results = results
         self._is_timed = is_timed
-        self._waiting: dict[bytes, dict[asyncio.Future[_Outcome], _Waiting]] = {}
+        self._waiting: dict[bytes, dict[asyncio.Future[_Outcome], _Caller]] = {}
         """The callers of each encoded query, by their futures."""
         self._latest_runs: dict[int, _LatestRun] = {}
         """The latest run of each query, by the query's hash.
         This is kept after the callers have left, so that the query need not run when they poll again.
         """
         self._throttle = _Throttle()
-        self._running: bytes | None = None
+        self._running_query: bytes | None = None
         """The query that is running at this moment."""
         self._task: asyncio.Task[None] | None = None
 
@@ -140,7 +146,7 @@ class QueryWatch:
         """
         future: asyncio.Future[_Outcome] = asyncio.get_running_loop().create_future()
         callers = self._waiting.setdefault(query, {})
-        caller = _Waiting(fingerprint(unless), self._leader(), self._applied(), may_take_long)
+        caller = _Caller(fingerprint(unless), self._leader(), self._applied(), may_take_long)
         callers[future] = caller
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._pass_forever(), name="raft-queries")
@@ -150,7 +156,7 @@ class QueryWatch:
             await asyncio.wait([future], timeout=wait_s)
             if not self._is_timed:
                 # Wait for a run in progress. Otherwise a query that takes longer than `wait_s` would never answer.
-                while self._running == query and not future.done():
+                while self._running_query == query and not future.done():
                     await asyncio.wait([future], timeout=CHECK_S)
         finally:
             del callers[future]
@@ -159,9 +165,9 @@ class QueryWatch:
             if not self._waiting and self._task is not None:  # the last caller ends the task
                 self._task.cancel()
                 self._task = None
-                self._running = None
+                self._running_query = None
                 self._results.unwatch()
-        outcome = future.result() if future.done() else None
+        outcome = future.result() if future.done() else _NO_NEWS
         if isinstance(outcome, Exception):
             raise outcome
         return outcome or Reply(unless)
@@ -176,7 +182,7 @@ class QueryWatch:
             return None
         return outline.leader
 
-    def _has_latest_result(self, query: bytes, caller: _Waiting) -> bool:
+    def _has_latest_result(self, query: bytes, caller: _Caller) -> bool:
         """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
         if self._is_timed:  # the result may have changed without an entry
             return False
@@ -184,8 +190,7 @@ class QueryWatch:
 
     def _stalest_first(self) -> list[bytes]:
         """Return the waiting queries: first those without a known run, then the others by the applied index of their run."""
-        # A `_LatestRun` is a tuple that begins with the applied index, and the empty tuple sorts before all of them.
-        return sorted(self._waiting, key=lambda query: self._latest_runs.get(hash(query), ()))
+        return sorted(self._waiting, key=lambda query: self._latest_runs.get(hash(query), _NEVER_RUN))
 
     async def _pass_forever(self) -> None:
         """Pass over the waiting queries whenever their results may have changed, until the task is cancelled."""
@@ -194,12 +199,11 @@ class QueryWatch:
             woken = self._results.watch()
             leader = self._leader()
             spent_s = await self._pass_over_queries()
-            # Wait for an entry (`wait_set` is false after a timeout). Without one, pass again only for timed
-            # queries, or after a change of the leader.
             check_every_s = min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)
-            while not await wait_set(woken, check_every_s):
-                if self._is_timed or self._leader() != leader:
-                    break
+            is_pass_due = False
+            while not is_pass_due:
+                was_woken = await wait_set(woken, check_every_s)  # normally by an entry, or by a new caller
+                is_pass_due = was_woken or self._is_timed or self._leader() != leader
 
     async def _pass_over_queries(self) -> float:
         """Answer the callers of each waiting query, and return the time that the queries took."""
@@ -222,13 +226,13 @@ class QueryWatch:
             self._settle_callers(callers, applied, result=None)  # the node may still have lost its leader
             return 0.0
         may_take_long = any(caller.may_take_long for caller in callers.values())
-        result = await self._execute(query, members, applied, may_take_long=may_take_long)
+        result = await self._run_and_remember(query, members, applied, may_take_long=may_take_long)
         thread_change_s = PAUSE_MIN_S if may_take_long else 0
         self._throttle.charge(result.spent_s * BUSY_PAUSE + thread_change_s)
         self._settle_callers(callers, applied, result)
         return result.spent_s
 
-    async def _execute(
+    async def _run_and_remember(
         self, query: bytes, members: Mapping[NodeId, NodeAddress], applied: int, *, may_take_long: bool
     ) -> _Result:
         """Run a query, in another thread if it may take long. Remember the run if it succeeds."""
@@ -240,36 +244,32 @@ class QueryWatch:
             return _Result(reply, fingerprint(reply.value), clock() - begun)
 
         result: _Result
-        self._running = query
+        self._running_query = query
         try:
             result = await self._machine().look(InThread(run) if may_take_long else run)
             self._latest_runs[hash(query)] = _LatestRun(applied, hash(result.fingerprint))
         except Exception as error:  # noqa: BLE001 (raised in the callers, and the other queries go on)
             result = _Result(error, fingerprint=None, spent_s=0.0)
-        self._running = None
+        self._running_query = None
         return result
 
     def _settle_callers(
-        self, callers: dict[asyncio.Future[_Outcome], _Waiting], applied: int, result: _Result | None
+        self, callers: dict[asyncio.Future[_Outcome], _Caller], applied_before: int, result: _Result | None
     ) -> None:
         """End the wait of each caller who lacks the result, or for whom this node may miss changes.
 
         Args:
-            applied: The applied index before the query ran.
+            applied_before: The applied index before the query ran.
             result: The result of the run, or None if the query did not need to run.
         """
         leader = self._leader()
-        applied = min(applied, self._applied())  # a new engine may have started during the run
+        lowest_applied = min(applied_before, self._applied())  # a new engine may have started during the run
         for future, caller in callers.items():
             has_lost_leader = leader is None or leader != caller.leader
-            is_replaying = applied < caller.applied  # a new engine has not reached the caller's state yet
+            is_replaying = lowest_applied < caller.applied  # a new engine has not reached the caller's state yet
             if has_lost_leader or is_replaying:
-                settle(future, None)
-                continue
-            if result is None:
-                continue
-            has_raised = result.fingerprint is None
-            if has_raised or result.fingerprint != caller.fingerprint:
+                settle(future, _NO_NEWS)
+            elif result is not None and result.fingerprint != caller.fingerprint:  # a new result, or an error
                 settle(future, result.outcome)
                 if self._is_timed:
                     self._throttle.give_full_credit()

@@ -202,7 +202,7 @@ class ServiceMachine:
         self.keys = OperatorKeys(self._take_content, views_in_thread=may_use_threads)
         self._gate = Lock()
         """Held during each use of the application's state: to apply, read, digest, snapshot or restore it."""
-        self._turn = asyncio.Lock()
+        self._threaded_read = asyncio.Lock()
         """Held while `look` uses a thread. Further reads wait for this lock, so they do not use up
         the engine's threads.
         """
@@ -218,6 +218,8 @@ class ServiceMachine:
         self._expose_optional_methods()
         if has_own_loop:
             self._apply_in_thread_while_slow()
+        self._applies_in_thread: Callable[[], bool] = getattr(self, "may_take_long", _never)
+        """Returns what the engine learns from `may_take_long`, which a wrapper need not have."""
 
     def _expose_optional_methods(self) -> None:
         """Give the wrapper each optional method that the application has."""
@@ -258,8 +260,8 @@ class ServiceMachine:
         takes_long = self._served is not None and (
             self._served.raft_is_upgrading() or any(len(entry.record) > LARGE_BYTES for entry in entries)
         )
-        # If `_turn` is held, a read is on its way to a thread, and may take the gate at any moment.
-        may_wait_for_gate = self._turn.locked() or self._gate.locked()
+        # A read that is on its way to a thread may take the gate at any moment.
+        may_wait_for_gate = self._threaded_read.locked() or self._gate.locked()
         if takes_long or may_wait_for_gate:
             self._raise_if_on_loop()
         if raftctl_positions:
@@ -326,9 +328,8 @@ class ServiceMachine:
         elif not function.unless():
             needs_thread = True
         else:
-            # The function may rely on the loop's thread, just as commands may. So it leaves the loop only if the
-            # commands have left it, which `may_take_long` tells. A wrapper need not have that method.
-            needs_thread = self.is_slow and getattr(self, "may_take_long", _never)()
+            # The function may rely on the loop's thread, just as commands may, so it leaves the loop only with them.
+            needs_thread = self.is_slow and self._applies_in_thread()
             # A held gate would send the function to a thread below, so let a snapshot or digest release it first.
             if self._gate.locked():
                 await self._wait_for_gate()
@@ -351,13 +352,13 @@ class ServiceMachine:
             with self._gate:
                 return function(self.inner)
 
-        await self._turn.acquire()
+        await self._threaded_read.acquire()
         work = asyncio.ensure_future(in_thread(locked))
-        work.add_done_callback(self._end_turn)
+        work.add_done_callback(self._end_threaded_read)
         return await asyncio.shield(work)  # the thread goes on if the caller is cancelled
 
-    def _end_turn(self, work: asyncio.Future[Any]) -> None:
-        self._turn.release()
+    def _end_threaded_read(self, work: asyncio.Future[Any]) -> None:
+        self._threaded_read.release()
         if not work.cancelled():
             work.exception()  # retrieve it, or asyncio would log it if the caller is gone
 
@@ -485,7 +486,7 @@ class MachineMaker:
         """The object that all engines share, if the application may hold a reference to it."""
         self._empty_snapshot: list[bytes] | None = None
         """A snapshot of that object from before its first engine, or None if none could be taken."""
-        self._machine: ServiceMachine | None = None
+        self._previous_wrapper: ServiceMachine | None = None
         """The wrapper that was made for the previous engine."""
 
     def make(self) -> ServiceMachine:
@@ -495,32 +496,30 @@ class MachineMaker:
             ConfigError: The object still has the state of the previous engine and cannot be
                 emptied.
         """
-        inner = self._new_or_kept()
         if self._kept is not None:
+            inner = self._kept
+        elif self._was_given_instance:
+            inner = self._source
+        else:
+            inner = self._source(*self._prepare_arguments())
+        application_may_hold_it = self._was_given_instance or isinstance(inner, ServedMachine)
+        if application_may_hold_it:
+            self._kept = inner
             self._prepare_kept(inner)
-        self._machine = self._wrapped(inner)
-        return self._machine
+        self._previous_wrapper = self._wrapped(inner)
+        return self._previous_wrapper
 
     def _prepare_kept(self, inner: StateMachine) -> None:
         """Make sure that the kept object holds no entries that the new engine will apply again."""
         stores_own_state = inner.applied() != BEFORE_LOG
         if stores_own_state:  # the engine continues after the entry that the object reports
             return
-        if self._machine is None:  # this is the first engine, so the object is still empty
+        if self._previous_wrapper is None:  # this is the first engine, so the object is still empty
             self._empty_snapshot = _snapshot_or_none(inner)
             return
-        has_applied_entries = self._machine.keys.last_applied != BEFORE_LOG
+        has_applied_entries = self._previous_wrapper.keys.last_applied != BEFORE_LOG
         if has_applied_entries or isinstance(inner, ServedMachine):
             self._restore_empty_state(inner)
-
-    def _new_or_kept(self) -> StateMachine:
-        """Return the application's object, and keep it for later engines if the application may refer to it."""
-        if self._kept is not None:
-            return self._kept
-        inner: StateMachine = self._source if self._was_given_instance else self._source(*self._arguments())
-        if self._was_given_instance or isinstance(inner, ServedMachine):
-            self._kept = inner
-        return inner
 
     def _restore_empty_state(self, inner: StateMachine) -> None:
         """Restore the state that the object had before its first engine.
@@ -545,7 +544,7 @@ class MachineMaker:
         may_use_threads = has_own_loop or getattr(inner, "snapshot_in_thread", False)
         return wrapper(inner, keys_file, self._results, has_own_loop=has_own_loop, may_use_threads=may_use_threads)
 
-    def _arguments(self) -> tuple[Path, ...]:
+    def _prepare_arguments(self) -> tuple[Path, ...]:
         """Return the arguments for the class or function. If it takes a directory, create that directory."""
         try:
             parameters = inspect.signature(self._source).parameters.values()
