@@ -1,7 +1,7 @@
 """Saves a backup: chooses a node, downloads the backup from it, verifies and records the backup.
 
 Keys and checksums are checked as they arrive. A file gets its final name only after the whole file was read
-back. If the node fails, another node is asked (`Saver._make` has the rules).
+back. If the node fails, another node is asked (`Saver._prepare_retry_or_raise` has the rules).
 
 A *part* is the range of a backup's bytes that one request downloads. A backup is *current* if it holds every write
 that was acknowledged before it was made. Confirming that needs a quorum. To *record* a backup is to note it under a
@@ -52,6 +52,7 @@ _LAST_TRY_S: Final = 2.0
 _QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
 _RECORD_TRIES: Final = 20
+_UNUSABLE_OUTPUT: Final = "the output is not a usable backup"
 _NO_QUORUM: Final = frozenset({"no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"})
 _NODE_FAILED: Final = frozenset(
     {
@@ -179,7 +180,7 @@ class Saver:
         self._prefers_most_applied = stale and not skip_damaged
         """Whether the nodes are ranked by what they have applied. With `--skip-damaged`, the usual ranking stays."""
         self._skip_damaged = skip_damaged
-        self._failed: dict[int, CtlError] = {}
+        self._skipped: dict[int, CtlError] = {}
         """The nodes that are skipped, each with the error that it gave."""
         self._reported: set[tuple[int, str]] = set()
         """The node and error code of each failure that was already printed."""
@@ -238,7 +239,7 @@ class Saver:
         """
         observed = self._session.observe_with_leader()
         download = self._download(target, observed)
-        self._drop(download.source)
+        self._free_on_node(download.source)
         about = download.summary.about
         # A resumed backup was made before this command, so it lacks any entry that was written since.
         has_every_entry = not download.is_resumed or _covers_log_of_leader(about, observed)
@@ -261,51 +262,53 @@ class Saver:
         """Finish the download of an earlier command if possible. Otherwise begin new ones until one succeeds."""
         if (unfinished := self._resume_or_clean_up(target, observed)) is not None:
             file, source = unfinished
-            if (download := self._complete(file, source, is_resumed=True)) is not None:
+            if (download := self._finish_or_discard(file, source, is_resumed=True)) is not None:
                 return download
             observed = self._session.observe()
         while True:
             file, source = self._begin_download(target, observed)  # raises when no node is left
-            if (download := self._complete(file, source, is_resumed=False)) is not None:
+            if (download := self._finish_or_discard(file, source, is_resumed=False)) is not None:
                 return download
             observed = self._session.observe()
 
     def _begin_download(self, target: Target, observed: Observation) -> tuple[UnfinishedFile, Source]:
         """Have a node make a new backup, and write its first part to a new unfinished file."""
-        source, beginning = self._make(observed)
+        source, beginning = self._request_from_any_node(observed)
         return self._create_unfinished_file(target, source, beginning), source
 
-    def _complete(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> _Download | None:
-        """Download the rest, verify the file and give it its final name.
+    def _finish_or_discard(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> _Download | None:
+        """Finish a download. If it fails and the caller should start over, remove the file and return None.
 
-        Return None if the caller should start over; the file is then removed. That happens in two cases:
-
-        - A resumed file turns out to be damaged.
-        - The node has failed, and `_skip_node_or_raise` skips it.
-
-        Any other error is raised, and this method then leaves the file for a later command to resume.
+        Raises:
+            CtlError: Any other failure. The file is left for a later command to resume.
         """
         try:
-            file.need(source.size_bytes)
-            summary = self._fetch(source, str(file.path), file.pieces(), file.size, file.append)
-            file.sync()
-            _read_back(file, summary.sha256)
-            final_path = file.path.with_suffix("")  # without `.part`
-            file.finish(final_path)
+            return self._finish(file, source, is_resumed=is_resumed)
         except CtlError as error:
             if error.code == "damaged" and is_resumed:
                 self._session.output.note(f"{printable(error.message)}; starting over")
-                self._drop(source)
-            elif error.code in _NODE_FAILED:
+                self._free_on_node(source)
+                file.remove()
+                return None
+            if error.code in _NODE_FAILED:
                 self._skip_node_or_raise(source.node, error)
-            else:
-                if not file.path.exists():  # removed after a full disk, for example, so nothing is left to resume
-                    self._drop(source)
-                raise
-            file.remove()
-            return None
+                file.remove()
+                return None
+            can_resume = file.path.exists()  # `UnfinishedFile` removes itself if the disk fills up, or its renaming fails
+            if not can_resume:
+                self._free_on_node(source)
+            raise
         finally:
             file.close()
+
+    def _finish(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> _Download:
+        """Download the rest, verify the file and give it its final name."""
+        file.need(source.size_bytes)
+        summary = self._fetch_and_verify(source, str(file.path), file.pieces(), file.size, file.append)
+        file.sync()
+        _read_back(file, summary.sha256)
+        final_path = file.path.with_suffix("")  # without `.part`
+        file.finish(final_path)
         return _Download(source, summary, final_path, is_resumed)
 
     def _resume_or_clean_up(self, target: Target, observed: Observation) -> tuple[UnfinishedFile, Source] | None:
@@ -355,7 +358,7 @@ class Saver:
             if file is not None:
                 file.remove()
                 file.close()
-            self._drop(source)
+            self._free_on_node(source)
             raise
         return file
 
@@ -395,71 +398,68 @@ class Saver:
         Raises:
             CtlError: No node can make the backup, the download fails, or the output cannot be written.
         """
-        source, beginning = self._make(self._session.observe_with_leader())
+        source, beginning = self._request_from_any_node(self._session.observe_with_leader())
 
         def write(data: bytes) -> None:
             try:
                 streams.write_bytes(data)
             except streams.OutputLostError as lost:
-                raise CtlError("target_failed", f"{lost}; the output is not a usable backup") from lost
+                raise CtlError("target_failed", f"{lost}; {_UNUSABLE_OUTPUT}") from lost
 
         try:
             write(beginning)
-            summary = self._fetch(source, "the output", iter([beginning]), len(beginning), write)
+            summary = self._fetch_and_verify(source, "the output", iter([beginning]), len(beginning), write)
         except CtlError as error:
-            if error.code not in _NODE_FAILED:
-                self._drop(source)
-                if error.code == "out_of_time":  # its own hint is to resume, which needs a file
-                    message = f"{error.message}; the output is not a usable backup"
-                    raise CtlError(error.code, message, hint="repeat the command with a longer --timeout") from error
-                raise
-            message = f"node {source.node} failed during the download ({error.message}); the output is not a usable backup"
-            raise CtlError("unreachable", message, hint="repeat the command") from error
-        self._drop(source)
+            if error.code in _NODE_FAILED:
+                message = f"node {source.node} failed during the download ({error.message}); {_UNUSABLE_OUTPUT}"
+                raise CtlError("unreachable", message, hint="repeat the command") from error
+            self._free_on_node(source)
+            if error.code == "out_of_time":  # its own hint is to resume, which needs a file
+                message = f"{error.message}; {_UNUSABLE_OUTPUT}"
+                raise CtlError(error.code, message, hint="repeat the command with a longer --timeout") from error
+            raise
+        self._free_on_node(source)
         return source.node, source.about, summary.sha256
 
     # -- from a node -------------------------------------------------------------------------------
 
-    def _make(self, observed: Observation) -> tuple[Source, bytes]:
+    def _request_from_any_node(self, observed: Observation) -> tuple[Source, bytes]:
         """Ask the nodes for a backup, the most suitable node first. Return the backup and its first bytes.
 
-        What follows a failure depends on its kind:
-
-        - The node is busy with another backup. The next node is asked at once. When only busy nodes are left,
-          the command waits, and then gives every node a new chance.
-        - The node has failed in another way. The next node is asked after a pause. If the operator named the
-          node, there is no next node, and the error is raised.
-        - There is no quorum. That is not the node's fault, so no node is skipped. The request is repeated after
-          a pause, for up to `_QUORUM_WITHIN_S`.
+        When only nodes that are busy with another backup are left, wait, and then give every node a new chance.
 
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
         """
         quorum_deadline = time.monotonic() + _QUORUM_WITHIN_S
         while True:
-            busy_nodes = sorted(node for node, failure in self._failed.items() if failure.code == "busy")
+            busy_nodes = sorted(node for node, failure in self._skipped.items() if failure.code == "busy")
             if busy_nodes and not self._has_next_node(observed):
                 self._wait_for_busy_nodes(busy_nodes)
-                self._failed.clear()
+                self._skipped.clear()
             node = self._choose_node(observed)
             try:
-                return self._made_by(node)
+                return self._request_from(node)
             except CtlError as error:
-                if error.code == "busy":
-                    self._skip_node_or_raise(node, error)
-                elif error.code in _NODE_FAILED:
-                    self._skip_node_or_raise(node, error)
-                    if not self._session.deadline.again(every_s=0.5):
-                        raise
-                elif error.code in _NO_QUORUM:
-                    if time.monotonic() >= quorum_deadline:
-                        hint = "to save the data of one node without a quorum, add --stale"
-                        raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
-                    if not self._session.deadline.again(every_s=0.5):
-                        raise
-                else:
-                    raise
+                self._prepare_retry_or_raise(node, error, quorum_deadline)
             observed = self._session.observe()
+
+    def _prepare_retry_or_raise(self, node: int, error: CtlError, quorum_deadline: float) -> None:
+        """Handle a failed request for a backup, and return when the next request may be sent."""
+        if error.code == "busy":
+            self._skip(node, error)
+            return  # the next node is asked without a pause
+        if error.code in _NODE_FAILED:
+            self._skip_node_or_raise(node, error)
+        elif error.code in _NO_QUORUM:  # that is not the node's fault, so the node is not skipped
+            if time.monotonic() >= quorum_deadline:
+                hint = "to save the data of one node without a quorum, add --stale"
+                raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
+        else:
+            raise error
+        has_time_after_pause = self._session.deadline.again(every_s=0.5)
+        if not has_time_after_pause:
+            raise error
 
     def _choose_node(self, observed: Observation) -> int:
         """Return the node that the operator named, or else the most suitable one that has not failed.
@@ -468,7 +468,7 @@ class Saver:
             CtlError: `node_not_found` if the named node does not answer; `no_healthy_member` if no node is left.
         """
         if self._node is None:
-            failures = {node: error.message for node, error in self._failed.items()}
+            failures = {node: error.message for node, error in self._skipped.items()}
             best_first = sources(observed, stale=self._prefers_most_applied, failed=failures)
             return best_first[0].node_id
         if observed.status(self._node) is None:
@@ -500,7 +500,7 @@ class Saver:
             )
 
     def _skip_node_or_raise(self, node: int, error: CtlError) -> None:
-        """Record that a node failed, so that the next node is asked.
+        """Skip a node that has failed, if the command can go on without that node.
 
         Raises:
             CtlError: The node's error, if the operator named this node and the node is not merely busy.
@@ -511,13 +511,17 @@ class Saver:
             )
         if self._node is not None and error.code != "busy":
             raise error
+        self._skip(node, error)
+
+    def _skip(self, node: int, error: CtlError) -> None:
+        """Leave a node out of the next choices, and tell the operator why, once for each kind of error."""
         if (node, error.code) not in self._reported:
             self._reported.add((node, error.code))
             then = "waiting for it or another node" if error.code == "busy" else "trying another node"
             self._session.output.note(f"node {node}: {printable(error.message)}; {then}")
-        self._failed[node] = error
+        self._skipped[node] = error
 
-    def _made_by(self, node: int) -> tuple[Source, bytes]:
+    def _request_from(self, node: int) -> tuple[Source, bytes]:
         """Ask this node to make a backup, and wait for its first part. Return the backup and the bytes of that part."""
         client = self._session.engine
         deadline = self._session.deadline
@@ -541,7 +545,7 @@ class Saver:
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
         return None
 
-    def _fetch(
+    def _fetch_and_verify(
         self, source: Source, name: str, downloaded: Iterator[bytes], downloaded_bytes: int, write: Callable[[bytes], None]
     ) -> Summary:
         """Download the rest of a backup, and verify the whole backup while it arrives.
@@ -562,7 +566,7 @@ class Saver:
             def download_and_write() -> Iterator[bytes]:
                 nonlocal reported_sha256
                 fetched_bytes = downloaded_bytes
-                for part in self._rest(source, downloaded_bytes):
+                for part in self._remaining_parts(source, downloaded_bytes):
                     reported_sha256 = part.sha256
                     write(part.data)
                     fetched_bytes += len(part.data)
@@ -577,18 +581,16 @@ class Saver:
             raise CtlError("damaged", message, hint="repeat the command")
         return summary
 
-    def _rest(self, source: Source, offset: int) -> Iterator[BackupPart]:
+    def _remaining_parts(self, source: Source, offset: int) -> Iterator[BackupPart]:
         """Yield the parts of the backup from byte `offset` on.
 
-        - The size that the node reports is an estimate until it reports the checksum too. So the download ends
-          only when the checksum is known, and that size is reached.
         - The parts begin small, and double in size while they arrive quickly.
         - If the node is unreachable, the parts begin small again. It gets `_SAME_NODE_TRIES` tries in a row.
         """
         latest_report: Source | BackupPart = source  # of the backup's size and checksum
         part_bytes = FIRST_BYTES
         failures_in_a_row = 0
-        while latest_report.sha256 is None or offset < latest_report.size_bytes:
+        while not _is_at_end(offset, latest_report):
             asked_at = time.monotonic()
             try:
                 part = self._session.engine.backup_part(source.node, source.id, offset, part_bytes, wait_s=0.0)
@@ -608,7 +610,7 @@ class Saver:
             if time.monotonic() - asked_at < _FAST_PART_S:
                 part_bytes = min(2 * part_bytes, PART_BYTES_MAX)
 
-    def _drop(self, source: Source) -> None:
+    def _free_on_node(self, source: Source) -> None:
         """Let the node free the space of the backup. Without this request the node does so after ten
         minutes.
         """
@@ -623,6 +625,11 @@ def _covers_log_of_leader(about: BackupDescription, observed: Observation) -> bo
     """Return whether a leader was observed, and the backup reaches the last index of its log."""
     leader = observed.leader
     return leader is not None and index_of(leader.last_log) <= about.last_log_id.index
+
+
+def _is_at_end(offset: int, latest_report: Source | BackupPart) -> bool:
+    """Return whether a backup ends at `offset`. Its size is an estimate until the node reports the checksum too."""
+    return latest_report.sha256 is not None and offset >= latest_report.size_bytes
 
 
 def _download_timed_out(fetched_bytes: int, latest_report: Source | BackupPart) -> CtlError:

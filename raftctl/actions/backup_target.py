@@ -16,7 +16,7 @@ import re
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -38,8 +38,8 @@ _FREED_PAUSE_S: Final = 0.005
 """The pause between those steps. It is fixed, because raftctl cannot see whether a node on the same disk is busy."""
 _READ_BYTES: Final = 1024 * 1024
 _FREE_BYTES_MIN: Final = 1024 * 1024
-_FULL: Final = "free space there, or choose another location"
-_ELSEWHERE: Final = "check the permissions and the mount, or choose another location"
+_HINT_IF_FULL: Final = "free space there, or choose another location"
+_HINT_IF_UNWRITABLE: Final = "check the permissions and the mount, or choose another location"
 
 
 def refuse_pipe(path: Path, hint: Hint) -> None:
@@ -129,25 +129,24 @@ class Target:
         Raises:
             OSError: The directory cannot be read.
         """
-        found = self.backups(cluster)
-        stored = found.pop(cluster_id, [])
-        forgotten = []
-        for other, backups in found.items():
-            if forget and other.startswith(forget):
-                forgotten += [each.path for each in backups]
-        return [*self._expired(stored, keep, saved, current=current), *forgotten]
+        by_cluster_id = self.backups(cluster)
+        expendable = [*self._expired(by_cluster_id.get(cluster_id, []), keep, saved, current=current)]
+        for other_id, backups in by_cluster_id.items():
+            if forget and other_id != cluster_id and other_id.startswith(forget):
+                expendable += [each.path for each in backups]
+        return expendable
 
     def _expired(self, stored: list[Stored], keep: Retention, saved: Path | None, *, current: bool) -> list[Path]:
         """Return the backups that `keep` gives up. If no backup is `saved` yet, the planned one counts as the latest."""
         now = dt.datetime.now(dt.UTC)
         if saved is not None:
             return keep.expired(stored, saved, now, self._is_intact)
-        # The planned backup has neither a file nor a description yet. A stand-in takes its place, with the
-        # directory's own path, and the description of the latest backup dated now.
-        if stored:
-            about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
-            stored = [*stored, Stored(self.path, about)]
-        return keep.expired(stored, self.path, now, self._is_intact)
+        if not stored:
+            return []
+        # The planned backup has neither a description nor a file yet, so it borrows both.
+        about = msgspec.structs.replace(stored[-1].about, taken_at=now.isoformat(), current=current)
+        planned = Stored(self.path, about)  # no real backup has the directory's own path
+        return keep.expired([*stored, planned], planned.path, now, self._is_intact)
 
     def _is_intact(self, path: Path) -> bool:
         if path not in self._intact:
@@ -211,9 +210,15 @@ def delete(path: Path) -> None:
             file = opened.enter_context(path.open("r+b"))
         path.unlink()
         if file is not None and _is_ours_alone(file.fileno()):
-            for size in reversed(range(FREED_BYTES, os.fstat(file.fileno()).st_size, FREED_BYTES)):
-                file.truncate(size)
-                time.sleep(_FREED_PAUSE_S)
+            _shrink_in_steps(file)
+
+
+def _shrink_in_steps(file: BinaryIO) -> None:
+    """Truncate a file until at most `FREED_BYTES` are left. Closing a deleted file frees the rest."""
+    size_bytes = os.fstat(file.fileno()).st_size
+    for remaining_bytes in reversed(range(FREED_BYTES, size_bytes, FREED_BYTES)):
+        file.truncate(remaining_bytes)
+        time.sleep(_FREED_PAUSE_S)
 
 
 def _is_ours_alone(descriptor: int) -> bool:
@@ -239,7 +244,7 @@ def check_part_file(path: Path) -> None:
     try:
         check_writable(path, replaces=True)
     except OSError as error:
-        raise _failed(path.parent, f"cannot be written: {error.strerror}", _ELSEWHERE) from error
+        raise _failed(path.parent, f"cannot be written: {error.strerror}", _HINT_IF_UNWRITABLE) from error
 
 
 class UnfinishedFile:
@@ -252,7 +257,7 @@ class UnfinishedFile:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        with self._reporting_write_errors():
+        with self._handling_write_errors():
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -267,7 +272,7 @@ class UnfinishedFile:
         self._unflushed_bytes = 0
 
     def start_over(self) -> None:
-        with self._reporting_write_errors():
+        with self._handling_write_errors():
             os.ftruncate(self._descriptor, 0)
         self.size = 0
 
@@ -282,12 +287,12 @@ class UnfinishedFile:
         missing = size_bytes - self.size
         if status.f_blocks and free < missing + _FREE_BYTES_MIN:  # some network file systems report no size
             raise _failed(
-                self.path.parent, f"has {human_bytes(free)} free, but the backup needs {human_bytes(missing)}", _FULL
+                self.path.parent, f"has {human_bytes(free)} free, but the backup needs {human_bytes(missing)}", _HINT_IF_FULL
             )
 
     def append(self, data: bytes) -> None:
         """Append data, and flush it in steps. One large sync would stall a node on the same disk."""
-        with self._reporting_write_errors():
+        with self._handling_write_errors():
             view = memoryview(data)
             while view:
                 bytes_until_flush = WRITE_BEHIND_BYTES - self._unflushed_bytes
@@ -302,7 +307,7 @@ class UnfinishedFile:
 
     def sync(self) -> None:
         """Make the file durable, and make later reads go to the disk."""
-        with self._reporting_write_errors():
+        with self._handling_write_errors():
             sync(self._descriptor)
         _forget_cached(self._descriptor)
 
@@ -323,13 +328,13 @@ class UnfinishedFile:
         except OSError as error:
             self.remove()
             is_mounted = error.errno in {errno.EBUSY, errno.EXDEV}
-            hint = "if it is a mounted file, mount its directory instead" if is_mounted else _ELSEWHERE
+            hint = "if it is a mounted file, mount its directory instead" if is_mounted else _HINT_IF_UNWRITABLE
             raise _failed(final, f"cannot be replaced: {error.strerror}", hint) from error
         try:
             sync_directory(final.parent)
         except OSError as error:
             message = f"{final} was saved, but a power failure may lose it: its directory cannot be synced: {error.strerror}"
-            raise CtlError("target_failed", message, hint=_ELSEWHERE) from error
+            raise CtlError("target_failed", message, hint=_HINT_IF_UNWRITABLE) from error
 
     def remove(self) -> None:
         with contextlib.suppress(OSError):
@@ -340,7 +345,7 @@ class UnfinishedFile:
         os.close(self._descriptor)
 
     @contextlib.contextmanager
-    def _reporting_write_errors(self) -> Iterator[None]:
+    def _handling_write_errors(self) -> Iterator[None]:
         """Turn an `OSError` into `target_failed`. If the disk is full, also remove the file."""
         try:
             yield
@@ -348,7 +353,9 @@ class UnfinishedFile:
             is_full = error.errno in {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
             if is_full:
                 self.remove()  # otherwise the disk stays full
-            raise _failed(self.path, f"cannot be written: {error.strerror}", _FULL if is_full else _ELSEWHERE) from error
+            raise _failed(
+                self.path, f"cannot be written: {error.strerror}", _HINT_IF_FULL if is_full else _HINT_IF_UNWRITABLE
+            ) from error
 
 
 def _failed(path: Path, why: str, hint: str) -> CtlError:
