@@ -37,15 +37,14 @@ ROUNDS_MAX: Final = 3
 An attempt can fail because a write between two replies puts the nodes at different entries, because a node that
 installs a snapshot skips the marker entry, or because the leader changes before that entry is committed.
 """
+_NO_ENTRY: Final = 0
+"""The index of a comparison at rest in which no node returned a digest."""
 
 Answers = Mapping[int, DigestReply | CtlError]
 
 
 class _Digests(NamedTuple):
-    """The answers of the nodes at the entry `entry_index`, and whether that entry is a mark.
-
-    `entry_index` is 0 if the nodes were asked at rest, and none returned a digest.
-    """
+    """The answers of the nodes at the entry `entry_index`, and whether that entry is a mark."""
 
     answers: Answers
     entry_index: int
@@ -182,7 +181,7 @@ def compare(session: Session, at: int | None) -> Comparison:
         digests = _at_a_common_entry(session, observed, asked)
     else:
         digests = _Digests(_digests_at(session, asked, at), at, marked=False)
-    damaged = {node: _to_rebuild(observed, node) for node in _damaged(session, observed, digests.answers)}
+    damaged = {node: _to_rebuild(observed, node) for node in _find_damaged(session, observed, digests.answers)}
     return Comparison(
         cluster=observed.cluster,
         index=digests.entry_index,
@@ -195,26 +194,30 @@ def compare(session: Session, at: int | None) -> Comparison:
 def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[int]) -> _Digests:
     """Return the digests of the nodes at rest if possible, and otherwise at a mark.
 
-    There are `ROUNDS_MAX` rounds for finding the nodes at rest. If a mark seems possible, some of them are saved,
-    and are used only if this client turns out to lack the permission to write the mark.
-
     Raises:
         CtlError: The nodes were not found at rest, and the mark cannot be written.
     """
     can_mark = not session.flags.dry_run and observed.leader is not None
-    first_rounds = _rounds_before_mark(observed, nodes) if can_mark else ROUNDS_MAX
-    saved_rounds = ROUNDS_MAX - first_rounds
-    if (at_rest := _try_at_rest(session, nodes, first_rounds)) is not None:
-        return at_rest
     if not can_mark:
-        raise _no_common_entry(dry_run=session.flags.dry_run)
+        at_rest = _try_at_rest(session, nodes, ROUNDS_MAX)
+        if at_rest is None:
+            raise _no_common_entry(dry_run=session.flags.dry_run)
+        return at_rest
+
+    first_rounds = _rounds_before_mark(observed, nodes)
+    at_rest = _try_at_rest(session, nodes, first_rounds)
+    if at_rest is not None:
+        return at_rest
     try:
         return _at_a_mark(session, nodes)
     except CtlError as error:
-        is_denied = error.exit_code is ExitCode.AUTH
-        if is_denied and (at_rest := _try_at_rest(session, nodes, saved_rounds)) is not None:
-            return at_rest
-        raise
+        if error.exit_code is not ExitCode.AUTH:
+            raise
+        # This client may not write a mark, so its only chance is that the nodes come to rest.
+        at_rest = _try_at_rest(session, nodes, ROUNDS_MAX - first_rounds)
+        if at_rest is None:
+            raise
+        return at_rest
 
 
 def _rounds_before_mark(observed: Observation, nodes: Sequence[int]) -> int:
@@ -247,7 +250,7 @@ def _note_stalls(session: Session, observed: Observation, asked: Sequence[int]) 
             session.output.note(f"node {node} {stall}, so the comparison may take long; --timeout limits the wait")
 
 
-def _damaged(session: Session, observed: Observation, answers: Answers) -> list[int]:
+def _find_damaged(session: Session, observed: Observation, answers: Answers) -> list[int]:
     """Return the members that report a damage alarm, or that found a damaged row while computing the
     digest.
     """
@@ -302,7 +305,7 @@ def _try_at_rest(session: Session, nodes: Sequence[int], rounds: int) -> _Digest
             return _Digests(answers, indexes.pop(), marked=False)
         if not indexes:
             check_allowed(answers)
-            return _Digests(answers, 0, marked=False)
+            return _Digests(answers, _NO_ENTRY, marked=False)
     return None
 
 
@@ -360,7 +363,7 @@ def comparison_data(verdict: Comparison) -> dict[str, Any]:
         "cluster": verdict.cluster,
         "equal": _are_equal(verdict),
         "complete": not (verdict.missing or verdict.not_comparable),
-        "index": verdict.index or None,
+        "index": None if verdict.index == _NO_ENTRY else verdict.index,
         "digest": None if verdict.is_tied else verdict.common,
         "marked": verdict.marked,
         "differing": verdict.differing,
