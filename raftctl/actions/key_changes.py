@@ -36,6 +36,7 @@ _BATCH_BYTES_MAX: Final = 1024 * 1024 - 64 * 1024
 """The size of a batch as JSON. An endpoint accepts 1 MiB."""
 _PER_KEY_BYTES: Final = 160
 """The allowance for the JSON of a key's two operations, without the key and the value."""
+_BEFORE_ALL_KEYS: Final = b""
 _NO_SUCH_ROUTE: Final = frozenset({403, 404, 405})
 """How an older node, or a proxy that admits only known routes, refuses to delete a prefix."""
 
@@ -145,7 +146,7 @@ class _PlannedKeys:
 
     def __init__(self, planned: Changes) -> None:
         self._remaining = (change.key for change in planned)
-        self._current: bytes | None = b""
+        self._current: bytes | None = _BEFORE_ALL_KEYS
         """The key that was last read from the plan, or None once the plan has ended."""
 
     def advance_to(self, key: bytes) -> bool:
@@ -159,7 +160,7 @@ class KeyWriter:
     """Carries out changes, and counts the acknowledged ones.
 
     A *step* writes one batch, or deletes one part of a prefix. After each step comes a call of `end_step`,
-    which `_reporting` provides. It updates the progress bar, and gives the next step a `--timeout` of its own.
+    which `_in_steps` provides. It updates the progress bar, and gives the next step a `--timeout` of its own.
 
     Attributes:
         raced: The keys that were skipped, because a client changed them after the plan was made.
@@ -186,7 +187,7 @@ class KeyWriter:
         Raises:
             CtlError: A batch failed. Earlier batches stay written, and the message counts their keys.
         """
-        with self._reporting(planned, command, title="writing", participle=participle) as end_step:
+        with self._in_steps(planned, command, title="writing", participle=participle) as end_step:
             for batch in _batches(planned):
                 self._write(batch)
                 end_step()
@@ -206,19 +207,32 @@ class KeyWriter:
             CtlError: As in `apply`.
         """
         planned_keys = _PlannedKeys(planned)
-        with self._reporting(planned, command, title="deleting", participle="deleted") as end_step:
-            after: bytes | None = b""  # None once the prefix has ended
-            while after is not None:
-                part = self._delete_next_part(prefix, after, upto_revision)
-                if part is None:
-                    self._delete_rest_by_key(prefix, after, upto_revision, planned_keys, end_step)
-                    break
-                self._count_kept(part.kept, planned_keys)
-                end_step()
-                after = part.next
+        with self._in_steps(planned, command, title="deleting", participle="deleted") as end_step:
+            self._delete_in_parts(prefix, upto_revision, planned_keys, end_step)
         if self._has_lost_reply:
             # The repeated request does not count the keys that the unanswered one has deleted. So count by the plan.
             self.deleted = planned.count - self.raced.count
+
+    def _delete_in_parts(
+        self, prefix: bytes, upto_revision: int, planned_keys: _PlannedKeys, end_step: Callable[[], None]
+    ) -> None:
+        """Have the node delete one part after another. If it cannot delete a prefix, delete the rest by key."""
+        after = _BEFORE_ALL_KEYS
+        while True:
+            try:
+                part = until_decided(self._session, partial(self._send_deletion, prefix, after, upto_revision))
+            except CtlError as error:
+                if error.status in _NO_SUCH_ROUTE:
+                    break
+                raise
+            self._stop_naming_command()
+            self.deleted += part.deleted
+            self._count_kept(part.kept, planned_keys)
+            end_step()
+            if part.next is None:
+                return
+            after = part.next
+        self._delete_rest_by_key(prefix, after, upto_revision, planned_keys, end_step)
 
     def _count_kept(self, kept: Iterable[bytes], planned_keys: _PlannedKeys) -> None:
         """Count the keys that were too new to be deleted: as `raced` if they are in the plan, and otherwise as `created`."""
@@ -228,17 +242,9 @@ class KeyWriter:
             else:
                 self.created.add(key)
 
-    def _delete_next_part(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion | None:
-        """Delete and count the part of a prefix that follows `after`. Return None if the node cannot delete a prefix."""
-        try:
-            part = until_decided(self._session, partial(self._send_deletion, prefix, after, upto_revision))
-        except CtlError as error:
-            if error.status in _NO_SUCH_ROUTE:
-                return None
-            raise
-        self._session.changes.command = ""  # only the first request is entered into the history
-        self.deleted += part.deleted
-        return part
+    def _stop_naming_command(self) -> None:
+        """Send further requests without the command, so that only the first one enters the history of the cluster."""
+        self._session.changes.command = ""
 
     def _send_deletion(self, prefix: bytes, after: bytes, upto_revision: int) -> Deletion:
         """Send one request to delete the keys that follow `after`, and remember if its reply is lost."""
@@ -263,10 +269,10 @@ class KeyWriter:
             end_step()
 
     @contextlib.contextmanager
-    def _reporting(self, planned: Changes, command: str, *, title: str, participle: str) -> Iterator[Callable[[], None]]:
-        """Show the progress of the block. If the block fails or is interrupted, tell the user how far it came.
+    def _in_steps(self, planned: Changes, command: str, *, title: str, participle: str) -> Iterator[Callable[[], None]]:
+        """Run a block under the name `command` in the history of the cluster, and yield its `end_step`.
 
-        The block calls the yielded function after each step. That restarts the timeout, and updates the progress bar.
+        If the block fails or is interrupted, tell the user how far it came.
         """
         session = self._session
         session.changes.command = command
@@ -317,7 +323,7 @@ class KeyWriter:
                 self.raced.add(batch[0].key)
                 return
             raise
-        self._session.changes.command = ""  # only the first request is entered into the history
+        self._stop_naming_command()
         deleted = sum(change.value is None for change in batch)
         self.deleted += deleted
         self.written += len(batch) - deleted

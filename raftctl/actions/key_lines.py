@@ -101,21 +101,23 @@ class ExportWriter:
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write
-        self._held: tuple[bytes, bytes] | None = None
+        self._held: list[tuple[bytes, bytes]] = []
+        """At most one key, with its value."""
         self.count = 0
+        """The number of lines that were written."""
 
     def add(self, items: Iterable[tuple[bytes, bytes]]) -> None:
-        ready = [*items] if self._held is None else [self._held, *items]
-        self._held = ready.pop() if ready else None
-        by_position_in_export = enumerate(ready, start=self.count)
-        lines = [encode_line(key, value, first=position == 0) for position, (key, value) in by_position_in_export]
+        unwritten = [*self._held, *items]
+        ready = unwritten[:-1]
+        self._held = unwritten[-1:]
+        lines = [encode_line(key, value, first=position == 0) for position, (key, value) in enumerate(ready, self.count)]
         self._write(b"".join(lines))
         self.count += len(ready)
 
     def finish(self) -> None:
-        if self._held is None:
+        if not self._held:
             return
-        key, value = self._held
+        key, value = self._held[0]
         self.count += 1
         self._write(encode_line(key, value, first=self.count == 1, last=True))
 

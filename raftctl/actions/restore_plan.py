@@ -36,6 +36,8 @@ import enum
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+import msgspec
+
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
@@ -178,6 +180,20 @@ def _replay_begins_after(request: Request, history: History) -> int:
     return max(request.after, history.applied)
 
 
+class _Tally(msgspec.Struct):
+    """What a comparison of the backup with the cluster has found.
+
+    Attributes:
+        keys: The keys that differ, by their fate.
+        not_in_backup: The keys that the request names, but the backup lacks.
+        selected_count: How many keys of the backup the request selects.
+    """
+
+    keys: Mapping[Fate, Keys]
+    not_in_backup: set[bytes]
+    selected_count: int = 0
+
+
 class Planner:
     """Makes the plan of one `backup restore-keys`. Nothing is changed."""
 
@@ -186,11 +202,6 @@ class Planner:
         self._backup = backup
         self._request = request
         self._history = history
-        self._keys = {fate: Keys() for fate in Fate}
-        self._not_in_backup = set(request.only)
-        """The named keys that have not been read from the backup so far."""
-        self._selected = 0
-        """How many of the keys that were read from the backup so far are selected by the request."""
 
     def plan(self, cluster: str, changes: Changes) -> RestorePlan:
         """Read the whole backup and compare it with the cluster.
@@ -200,47 +211,53 @@ class Planner:
                 named.
         """
         about = self._backup.about
-        self._compare(changes)
-        self._check_named_keys()
-        effect = self._effect()
-        remarks = self._remarks()
+        tally = self._compare(changes)
+        self._check_named_keys(tally.not_in_backup)
+        effect = self._effect(tally.keys)
+        remarks = self._remarks(tally)
         return RestorePlan(
             name="restore_keys",
             what=f"{_in_words(effect)} in cluster {printable(cluster)} from the backup of {printable(about.taken_at)}",
             cluster=cluster,
             tier=effect.tier,
             has_work=bool(effect.written or effect.deleted),
-            findings=self._findings(),
-            steps=[*self._lines(Fate.ADDED, Fate.REPLACED, Fate.DELETED), *remarks],
-            details=self._details(cluster, effect),
+            findings=self._findings(effect.deleted),
+            steps=[*self._lines(tally.keys, Fate.ADDED, Fate.REPLACED, Fate.DELETED), *remarks],
+            details=self._details(cluster, effect, tally.keys),
             changes=changes,
-            keys=self._keys,
+            keys=tally.keys,
             remarks=remarks,
         )
 
-    def _compare(self, changes: Changes) -> None:
-        """Count each differing key under its fate in `_keys`, and add those that are to be changed to `changes`.
+    def _compare(self, changes: Changes) -> _Tally:
+        """Read the whole backup, add the keys that are to be changed to `changes`, and return the counts."""
+        tally = _Tally(keys={fate: Keys() for fate in Fate}, not_in_backup=set(self._request.only))
 
-        This reads the whole backup, which also completes `_selected` and `_not_in_backup`. The plan is worded from these.
-        """
+        def read_and_count_backup() -> Iterator[Row]:
+            for row in self._backup.rows():
+                tally.not_in_backup.discard(row.key)
+                if self._request.selects(row.key):
+                    tally.selected_count += 1
+                    yield row
+
         last_index = self._backup.about.last_log_id.index
-        for change in differences(self._saved(), self._present()):
+        for change in differences(read_and_count_backup(), self._present()):
             fate = fate_of(change, self._request, self._history, last_index)
             if fate is not None:
-                self._keys[fate].add(change.key)
+                tally.keys[fate].add(change.key)
             if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
                 changes.add(change)
+        return tally
 
-    def _check_named_keys(self) -> None:
+    def _check_named_keys(self, not_in_backup: set[bytes]) -> None:
         """Refuse named keys that the backup lacks, unless the request is to delete such keys."""
-        if self._not_in_backup and not self._request.deletes:
-            names = printable(b", ".join(sorted(self._not_in_backup)).decode("utf-8", "backslashreplace"))
+        if not_in_backup and not self._request.deletes:
+            names = printable(b", ".join(sorted(not_in_backup)).decode("utf-8", "backslashreplace"))
             hint = Advice("check the spelling", Command("backup list", FILE), "or try another backup")
             raise CtlError("key_not_found", f"the backup has no key {names}", hint=hint)
 
-    def _details(self, cluster: str, effect: Effect) -> dict[str, object]:
+    def _details(self, cluster: str, effect: Effect, keys: Mapping[Fate, Keys]) -> dict[str, object]:
         """Return the fields that the plan adds to its JSON."""
-        keys = self._keys
         is_replay = self._request.is_replay
         return {
             "cluster": cluster,
@@ -254,26 +271,25 @@ class Planner:
             "keys": {fate.value: {"count": of_fate.count, "names": of_fate.names} for fate, of_fate in keys.items()},
         }
 
-    def _effect(self) -> Effect:
+    def _effect(self, keys: Mapping[Fate, Keys]) -> Effect:
         request = self._request
-        replaced = self._keys[Fate.REPLACED].count
+        replaced = keys[Fate.REPLACED].count
         replaces_most_keys = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
         selects_all_keys = not (request.prefix or request.only)
         # `Effect.replaced` counts values that give way to older ones. A replay of committed writes brings newer ones.
         replays_committed_writes = request.is_replay and not request.unconfirmed
         return Effect(
-            written=self._keys[Fate.ADDED].count + replaced,
+            written=keys[Fate.ADDED].count + replaced,
             replaced=0 if replays_committed_writes else replaced,
-            deleted=self._keys[Fate.DELETED].count,
+            deleted=keys[Fate.DELETED].count,
             is_cluster_wide=replaces_most_keys or selects_all_keys,
         )
 
-    def _findings(self) -> list[Finding]:
+    def _findings(self, deleted: int) -> list[Finding]:
         """Return the rule `disk-deletes`, which applies if a backup of a disk is to delete keys outside a replay."""
         is_of_disk = self._backup.about.committed is not None  # a backup of a running node lacks this field
         if not is_of_disk or self._request.is_replay or not self._request.deletes:
             return []
-        deleted = self._keys[Fate.DELETED].count
         return [
             finding(
                 "disk-deletes",
@@ -285,26 +301,18 @@ class Planner:
             )
         ]
 
-    def _remarks(self) -> list[Hint]:
+    def _remarks(self, tally: _Tally) -> list[Hint]:
         remarks: list[Hint] = [self._history.note] if self._history.note else []
-        if not self._selected and not self._request.only:
+        if not tally.selected_count and not self._request.only:
             remarks.append(Advice("the backup has none of the selected keys", see("backup list", FILE)))
         if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
             remarks.append("keys below raftctl/ are never restored or deleted")
-        return remarks + self._lines(Fate.CLUSTER_IS_NEWER, Fate.UNCONFIRMED, Fate.ABANDONED, Fate.NOT_DELETED)
+        return remarks + self._lines(tally.keys, Fate.CLUSTER_IS_NEWER, Fate.UNCONFIRMED, Fate.ABANDONED, Fate.NOT_DELETED)
 
-    def _lines(self, *fates: Fate) -> list[str]:
+    def _lines(self, keys: Mapping[Fate, Keys], *fates: Fate) -> list[str]:
         """Return a line for each of these fates that some key has."""
         words = _WORDS_OF_REPLAY if self._request.is_replay else _WORDS_OF_RESTORE
-        return [self._keys[fate].line(words[fate]) for fate in fates if self._keys[fate].count]
-
-    def _saved(self) -> Iterator[Row]:
-        """Yield the chosen keys of the backup. Meanwhile count them, and note which of the named keys were found."""
-        for row in self._backup.rows():
-            self._not_in_backup.discard(row.key)
-            if self._request.selects(row.key):
-                self._selected += 1
-                yield row
+        return [keys[fate].line(words[fate]) for fate in fates if keys[fate].count]
 
     def _present(self) -> Iterator[Row]:
         """Yield the chosen keys as the cluster has them now, in order."""
