@@ -127,7 +127,7 @@ def _elect(observed: Observation, node: int, *, pre_vote: bool) -> Meaning:
     if leader is not None and leader.node_id != node:
         effect.append("writes pause for about one election")
         undo = Command("trigger transfer-leader", to=leader.node_id)
-    cases = _case_without(observed, node, f"if node {node} fails right after it wins")
+    cases = [_case_if_down(observed, node, f"if node {node} fails right after it wins")]
     return Meaning(effect=effect, cases=cases, without=[node], undo=undo)
 
 
@@ -141,7 +141,7 @@ def _snapshot(observed: Observation, node: int) -> Meaning:
         free_space = f" ({human_bytes(status.free_bytes)} free)"
     return Meaning(
         effect=[f"node {node} writes {amount} to its disk{free_space}", "no data is sent, and no log entry is deleted"],
-        cases=_case_without(observed, node, f"if the disk of node {node} fills up and the node fails"),
+        cases=[_case_if_down(observed, node, f"if the disk of node {node} fills up and the node fails")],
         without=[node],
     )
 
@@ -167,7 +167,7 @@ def _transfer_leader(observed: Observation, to: int) -> Meaning:
     remains = f"if node {to} does not take over in time, node {leader} remains leader"
     return Meaning(
         effect=[] if leader is None else [remains],
-        cases=_case_without(observed, to, f"if node {to} fails right after it takes over"),
+        cases=[_case_if_down(observed, to, f"if node {to} fails right after it takes over")],
         without=[to],
         data_to_send=[DataToSend(to, lag, None, "it is behind")] if lag > 0 else [],
         undo="" if leader in {None, to} else Command("trigger transfer-leader", to=leader),
@@ -245,14 +245,13 @@ def _undo_of_change(action: Action, before: set[int], after: set[int]) -> Hint:
 # -- shared ----------------------------------------------------------------------------------------
 
 
-def _case_without(observed: Observation, node: int, when: str) -> list[Case]:
-    """Return the single case that the node is down."""
-    return [Case(when, quorum.count(observed, without=[node]))]
+def _case_if_down(observed: Observation, node: int, when: str) -> Case:
+    return Case(when, quorum.count(observed, without=[node]))
 
 
 def cases_without(observed: Observation, node: int, when: str) -> list[Case]:
     """Return two cases: the node is down, and the node is down together with the worst further failure."""
-    cases = _case_without(observed, node, when)
+    cases = [_case_if_down(observed, node, when)]
     second = quorum.next_to_fail(observed, without=[node])
     if second is not None:
         cases.append(Case(f"if node {second} also fails", quorum.count(observed, without=[node, second])))

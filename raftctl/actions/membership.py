@@ -2,7 +2,6 @@
 
 Every plan shows quorum and failure tolerance before and after. `_change` builds what all plans share, from the
 request (`send`), a test of a later poll for the effect (`is_done`), and the sentence that reports it (`done`).
-A call of `leader_of` or `check_member` on a line of its own raises if there is no leader, or no such member.
 Source: dissertation 4.
 """
 
@@ -84,7 +83,7 @@ def _not_a_member(observed: Observation, node: int, address: Address) -> Finding
     measured = f"node {node} is already a {observed.role(node)}"
     if membership.nodes.get(node) == address:
         return finding("not-a-member", True, measured, required)
-    return finding("not-a-member", False, f"{measured} at {_at(membership, node)}", required)
+    return finding("not-a-member", False, f"{measured} at {_addresses_text(membership, node)}", required)
 
 
 def _receives_snapshot(observed: Observation, node: int) -> bool:
@@ -103,7 +102,7 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     new_voters = {*old_voters, *members} if as_voters else {*old_voters}
     findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))
     if as_voters:
-        findings += [_quorum("quorum-before", observed, old_voters), *_even(new_voters)]
+        findings += [_quorum_rule("quorum-before", observed, old_voters), *_warnings_if_even(new_voters)]
     role = Role.VOTER if as_voters else Role.LEARNER
     roles = by_count(len(members), f"a {role}", f"{role}s")
     are_all_voters_already = all(node in old_voters for node in members)
@@ -129,8 +128,8 @@ def _steps_of_additions(
     outcome = "becomes a voter once it has caught up" if as_voters else "does not vote"
     newcomers = {node: address for node, address in members.items() if node not in old_voters}
     return [
-        f"before: {_words(before)}",
-        f"after:  {_words(after)}",
+        f"before: {_quorum_text(before)}",
+        f"after:  {_quorum_text(after)}",
         *(f"node {node} ({address.raft}) receives all data, and {outcome}" for node, address in newcomers.items()),
         *(f"node {node} is already a voter" for node in members if node in old_voters),
     ]
@@ -138,8 +137,7 @@ def _steps_of_additions(
 
 def set_address(session: Session, observed: Observation, node: int, address: Address) -> Action:
     """Change the addresses at which the other nodes reach a member."""
-    leader_of(session, observed)
-    check_member(observed, node)
+    _require_leader_and_members(session, observed, [node])
     rules = _rules_of_move(observed, node, address)
     return _change(
         session,
@@ -152,8 +150,18 @@ def set_address(session: Session, observed: Observation, node: int, address: Add
         send=lambda expect: session.engine.set_address(node, address, expect=expect, wait_s=wait_s(session)),
         is_done=lambda after: after.membership.nodes.get(node) == address,
         done=f"node {node} has the addresses {address.raft} and {address.management}",
-        further_steps=[f"node {node} has {_at(observed.membership, node)} now", "the node must listen on the new addresses"],
+        further_steps=[
+            f"node {node} has {_addresses_text(observed.membership, node)} now",
+            "the node must listen on the new addresses",
+        ],
     )
+
+
+def _require_leader_and_members(session: Session, observed: Observation, nodes: Sequence[int]) -> None:
+    """Raise an error if there is no leader (except in `explain`), or if one of the nodes is not a member."""
+    leader_of(session, observed)
+    for node in nodes:
+        check_member(observed, node)
 
 
 def _rules_of_move(observed: Observation, node: int, address: Address) -> list[Finding]:
@@ -172,9 +180,7 @@ def _rules_of_move(observed: Observation, node: int, address: Address) -> list[F
 
 def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Action:
     """Turn learners into voters, in one change."""
-    leader_of(session, observed)
-    for node in nodes:
-        check_member(observed, node)
+    _require_leader_and_members(session, observed, nodes)
     membership = observed.membership
     joining = [node for node in nodes if node not in membership.voters]
     lags = [lag for node in joining if (lag := observed.why_behind(node, LAG_MAX))]
@@ -191,8 +197,7 @@ def promote(session: Session, observed: Observation, nodes: Sequence[int]) -> Ac
 
 def demote(session: Session, observed: Observation, node: int) -> Action:
     """Turn a voter into a learner: it still receives all data, but no longer votes."""
-    leader_of(session, observed)
-    check_member(observed, node)
+    _require_leader_and_members(session, observed, [node])
     return _change_voters(session, observed, [node], {*observed.membership.voters} - {node}, [], Role.LEARNER)
 
 
@@ -202,10 +207,8 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
     With `later`, the plan covers the removal of those members too, in that order. The action still removes
     only `node`, and the caller plans each later removal in turn. If the leader is removed, it must come last.
     """
-    leader_of(session, observed)
     nodes = [node, *later]
-    for one in nodes:
-        check_member(observed, one)
+    _require_leader_and_members(session, observed, nodes)
     voters = {*observed.membership.voters} - {*nodes}
     afterwards = _after_removal(session, observed, nodes)
     action = _change(
@@ -218,7 +221,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
         is_done=lambda poll: node not in poll.membership.members,
         done=f"node {node} is no longer a member",
-        further_steps=[*_handover(observed, nodes[-1]), *afterwards],
+        further_steps=[*_handover_steps(observed, nodes[-1]), *afterwards],
     )
     return replace(action, details={"members": sorted(nodes), "voters": sorted(voters)}) if later else action
 
@@ -258,7 +261,7 @@ def _change_voters(
         send=lambda expect: session.client.set_voters(sorted(voters), retain=retain, expect=expect, wait_s=wait_s(session)),
         is_done=is_done,
         done=f"{node_list(nodes, 'is', 'are')} {roles}; {are('voter', sorted(voters))}",
-        further_steps=_handover(observed, nodes[0]) if is_demotion else [],
+        further_steps=_handover_steps(observed, nodes[0]) if is_demotion else [],
     )
 
 
@@ -292,39 +295,41 @@ def _change(
     findings = [has_leader(observed), config_settled(observed, None), *rules]
     changes_voters = set(voters) != set(observed.membership.voters)
     if changes_voters:
-        findings.append(_quorum("quorum-before", observed, observed.membership.voters))
-        findings.append(_quorum("quorum-after", observed, voters))
-        findings += _even(voters)
+        findings.append(_quorum_rule("quorum-before", observed, observed.membership.voters))
+        findings.append(_quorum_rule("quorum-after", observed, voters))
+        findings += _warnings_if_even(voters)
     lowers_tolerance = changes_voters and after.failure_tolerance < before.failure_tolerance
 
     def check_and_send() -> ActionReply:
         gives_up_working_voter = any(observed.is_up(node) for node in observed.membership.voters if node not in voters)
         if gives_up_working_voter:
-            enforce([_stores_fresh_entry(session, observed, voters)], what)
+            quorum_after = _test_quorum_with_write(session, observed, voters)
+            enforce([quorum_after], what)
         return send(None if leader is None else same_members_as(leader))
 
     def seen(poll: Observation) -> str | None:
         is_settled = poll.membership.committed and len(poll.membership.configs) == 1
         return done if is_settled and is_done(poll) else None
 
+    is_joint = len(observed.membership.configs) > 1  # an earlier change of the voters is unfinished
     return Action(
         name=name,
         what=what,
         node=observed.leader_id,
         requested=requested,
         tier=Tier.SEVERE if lowers_tolerance else Tier.MODERATE,
-        has_work=len(observed.membership.configs) > 1 or not is_done(observed),
+        has_work=is_joint or not is_done(observed),
         cluster=observed.cluster,
         send=check_and_send,
         seen=seen,
         findings=findings,
-        steps=[f"before: {_words(before)}", f"after:  {_words(after)}", *further_steps],
+        steps=[f"before: {_quorum_text(before)}", f"after:  {_quorum_text(after)}", *further_steps],
         voters=tuple(sorted(voters)),
     )
 
 
-def _stores_fresh_entry(session: Session, planned: Observation, voters: Collection[int]) -> Finding:
-    """Check the rule `quorum-after` again, and count only the voters that store a new entry.
+def _test_quorum_with_write(session: Session, planned: Observation, voters: Collection[int]) -> Finding:
+    """Append an entry, and return the rule `quorum-after`, counting only the voters that store that entry.
 
     In an idle cluster, a voter whose disk hangs looks healthy. Only a new entry shows that.
 
@@ -346,17 +351,17 @@ def _stores_fresh_entry(session: Session, planned: Observation, voters: Collecti
     # The polls above have replaced the plan's poll there, so a change since the plan must be caught here.
     if planned.is_etcd and now.statuses and now.membership.differs_from(planned.membership):
         raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
-    return _quorum("quorum-after", now, voters)
+    return _quorum_rule("quorum-after", now, voters)
 
 
-def _words(numbers: Count) -> str:
+def _quorum_text(numbers: Count) -> str:
     """Return the number of voters, the quorum and the failure tolerance, as a line of the plan shows them."""
     tolerance = numbers.failure_tolerance
     spare = tolerates(tolerance) if tolerance >= 0 else "no quorum is up"
     return f"{counted(numbers.voters, 'voter')} ({numbers.needed} needed), {spare}"
 
 
-def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Finding:
+def _quorum_rule(rule: str, observed: Observation, voters: Collection[int]) -> Finding:
     """Check that a quorum of `voters` is up. Without a quorum in both the old and the new voter set, a
     change can neither finish nor be rolled back.
     """
@@ -367,7 +372,7 @@ def _quorum(rule: str, observed: Observation, voters: Collection[int]) -> Findin
     return finding(rule, numbers.up >= numbers.needed, measured, f"{numbers.needed} of {numbers.voters} up")
 
 
-def _even(voters: Collection[int]) -> list[Finding]:
+def _warnings_if_even(voters: Collection[int]) -> list[Finding]:
     """Return a warning if the number of voters is even."""
     if len(voters) % 2 or not voters:
         return []
@@ -375,12 +380,12 @@ def _even(voters: Collection[int]) -> list[Finding]:
     return [warning("odd-voters", measured, "an odd number of voters")]
 
 
-def _handover(observed: Observation, node: int) -> list[str]:
+def _handover_steps(observed: Observation, node: int) -> list[str]:
     if not observed.leads(node):
         return []
     return [f"node {node} is the leader, and hands over leadership once the change is committed"]
 
 
-def _at(membership: Membership, node: int) -> str:
+def _addresses_text(membership: Membership, node: int) -> str:
     address = membership.nodes.get(node)
     return f"{address.raft}, {address.management}" if address is not None else "no address"

@@ -10,6 +10,7 @@ cluster (`init_rule` and `replaced_clusters`).
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -86,9 +87,9 @@ def plan_restore(session: Session, file: Path, members: Mapping[int, Address]) -
     """
     with opened(file) as (stream, name):
         summary = BackupFile(stream, name).read_to_the_end()
-        stream.seek(-_CHECKSUM_BYTES, 2)
+        stream.seek(-_CHECKSUM_BYTES, os.SEEK_END)
         checksum = stream.read()
-    statuses = _statuses(session, members)
+    statuses = _await_statuses(session, members)
     first, cluster_id, has_begun, to_add = _progress_so_far(checksum, statuses, members)
     cluster = statuses[first].cluster
 
@@ -178,7 +179,7 @@ def _overlap(addresses: Sequence[Address], members: Mapping[int, Address]) -> bo
     return any(shares_address(address, member) for address in addresses for member in members.values())
 
 
-def _statuses(session: Session, members: Mapping[int, Address]) -> dict[int, NodeStatus]:
+def _await_statuses(session: Session, members: Mapping[int, Address]) -> dict[int, NodeStatus]:
     """Return the status at the address of each member.
 
     An unreachable node may still be starting, so it is polled again for a while. A node that rejects the
@@ -234,7 +235,7 @@ def _survivors_for_restore(session: Session, summary: Summary, members: Mapping[
     """
     of_backup = [Address(one.raft, one.management) for one in summary.about.membership.membership.nodes.values()]
     of_context = [Address(management=url) for url in session.settings.endpoints_if_any]
-    return _poll_earlier_clusters(session, members, known_clusters=[of_backup, of_context])
+    return _poll_earlier_clusters(session, members, named_clusters=[of_backup, of_context])
 
 
 def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
@@ -243,7 +244,7 @@ def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
     An empty node may be a member of a running cluster that has lost its disk, and the node cannot know that. So
     the other nodes that the contexts remember are polled.
     """
-    signs = _poll_earlier_clusters(session, members, known_clusters=[])
+    signs = _poll_earlier_clusters(session, members, named_clusters=[])
     return no_living_cluster(members, signs, cluster_id="", context=session.settings.context_name)
 
 
@@ -274,17 +275,17 @@ def _knows_earlier_cluster(session: Session, context: str, members: Mapping[int,
 
 
 def _poll_earlier_clusters(
-    session: Session, members: Mapping[int, Address], known_clusters: Sequence[Sequence[Address]]
+    session: Session, members: Mapping[int, Address], named_clusters: Sequence[Sequence[Address]]
 ) -> SignsOfLife:
     """Look for nodes that still run in an earlier cluster of these members.
 
-    The candidates are `known_clusters`, and every cluster that a context remembers. A remembered address may have
+    The candidates are `named_clusters`, and every cluster that a context remembers. A remembered address may have
     another use by now, so it counts only if it returns a status.
     """
     remembered_clusters = [[Address(management=url) for url in urls] for urls in known_members()]
     remembered_urls = [address.management for address in _other_addresses(members, remembered_clusters)]
-    known_addresses = _other_addresses(members, known_clusters)
-    return survey(session, known_addresses, others=remembered_urls)
+    named_addresses = _other_addresses(members, named_clusters)
+    return survey(session, named_addresses, others=remembered_urls)
 
 
 def _other_addresses(members: Mapping[int, Address], clusters: Sequence[Sequence[Address]]) -> list[Address]:
@@ -305,7 +306,7 @@ def upload_backup(session: Session, plan: RestorePlan) -> Observation:
     """
     if not plan.has_begun:
         with plan.file.open("rb") as file:
-            cluster_id = _send(session, plan, file)
+            cluster_id = _send_missing_parts(session, plan, file)
         if cluster_id != plan.cluster_id:
             message = f"node {plan.first} was emptied again during the restore, and then created cluster {cluster_id[:8]} from the backup"
             raise CtlError("precondition_failed", message, hint="repeat this command to continue with that cluster")
@@ -320,32 +321,30 @@ def upload_backup(session: Session, plan: RestorePlan) -> Observation:
     return observed
 
 
-def _send(session: Session, plan: RestorePlan, file: BinaryIO) -> str:
+def _send_missing_parts(session: Session, plan: RestorePlan, file: BinaryIO) -> str:
     """Send the parts of the backup that the first node lacks, and return the id of the cluster that it creates."""
-    size = file.seek(0, 2)
+    size = file.seek(0, os.SEEK_END)
     file.seek(max(size - _CHECKSUM_BYTES, 0))
     if file.read() != plan.checksum:
         raise usage(f"{plan.file} has changed since it was read; nothing was sent", "repeat this command")
-    offset = 0
-    data = b""  # the reply to an empty part says how much the node has already
     with session.output.progress("sending the backup") as bar:
-        while True:
-            reply = _part(session, plan, size, offset, data)
-            if reply.cluster_id is not None:
-                bar.finish()
-                return reply.cluster_id
+        reply = _send_part(session, plan, size, offset=0, data=b"")  # only asks how much the node has already
+        while reply.cluster_id is None:
             offset = reply.received_bytes
             if offset:
                 bar.update(offset, size, "bytes sent")
             file.seek(offset)
-            data = file.read(_PART_BYTES)
+            reply = _send_part(session, plan, size, offset, file.read(_PART_BYTES))
+        bar.finish()
+        return reply.cluster_id
 
 
-def _part(session: Session, plan: RestorePlan, size: int, offset: int, data: bytes) -> NewClusterReply:
+def _send_part(session: Session, plan: RestorePlan, size: int, offset: int, data: bytes) -> NewClusterReply:
     """Send a part, and retry while the node is unreachable. That is safe, as the node knows what it
     has received.
     """
-    wait_s = _CHECK_WAIT_S if offset + len(data) == size else 0.0
+    is_last_part = offset + len(data) == size
+    wait_s = _CHECK_WAIT_S if is_last_part else 0.0
     while True:
         try:
             return session.engine.begin_with_backup(

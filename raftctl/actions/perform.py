@@ -4,19 +4,19 @@ A request that was accepted has not necessarily taken effect. If a node answers 
 reply is lost, the cluster is polled until the effect is observed or `--timeout` expires (exit 7).
 
 A plan's *tier* decides how it is confirmed: a mild plan needs no answer, a moderate one needs a yes, and a severe one
-needs the cluster's name. After `approve`, each `perform…` function calls `_do`, which has four stages:
+needs the cluster's name. After `approve`, each `perform…` function calls `_carry_out`, which has four stages:
 
 1. Carry out the snapshots that the actions need first.
 2. Send the requests, until a node refuses one.
 3. Await the effects of the requests that were sent, even if a later one was refused.
 4. Raise that refusal.
 
-`_do` collects the results in an `_Outcome` of its caller, which prints them even after an error.
+`_carry_out` collects the results in an `_Outcome` of its caller, which prints them even after an error.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import nullcontext
 from typing import Final, NoReturn, TypeVar
 
@@ -61,7 +61,8 @@ def approve(session: Session, *plans: Plan) -> bool:
     Raises:
         CtlError: A rule refuses a plan, `--confirm` names another cluster, or the operator did not confirm.
     """
-    judged = _judged(session, plans)
+    session.check_name(plans[0].cluster)
+    judged = _overridden(session, plans)
     if session.flags.dry_run:
         print_plans(session, judged)
         _check_roles(session, judged)
@@ -100,9 +101,8 @@ def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     check_role(session, role, answering, plans[0].what)
 
 
-def _judged(session: Session, plans: Sequence[P]) -> list[P]:
-    """Return the plans with `--override` applied, after checking `--confirm`."""
-    session.check_name(plans[0].cluster)
+def _overridden(session: Session, plans: Sequence[P]) -> list[P]:
+    """Return the plans with `--override` applied."""
     return [msgspec.structs.replace(plan, findings=with_overrides(plan.findings, session.flags.override)) for plan in plans]
 
 
@@ -116,7 +116,7 @@ def perform(session: Session, actions: Sequence[Action]) -> None:
         return
     outcome = _Outcome()
     try:
-        _do(session, actions, outcome)
+        _carry_out(session, actions, outcome)
     finally:
         _show_results(session, actions, outcome.results, skipped=[])
 
@@ -141,9 +141,9 @@ def perform_on_fit(
         _warn_of_skipped(session, one)
     if not _explain_or_approve(session, actions):
         return
-    outcome = _Outcome(skippable=frozenset() if strict else _FAILURES_OF_ONE_NODE)
+    outcome = _Outcome()
     try:
-        _do(session, actions, outcome)
+        _carry_out(session, actions, outcome, skippable=frozenset() if strict else _FAILURES_OF_ONE_NODE)
     finally:
         _show_results_and_skipped(session, actions, outcome, left_out, later)
     if outcome.failed and not outcome.results:
@@ -171,7 +171,8 @@ def _show_results_and_skipped(
 def _explain_or_approve(session: Session, actions: Sequence[Action]) -> bool:
     """Explain the actions, or have them approved. Return whether to carry them out."""
     if session.explains:
-        explain_actions(session, _judged(session, actions))
+        session.check_name(actions[0].cluster)
+        explain_actions(session, _overridden(session, actions))
         return False
     return approve(session, *actions)
 
@@ -193,7 +194,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
         for plan_step in steps:
             action = plan_step()
             enforce(action.findings, action.what)
-            _do(session, [action], outcome)
+            _carry_out(session, [action], outcome)
     finally:
         _show_results(session, [whole], outcome.results, skipped=[])
 
@@ -248,29 +249,27 @@ def warn_of(session: Session, findings: Sequence[Finding]) -> None:
 
 
 class _Sent(msgspec.Struct, frozen=True):
-    """A request whose effect the node did not observe. `how` is `accepted`, or `sent` if the reply was lost."""
+    """A request that was sent. If its reply was lost, `reply` is a stand-in that reports no observed effect."""
 
     action: Action
     reply: ActionReply
-    how: str
+    is_reply_lost: bool
 
 
 class _Outcome(msgspec.Struct):
     """What has become of some actions so far.
 
     Attributes:
-        skippable: The errors after which the other nodes are still served.
-        failed: The nodes that had such an error.
+        failed: The nodes that are skipped after an error.
         results: The effects that were observed.
     """
 
-    skippable: frozenset[ExitCode] = frozenset()
     failed: dict[int, CtlError] = {}
     results: list[ActionReply] = []
 
 
-def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
-    """Carry out the actions, and add to `outcome`.
+def _carry_out(session: Session, actions: Sequence[Action], outcome: _Outcome, skippable: Container[ExitCode] = ()) -> None:
+    """Carry out the actions, and add to `outcome`. After a `skippable` error, the other nodes are still served.
 
     Raises:
         CtlError: The first action that was refused or not observed.
@@ -278,10 +277,10 @@ def _do(session: Session, actions: Sequence[Action], outcome: _Outcome) -> None:
     # The only action that has a preparation is a purge, which may need a snapshot first.
     snapshots = [action.first for action in actions if action.first is not None]
     if snapshots:
-        # The results of the snapshots are discarded. But both outcomes share the dict `failed`, so that a node
-        # whose snapshot has failed gets no purge.
-        _do(session, snapshots, _Outcome(skippable=outcome.skippable, failed=outcome.failed))
-    waiting, refused = _send_all(session, actions, outcome)
+        of_snapshots = _Outcome()
+        _carry_out(session, snapshots, of_snapshots, skippable)
+        outcome.failed.update(of_snapshots.failed)  # a node whose snapshot has failed gets no purge
+    waiting, refused = _send_all(session, actions, outcome, skippable)
     if waiting:
         _await_with_progress(session, waiting, outcome.results)
     if refused is not None:
@@ -314,7 +313,9 @@ def _rest_refused(done: str, refused: CtlError) -> CtlError:
     return CtlError(refused.code, message, hint="repeat the command", status=refused.status)
 
 
-def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) -> tuple[list[_Sent], CtlError | None]:
+def _send_all(
+    session: Session, actions: Sequence[Action], outcome: _Outcome, skippable: Container[ExitCode]
+) -> tuple[list[_Sent], CtlError | None]:
     """Send the requests until one is refused.
 
     A reply that already reports the effect goes to `outcome.results`. A skippable error goes to `outcome.failed`,
@@ -330,7 +331,7 @@ def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) ->
         try:
             sent = _send(session, action)
         except CtlError as error:
-            if action.node is None or error.exit_code not in outcome.skippable:
+            if action.node is None or error.exit_code not in skippable:
                 return waiting, error
             outcome.failed[action.node] = error
             continue
@@ -343,12 +344,12 @@ def _send_all(session: Session, actions: Sequence[Action], outcome: _Outcome) ->
 
 def _send(session: Session, action: Action) -> _Sent:
     try:
-        return _Sent(action, action.send(), "accepted")
+        return _Sent(action, action.send(), is_reply_lost=False)
     except CtlError as error:
         if not error.outcome_unknown:
             raise
         session.output.note(f"{error.message}; checking whether it took effect")
-        return _Sent(action, action.reply(action.node or _NO_NODE, error.message, changed=True), "sent")
+        return _Sent(action, action.reply(action.node or _NO_NODE, error.message, changed=True), is_reply_lost=True)
 
 
 def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
@@ -414,7 +415,8 @@ def _not_observed(sent: _Sent, timeout_s: float, last_state: str) -> CtlError:
     detail = sent.reply.detail or "no details"
     if last_state:
         detail += f" (last state: {last_state})"
-    request = f"the request to {sent.action.what} was {sent.how}"
+    how_far = "sent" if sent.is_reply_lost else "accepted"
+    request = f"the request to {sent.action.what} was {how_far}"
     message = f"{request}, but its effect was not observed within {timeout_s:g} s: {detail}"
     return CtlError("not_observed", message, hint=Advice("the request may still take effect", see("status")))
 
