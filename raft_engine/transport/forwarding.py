@@ -140,18 +140,17 @@ class ForwardingConnection:
     """A connection to the presumed leader. Call `open`, then `write` any number of times.
 
     Connecting can end in several places: at the reply to the handshake, at a timeout, or when the connection
-    is lost or closed. Each of them calls `settle` on `_established`, and only the first call counts.
+    is lost or closed. Each of them calls `settle` on `_opening_outcome`, and only the first call counts.
     """
 
     def __init__(self, address: str, tls: NodeTls | None = None) -> None:
         self.address = address
         self._tls = tls or NodeTls()
-        self._made_with = self._tls.loaded
-        """The TLS settings that were loaded when this object was made."""
+        self._tls_at_creation = self._tls.loaded
         self._loop = asyncio.get_running_loop()
         self._connection: Connection | None = None
-        self._opening: asyncio.Task[None] | None = None
-        self._established: asyncio.Future[TransportError | None] = self._loop.create_future()
+        self._opening_task: asyncio.Task[None] | None = None
+        self._opening_outcome: asyncio.Future[TransportError | None] = self._loop.create_future()
         """Gets None when the handshake has succeeded, or else the error. The error is a result and
         not an exception, so that each of several callers can raise its own copy.
         """
@@ -159,10 +158,9 @@ class ForwardingConnection:
         self._waiting: dict[int, asyncio.Future[ForwardedReply]] = {}
         """The writes that were sent and wait for their replies, by number."""
         self._waiting_bytes = 0
-        self._last = 0
-        """The number of the latest write."""
+        self._last_number = 0
         self._closes_when_answered = False
-        self._deadline: asyncio.TimerHandle | None = None
+        self._retirement_timer: asyncio.TimerHandle | None = None
         """The timer that limits how long a retired connection waits for its answers."""
 
     @property
@@ -171,18 +169,18 @@ class ForwardingConnection:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether a new connection to the same address would do no better than this one.
-
-        That also holds for `REFUSAL_S` after a refused handshake, since a new one would be refused too.
-        """
-        if self._made_with is not self._tls.loaded:
+        """Whether a new connection to the same address would do no better than this one."""
+        has_tls_changed = self._tls_at_creation is not self._tls.loaded
+        if has_tls_changed:
             return False
-        return self.is_open or not self._established.done() or self._loop.time() < self._refused_until
+        if self.is_open or not self._opening_outcome.done():
+            return True
+        return self._loop.time() < self._refused_until  # a new connection would be refused too
 
     @property
     def is_awaited(self) -> bool:
         """Whether a write waits for the handshake or for its reply."""
-        return bool(self._waiting) or not self._established.done()
+        return bool(self._waiting) or not self._opening_outcome.done()
 
     async def open(self, cluster: str, cluster_id: str) -> None:
         """Connect. All callers share one attempt and its result.
@@ -191,10 +189,11 @@ class ForwardingConnection:
             ForwardingRefusedError: The node does not accept writes.
             TransportError: The node does not answer.
         """
-        if not self._established.done():
-            self._opening = self._opening or self._loop.create_task(self._connect(cluster, cluster_id), name="raft-forward")
-            await asyncio.shield(self._established)
-        if (error := self._established.result()) is not None:
+        if not self._opening_outcome.done():
+            if self._opening_task is None:
+                self._opening_task = self._loop.create_task(self._connect(cluster, cluster_id), name="raft-forward")
+            await asyncio.shield(self._opening_outcome)
+        if (error := self._opening_outcome.result()) is not None:
             raise type(error)(*error.args)
 
     async def _connect(self, cluster: str, cluster_id: str) -> None:
@@ -205,16 +204,16 @@ class ForwardingConnection:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 self._connection = await connect(make, self.address, self._tls)
                 self._connection.send(encode_handshake(ForwardHello(WIRE_VERSION, cluster, cluster_id)))
-                await asyncio.shield(self._established)
+                await asyncio.shield(self._opening_outcome)  # `_on_handshake` gets the reply
         except TimeoutError:
             self._abort(f"it did not answer within {CONNECT_TIMEOUT_S:g} s")
         except OSError as error:
             self._abort(str(error.strerror or error))
         except TransportError as error:
-            settle(self._established, error.with_traceback(None))
+            settle(self._opening_outcome, error.with_traceback(None))
         finally:
-            # This has no effect if the outcome is already set.
-            settle(self._established, TransportError(f"connecting to {self.address} has failed"))
+            # Callers must not wait forever after an unexpected error or a cancellation.
+            settle(self._opening_outcome, TransportError(f"connecting to {self.address} has failed"))
 
     def close(self) -> None:
         """Close the connection at once. Writes that were sent have an unknown outcome."""
@@ -226,11 +225,11 @@ class ForwardingConnection:
         if not self._waiting:
             self.close()
         elif within_s is not None:
-            self._deadline = self._loop.call_later(within_s, self._abort, "that node has not answered in time")
+            self._retirement_timer = self._loop.call_later(within_s, self._abort, "that node has not answered in time")
 
     def _abort(self, reason: str) -> None:
-        settle(self._established, TransportError(f"{self.address} cannot be reached: {reason}"))
-        for pending in (self._opening, self._deadline):
+        settle(self._opening_outcome, TransportError(f"{self.address} cannot be reached: {reason}"))
+        for pending in (self._opening_task, self._retirement_timer):
             if pending is not None:
                 pending.cancel()
         if self._connection is not None:
@@ -241,8 +240,8 @@ class ForwardingConnection:
         meanwhile.
         """
         assert self._connection is not None, "open comes first"
-        self._last += 1
-        number = self._last
+        self._last_number += 1
+        number = self._last_number
         if self._waiting and self._waiting_bytes + len(data) > FRAME_BYTES_MAX:  # a full queue would end the connection
             detail = f"{self._waiting_bytes} bytes of forwarded writes wait for the leader; nothing was accepted"
             return ForwardedReply(number, None, RefusalCode.OVERLOADED, detail)
@@ -264,14 +263,16 @@ class ForwardingConnection:
         reply = decode_reply(frame)
         if not isinstance(reply, Welcome):
             reason = reply.reason if isinstance(reply, Refused) else "an unexpected handshake message"
-            settle(self._established, ForwardingRefusedError(f"{self.address} does not accept forwarded writes: {reason}"))
+            settle(
+                self._opening_outcome, ForwardingRefusedError(f"{self.address} does not accept forwarded writes: {reason}")
+            )
             self._refused_until = self._loop.time() + REFUSAL_S
             self.close()
             return
         if why := self._tls.why_no_peer(self._connection.certificate, reply.node_id):
             raise TransportError(f"it answers as node {reply.node_id}, but {why}")
         self._connection.frames_from_now_on(self._on_reply, FRAME_BYTES_MAX)
-        settle(self._established, None)
+        settle(self._opening_outcome, None)
 
     def _on_reply(self, frame: bytes) -> None:
         reply = decode_forwarded_reply(frame)

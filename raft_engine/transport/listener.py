@@ -9,7 +9,7 @@ A peer passes these checks in turn before its messages count:
 1. `_on_hello`: its certificate names the node that it claims to be.
 2. `_on_peer`: it belongs to this cluster, and wants this incarnation of this node.
 3. `_admit_or_verify`: its boot is known, or is verified now, unless this node cannot know the peer's address.
-4. `_admit`: its boot is not *stale*, that is, it does not run on an older copy of its data directory.
+4. `_admit_unless_stale`: its boot is not *stale*, that is, it does not run on an older copy of its data directory.
 """
 
 from __future__ import annotations
@@ -97,13 +97,13 @@ class Listener:
     status_only: bool
 
     def __post_init__(self) -> None:
-        self._port = TlsPort(self.identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_handshake)
+        self._port = TlsPort(self.identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_tls_handshake)
         self._acceptor = Acceptor(self._port.accept)
         self._open: dict[Connection, None] = {}
         """The open connections, in the order of their arrival."""
         self._by_peer: dict[PeerId, tuple[Connection, FrameWriter]] = {}
         """The newest connection of each admitted peer, which carries the answers to that peer."""
-        self._boots: dict[Connection, Lineage] = {}
+        self._reported_boots: dict[Connection, Lineage] = {}
         """The boots that the peer behind each connection reported, newest first."""
         self._verifying: set[PeerId] = set()
         self._answer_tasks = Tasks()
@@ -133,7 +133,7 @@ class Listener:
         if peer not in self._by_peer:
             return
         connection, _ = self._by_peer[peer]
-        boots = self._boots.get(connection, ())
+        boots = self._reported_boots.get(connection, ())
         if boots and boots[0] != boot:
             connection.abort(f"node {peer.node_id} was restarted")
 
@@ -158,7 +158,7 @@ class Listener:
             self._all_gone.clear()
             await self._all_gone.wait()
 
-    def _on_failed_handshake(self, error: Exception, host: str) -> None:
+    def _on_failed_tls_handshake(self, error: Exception, host: str) -> None:
         why = self.identity.tls.count_refused("raft", error, f"a process at {host}")
         if why is not None:
             hint = f"; if it is a node of this cluster: {why.hint}" if why.hint else ""
@@ -200,7 +200,7 @@ class Listener:
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
         self._open.pop(connection, None)
-        self._boots.pop(connection, None)
+        self._reported_boots.pop(connection, None)
         for peer, (current, _) in list(self._by_peer.items()):
             if current is connection:
                 del self._by_peer[peer]
@@ -260,43 +260,45 @@ class Listener:
         me = self.identity.me
         address = self.address_of(peer)
         if address is None or self.identity.boots.is_known(peer, hello.boots):
-            self._admit(connection, hello, peer)
+            self._admit_unless_stale(connection, hello, peer)
         elif peer in self._verifying:
             self._reply_and_end(connection, Refused(f"{me} is verifying {peer} at {address}", is_unverified=True))
         else:
-            # no frame is expected before the welcome
-            connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
+            connection.frames_from_now_on(_refuse_frame_before_reply, HELLO_BYTES_MAX)
             self._verifying.add(peer)
             self._answer_tasks.start(self._verify(connection, hello, peer, address))
 
     async def _verify(self, connection: Connection, hello: PeerHello, peer: PeerId, address: str) -> None:
         """Accept an unknown boot of a peer if the same boot answers at the member's address (docs/internals/design.md)."""
-        me = self.identity.me
         try:
             welcome = await identify_peer(address, self.identity, peer.node_id, VERIFY_TIMEOUT_S)
         except TransportError as error:
-            self._on_unverifiable(connection, hello, peer, error)
+            if self.knows_members():
+                self._refuse_unverified(connection, peer, error)
+            else:  # `address` may be out of date, and the peer may be the leader
+                self._admit_unless_stale(connection, hello, peer)
             return
         finally:
             self._verifying.discard(peer)
         answering = PeerId(welcome.node_id, welcome.incarnation)
-        if self.identity.boots.learn_if_at_its_address(peer, hello.boots, answering, welcome.boots, welcome.is_unconfirmed):
-            self._admit(connection, hello, peer)
-            return
-        detail = f"another process answers for node {peer.node_id} at {address}"
-        self.warnings.warn("a second process of a peer is refused", f"{peer}: {detail}", peer)
-        self._reply_and_end(connection, Refused(f"{me} refuses {peer}: {detail}", is_displaced=True))
+        boots = self.identity.boots
+        is_verified = boots.learn_if_at_its_address(peer, hello.boots, answering, welcome.boots, welcome.is_unconfirmed)
+        if is_verified:
+            self._admit_unless_stale(connection, hello, peer)
+        else:
+            self._refuse_displaced(connection, peer, address)
 
-    def _on_unverifiable(self, connection: Connection, hello: PeerHello, peer: PeerId, error: TransportError) -> None:
-        """Refuse a boot whose address gave no usable answer, unless this node knows no members (see `knows_members`)."""
-        if not self.knows_members():
-            self._admit(connection, hello, peer)
-            return
+    def _refuse_unverified(self, connection: Connection, peer: PeerId, error: TransportError) -> None:
         reason = f"{self.identity.me} cannot verify the restart of {peer}: {error}"
         self.warnings.warn("a restarted peer cannot be verified at its address", f"{peer}: {error}", peer)
         self._reply_and_end(connection, Refused(reason, is_unverified=True))
 
-    def _admit(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
+    def _refuse_displaced(self, connection: Connection, peer: PeerId, address: str) -> None:
+        detail = f"another process answers for node {peer.node_id} at {address}"
+        self.warnings.warn("a second process of a peer is refused", f"{peer}: {detail}", peer)
+        self._reply_and_end(connection, Refused(f"{self.identity.me} refuses {peer}: {detail}", is_displaced=True))
+
+    def _admit_unless_stale(self, connection: Connection, hello: PeerHello, peer: PeerId) -> None:
         """Accept a peer, unless it runs on an older copy of its data directory."""
         me = self.identity.me
         if why_stale := self.identity.boots.why_stale(peer, hello.boots):
@@ -312,7 +314,7 @@ class Listener:
         self.succession.accepted(hello)
         self._close_predecessor(connection, hello, peer)
         self._by_peer[peer] = (connection, FrameWriter(me, peer))
-        self._boots[connection] = hello.boots
+        self._reported_boots[connection] = hello.boots
         connection.frames_from_now_on(self._receiver_for(hello, peer, me), FRAME_BYTES_MAX)
         connection.carries_appends = True
         connection.send(encode_handshake(self.identity.welcome()))
@@ -350,7 +352,7 @@ class Listener:
         older, _ = self._by_peer.pop(peer)
         reason = "the peer opened a newer connection"
         uses_tls = connection.certificate or older.certificate
-        is_same_boot = self._boots.get(older) == hello.boots
+        is_same_boot = self._reported_boots.get(older) == hello.boots
         if uses_tls and is_same_boot:
             # The peer is switching to new TLS settings (`renewal`). It uses the older connection until it
             # gets the welcome, so its last messages may still be on their way.
@@ -373,8 +375,8 @@ class Listener:
         elif why := self._why_outsider(hello):
             self._reply_and_end(connection, Refused(why))
         else:
-            connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-            self._answer_tasks.start(self._tell_status(connection, self.status, hello.digest_at))
+            connection.frames_from_now_on(_refuse_frame_before_reply, HELLO_BYTES_MAX)
+            self._answer_tasks.start(self._answer_status(connection, self.status, hello.digest_at))
 
     def _why_outsider(self, hello: ForwardHello | StatusHello) -> str:
         identity = self.identity
@@ -382,7 +384,7 @@ class Listener:
             return ""
         return f"{identity.me} belongs to another cluster, or speaks another wire version"
 
-    async def _tell_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
+    async def _answer_status(self, connection: Connection, status: StatusSource, digest_at: int | None) -> None:
         try:
             encoded_status = await status(digest_at)
             reply = encode_handshake(StatusReply(msgspec.Raw(encoded_status)), STATUS_BYTES_MAX)
@@ -402,10 +404,12 @@ class Listener:
         elif self.bootstrap is None:
             self._reply_and_end(connection, Refused("it does not accept bootstrap requests"))
         else:
-            connection.frames_from_now_on(_refuse_more, HELLO_BYTES_MAX)
-            self._answer_tasks.start(self._answer(connection, self.bootstrap, hello.request))
+            connection.frames_from_now_on(_refuse_frame_before_reply, HELLO_BYTES_MAX)
+            self._answer_tasks.start(self._answer_bootstrap(connection, self.bootstrap, hello.request))
 
-    async def _answer(self, connection: Connection, bootstrap: BootstrapHandler, request: BootstrapRequest) -> None:
+    async def _answer_bootstrap(
+        self, connection: Connection, bootstrap: BootstrapHandler, request: BootstrapRequest
+    ) -> None:
         try:
             result = bootstrap(request)
             reply: Reply = Answer(await result if inspect.isawaitable(result) else result)
@@ -423,5 +427,5 @@ def _refusal_of_plaintext() -> bytes:
     return encode_handshake(Refused("this node accepts only TLS; give the connecting node tls settings"))
 
 
-def _refuse_more(_frame: bytes) -> None:
+def _refuse_frame_before_reply(_frame: bytes) -> None:
     raise TransportError("a second message arrived before the handshake was answered")

@@ -111,9 +111,10 @@ class TcpTransport:
             status_only=status_only,
         )
         self._links: dict[PeerId, tuple[Link, asyncio.Task[None]]] = {}
-        self._first_addresses: dict[PeerId, str] = {}
+        """For each peer, the link that keeps the outgoing connection, and the task that runs the link."""
+        self._introduction_addresses: dict[PeerId, str] = {}
         """The addresses that `introduce` was given."""
-        self._ending: set[asyncio.Task[None]] = set()
+        self._cancelled_link_tasks: set[asyncio.Task[None]] = set()
         """The tasks of removed links, which are cancelled but have not finished yet."""
         self._to_flush: set[Connection] = set()
         """The connections that were given a frame since the last `flush`."""
@@ -136,7 +137,7 @@ class TcpTransport:
         is the member that it claims to be (see `rollback_detection`).
         """
         addresses = {peer: self._moved.get(peer.node_id, address) for peer, address in addresses.items()}
-        self._first_addresses = addresses
+        self._introduction_addresses = addresses
 
         async def one(peer: PeerId, address: str) -> None:
             with contextlib.suppress(TransportError):
@@ -165,16 +166,19 @@ class TcpTransport:
         me = self._identity.me.node_id
         wanted = {peer: self._moved.get(peer.node_id, address.raft) for peer, address in peers.items() if peer.node_id != me}
         self._identity.boots.members_are_at(wanted)
-        for peer, (link, task) in list(self._links.items()):
-            if wanted.get(peer) != link.address:
-                del self._links[peer]
-                link.end()
-                task.cancel()
-                self._ending.add(task)
-                task.add_done_callback(self._ending.discard)
+        outdated = [peer for peer, (link, _) in self._links.items() if wanted.get(peer) != link.address]
+        for peer in outdated:
+            self._remove_link(peer)
         for peer, address in wanted.items():
             if peer not in self._links:
                 self._links[peer] = self._dial(peer, address)
+
+    def _remove_link(self, peer: PeerId) -> None:
+        link, task = self._links.pop(peer)
+        link.end()
+        task.cancel()
+        self._cancelled_link_tasks.add(task)
+        task.add_done_callback(self._cancelled_link_tasks.discard)
 
     def _knows_members(self) -> bool:
         """Return whether `set_peers` has named other members. The log of a blank or wiped node names none."""
@@ -183,7 +187,8 @@ class TcpTransport:
     def _address_of(self, peer: PeerId) -> str | None:
         """Return the address at which a boot of `peer` can be verified, or None if none is known."""
         if not self._knows_members():
-            return self._identity.boots.addresses.get(peer) or self._first_addresses.get(peer)
+            remembered_address = self._identity.boots.addresses.get(peer)
+            return remembered_address or self._introduction_addresses.get(peer)
         if peer not in self._links:
             return None
         link, _task = self._links[peer]
@@ -275,6 +280,6 @@ class TcpTransport:
             self._renewing.cancel()
             await asyncio.wait((self._renewing,))
         self.set_peers({})
-        while self._ending:
-            await asyncio.wait(self._ending)
+        while self._cancelled_link_tasks:
+            await asyncio.wait(self._cancelled_link_tasks)
         await self._listener.close()

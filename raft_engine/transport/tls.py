@@ -42,7 +42,7 @@ def end_sending(socket: asyncio.Transport) -> None:
         socket.write_eof()
 
 
-def _nothing() -> None:
+def _nothing(*_arguments: object) -> None:
     """Do nothing. This and `_make_no_protocol` replace the callbacks of a finished handshake."""
 
 
@@ -93,15 +93,15 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=host)
         self._context = context
         self._make = make
-        self._on_failed: Callable[[Exception], None] | None = failed
-        """The callback `failed`. It is None once the handshake has succeeded or failed."""
+        self._on_failed = failed
         self._on_ready = ready or TlsLayer.step
         self._on_closed = closed
         self._describe = describe
+        self._is_handshaking = True
         self._protocol: asyncio.Protocol | None = None
         self._socket: asyncio.Transport
-        self._lingering: asyncio.TimerHandle | None = None
-        self._error: Exception | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
+        self._decryption_error: Exception | None = None
         """Why decrypting failed after the handshake. The protocol gets it in `connection_lost`."""
         self.has_received = False
         """The other side has sent something."""
@@ -127,18 +127,17 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def step(self) -> None:
         """Continue the handshake with what has arrived."""
-        has_handshake_ended = self._on_failed is None
-        if has_handshake_ended or self._socket.is_closing():
+        if not self._is_handshaking or self._socket.is_closing():
             return
         try:
             self._ssl.do_handshake()
         except ssl.SSLWantReadError:
-            self._send()
+            self._flush_outgoing()
             return
         except ssl.SSLError as error:
             self._refuse(error)
             return
-        self._send()
+        self._flush_outgoing()
         self._start_protocol()
 
     def _start_protocol(self) -> None:
@@ -148,18 +147,19 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         except Exception as error:  # noqa: BLE001 (the caller learns of it, not the event loop)
             self._refuse(error)
             return
-        self._on_failed = None
-        self._release()
+        self._is_handshaking = False
+        self._drop_callbacks()
         self._protocol = protocol
         protocol.connection_made(self)
         if self._incoming.pending:
             self._receive()
 
-    def _release(self) -> None:
+    def _drop_callbacks(self) -> None:
         """Drop the callbacks of the handshake. They form a reference cycle, and the garbage
         collector hardly ever runs in a node.
         """
         self._make = _make_no_protocol
+        self._on_failed = _nothing
         self._on_ready = TlsLayer.step
         self._on_closed = _nothing
 
@@ -172,18 +172,17 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._ignores_input = True
         if not isinstance(error, ssl.SSLError):  # for its own errors, OpenSSL has already queued an alert
             self._queue_close_notify()
-        self._send()
+        self._flush_outgoing()
         if not self._socket.is_closing():
             end_sending(self._socket)
-            self._lingering = asyncio.get_running_loop().call_later(_LINGER_S, self._socket.abort)
-        self._fail(error)
+            self._linger_timer = asyncio.get_running_loop().call_later(_LINGER_S, self._socket.abort)
+        self._report_failure(error)
 
-    def _fail(self, error: Exception) -> None:
+    def _report_failure(self, error: Exception) -> None:
         """Call `failed`, unless the handshake has already succeeded or failed."""
-        failed = self._on_failed
-        self._on_failed = None
-        if failed is not None:
-            failed(error)
+        if self._is_handshaking:
+            self._is_handshaking = False
+            self._on_failed(error)
 
     # -- protocol of the socket --------------------------------------------------------------------
 
@@ -206,12 +205,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Decrypt what has arrived, and pass it on as one piece."""
         parts, has_ended = self._decrypt()
         if self._outgoing.pending:
-            self._send()
+            self._flush_outgoing()
         protocol = self._protocol
         assert protocol is not None, "the handshake is done"
         if parts:
             protocol.data_received(parts[0] if len(parts) == 1 else b"".join(parts))
-        if self._error is not None:
+        if self._decryption_error is not None:
             self._socket.abort()
         elif has_ended:
             stays_open = self._report_end_of_data()
@@ -221,7 +220,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     def _decrypt(self) -> tuple[list[bytes], bool]:
         """Return the data of all whole records, and whether the other side's data has ended.
 
-        If OpenSSL reports an error, store it in `_error`, and return the data that came before it.
+        If OpenSSL reports an error, store it in `_decryption_error`, and return the data that came before it.
         """
         parts: list[bytes] = []
         try:
@@ -234,7 +233,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         except ssl.SSLZeroReturnError:  # the other side has sent `close_notify`
             return parts, True
         except ssl.SSLError as error:
-            self._error = self._describe(error)
+            self._decryption_error = self._describe(error)
             self._ignores_input = True
             return parts, False
         return parts, True  # an empty read also means `close_notify`
@@ -249,7 +248,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """Notify the protocol once that the other side's data has ended, and return whether the
         protocol still sends.
         """
-        if not self._has_reported_eof:
+        if not self._has_reported_eof:  # the end can come twice: as `close_notify`, and as the socket's EOF
             assert self._protocol is not None, "the handshake is done"
             self._ignores_input = True
             self._stays_open = bool(self._protocol.eof_received())
@@ -258,17 +257,17 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._ignores_input = True
-        if self._lingering is not None:
-            self._lingering.cancel()
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         if self._protocol is not None:
             protocol = self._protocol
             self._protocol = None  # breaks a reference cycle
-            protocol.connection_lost(self._error or exc)
+            protocol.connection_lost(self._decryption_error or exc)
             return
         # The handshake never succeeded.
-        self._fail(exc or ConnectionResetError("the connection was closed during the TLS handshake"))
+        self._report_failure(exc or ConnectionResetError("the connection was closed during the TLS handshake"))
         closed = self._on_closed
-        self._release()
+        self._drop_callbacks()
         closed()
 
     def pause_writing(self) -> None:
@@ -291,7 +290,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
                     sent += self._ssl.write(view[sent:])
         self._socket.write(self._outgoing.read())
 
-    def _send(self) -> None:
+    def _flush_outgoing(self) -> None:
         if self._outgoing.pending and not self._socket.is_closing():
             self._socket.write(self._outgoing.read())
 
@@ -307,7 +306,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     def close(self) -> None:
         """Send the queued data, then close. This method does not wait for the other side to close."""
         self._queue_close_notify()
-        self._send()
+        self._flush_outgoing()
         self._socket.close()
 
     def abort(self) -> None:
@@ -318,7 +317,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
 
     def write_eof(self) -> None:
         self._queue_close_notify()
-        self._send()
+        self._flush_outgoing()
         end_sending(self._socket)
 
     def is_closing(self) -> bool:

@@ -123,13 +123,9 @@ class TlsPort:
     def _give_up_turn(self, arrival: _Arrival) -> None:
         """Take this client out of the handshake scheduler, so that a waiting client may begin at once."""
         self._scheduler.end(arrival, arrival.network)
-        if self._retry_timer is not None:
+        are_others_held_back = self._retry_timer is not None
+        if are_others_held_back:
             self._schedule_step()
-
-    def open(self, arrival: _Arrival, begun: float) -> asyncio.Protocol:
-        """Return the protocol for a client that is accepted."""
-        self.gone(arrival)
-        return self.make(begun)
 
     def fail(self, arrival: _Arrival, error: Exception) -> None:
         self._give_up_turn(arrival)
@@ -138,7 +134,7 @@ class TlsPort:
     def enqueue(self, arrival: _Arrival) -> None:
         """Begin or continue a handshake when its turn comes."""
         now = asyncio.get_running_loop().time()
-        if arrival.has_begun:
+        if arrival.is_handshaking:
             self._scheduler.proceed(arrival, arrival.network, now)
         else:
             self._scheduler.begin(arrival, arrival.network, now)
@@ -161,7 +157,7 @@ class TlsPort:
         loop = asyncio.get_running_loop()
         arrival = self._scheduler.take(loop.time())
         if arrival is not None:
-            self._schedule_step()
+            self._schedule_step()  # for the next client, if there is one
             arrival.step()
         elif self._scheduler.is_waiting:
             self._retry_timer = loop.call_later(SILENT_S, self._schedule_step)
@@ -208,7 +204,7 @@ class _Arrival(asyncio.Protocol):
         self.socket: asyncio.Transport
         self._port = port
         self._tls = tls
-        self._first = b""
+        self._first_bytes = b""
         """The bytes that arrived before the TLS layer or the protocol took over."""
         self._is_refused = False
         self._layer: TlsLayer | None = None
@@ -222,7 +218,7 @@ class _Arrival(asyncio.Protocol):
         return str((self.socket.get_extra_info("peername") or ("unknown",))[0])
 
     @property
-    def has_begun(self) -> bool:
+    def is_handshaking(self) -> bool:
         """Whether the connection's handshake is in progress."""
         return self._layer is not None
 
@@ -235,9 +231,9 @@ class _Arrival(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._is_refused:
             return
-        self._first += data
+        self._first_bytes += data
         self.is_silent = False
-        uses_tls = speaks_tls(self._first)
+        uses_tls = speaks_tls(self._first_bytes)
         if uses_tls is None:
             return  # more bytes are needed
         if uses_tls:
@@ -247,10 +243,10 @@ class _Arrival(asyncio.Protocol):
 
     def _take_plaintext(self) -> None:
         if self._tls.allows_plaintext:
-            protocol = self._open()
+            protocol = self._hand_over()
             self.socket.set_protocol(protocol)
             protocol.connection_made(self.socket)
-            protocol.data_received(self._first)
+            protocol.data_received(self._first_bytes)
             return
         self._is_refused = True
         self._port.fail(self, PlaintextError("it does not use TLS"))
@@ -272,18 +268,17 @@ class _Arrival(asyncio.Protocol):
 
     def step(self) -> None:
         """Begin or continue the handshake."""
-        layer = self._layer
-        if layer is None:
+        if self._layer is None:
             self._clock.reset()  # the handshake gets its own `opening_s`
-            layer = self._layer = self._make_layer()
+            self._layer = self._install_layer()
         self._clock.resume(on_expiry=self.socket.abort)
         self.socket.resume_reading()
-        layer.step()
+        self._layer.step()
 
-    def _make_layer(self) -> TlsLayer:
+    def _install_layer(self) -> TlsLayer:
         layer = TlsLayer(
             self._tls.context,
-            make=lambda _layer: self._open(),
+            make=lambda _layer: self._hand_over(),
             failed=functools.partial(self._port.fail, self),
             is_server=True,
             ready=self._wait_for_turn,
@@ -291,14 +286,16 @@ class _Arrival(asyncio.Protocol):
         )
         self.socket.set_protocol(layer)
         layer.connection_made(self.socket)
-        layer.received_before(self._first)
+        layer.received_before(self._first_bytes)
         return layer
 
-    def _open(self) -> asyncio.Protocol:
-        """Return the protocol that serves this connection from here on.
+    def _hand_over(self) -> asyncio.Protocol:
+        """Leave the port, and return the protocol that serves this connection from here on.
 
         The protocol may have a time limit for the client's first message. Its start is backdated by the
         time that the client has already kept the port waiting, so that this time counts against the limit.
         """
         self._clock.cancel()
-        return self._port.open(self, begun=asyncio.get_running_loop().time() - self._clock.used_s)
+        limit_counts_from = asyncio.get_running_loop().time() - self._clock.used_s
+        self._port.gone(self)
+        return self._port.make(limit_counts_from)
