@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import ssl
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -85,6 +86,8 @@ _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
 _REFUSED_BY_EVERY_MEMBER: Final = tuple(_FINAL_ANSWERS.values())
 _REFUSED_AT_THIS_URL: Final = (AccessDenied, ConfigError, TransportError)
 """The errors that a retry at the same URL cannot cure, although another member may accept the client."""
+_UNREACHABLE: Final = "unreachable"
+"""Stands in place of such an error for a URL to which no request could be sent."""
 _CA_HINT: Final = "ca_file must name the cluster's CA"
 _CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
@@ -224,6 +227,16 @@ class _Link:
         self.pool = pool_class(style)(self.tls)
 
 
+class _Attempt(msgspec.Struct, frozen=True):
+    """Where one attempt of a call goes, and its time limits, which `Endpoints.post` describes."""
+
+    link: _Link
+    url: str
+    path: str
+    limit_s: float
+    watch_s: float
+
+
 class Endpoints:
     """Sends requests to the leader if its URL is known, and otherwise to the member that answered
     last. One object serves one process.
@@ -233,7 +246,7 @@ class Endpoints:
     - Every member would refuse the call, as with invalid arguments. The error is final.
     - The member cannot serve the call now, or does not answer. The next attempt avoids its URL (`_avoid`).
     - The member refuses this client, as with an unknown token. Only that member may be misconfigured, so its URL is
-      avoided too. The error becomes final once most URLs refuse and the rest are unreachable (`_raise_if_most_refuse`).
+      avoided too. The error becomes final once most URLs refuse and the rest are unreachable (`_refusal_by_most`).
     """
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style, scale: float = 1) -> None:
@@ -257,12 +270,8 @@ class Endpoints:
         self._cluster = ""
         """The id of the cluster that answered first. A session is valid only in that cluster."""
         self._link: _Link | None = None
-        self._turned_away: dict[str, RaftError | None] = {}
-        """The URLs that have turned this client away since the last answer, for `_raise_if_most_refuse`.
-
-        The value is the error if a URL has refused the client, and None if a request could not be sent to it.
-        Other failures, such as a reply that is overdue, are not recorded.
-        """
+        self._turned_away: dict[str, RaftError | str] = {}
+        """The URLs that have turned this client away since the last answer, each with its refusal or `_UNREACHABLE`."""
         self._plain_until: dict[tuple[str, str], float] = {}
         """Until when a URL and path get calls only in the plain form."""
         self._alone_until: dict[str, float] = {}
@@ -321,40 +330,33 @@ class Endpoints:
 
         # Choose the URL. A long poll stays at the leader only briefly, and not at all when idle (see `LEADER_WATCH_S`).
         is_poll = watch_s != 0
-        start_position = self._at
-        current_url = self._urls[start_position]
         is_idle_poll = is_poll and self._is_idle
+        start_position = self._at
+        url = self._urls[start_position]
         leader_url = self._leader.url if to_leader and not is_idle_poll else None
-        url = leader_url or current_url
-        is_detour_to_leader = url != current_url
-        if is_detour_to_leader and watch_s > LEADER_WATCH_S:
-            watch_s = LEADER_WATCH_S
-            body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
+        if leader_url and leader_url != url:
+            url = leader_url
+            if watch_s > LEADER_WATCH_S:
+                watch_s = LEADER_WATCH_S
+                body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
 
-        # Send the call, in the form that this member takes.
+        attempt = _Attempt(link, url, path, max(limit_s, 0.05), watch_s)
         self._turned_away.pop(url, None)
-        limit_s = max(limit_s, 0.05)
         try:
-            if plain is None:  # the body has only one form
-                response = await self._send(link, url, path, body, limit_s, watch_s)
-            elif time.monotonic() < self._plain_until.get((url, path), 0):  # the exact form was just refused
-                response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
-            else:  # try the exact form, ask again while a slow query runs, and fall back on the plain form
-                exact_body = body | {"version": _EXACT_CALL_VERSION}
-                response = await self._send(link, url, path, exact_body, limit_s, watch_s)
-                while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
-                    response = await self._send(link, url, path, exact_body, min(limit_s, left_s), watch_s)
-                is_exact_refused = response.status == 400 and _problem(response).code == "malformed"
-                if is_exact_refused:
-                    self._plain_until[url, path] = time.monotonic() + PLAIN_S
-                    response = await self._send(link, url, path, body | {"data": plain()}, limit_s, watch_s)
+            if plain is None:
+                response = await self._send(attempt, body)
+            else:
+                response = await self._send_exact_or_plain(attempt, body, plain, stay_until)
             reply = self._reply(url, response)
         except _REFUSED_BY_EVERY_MEMBER:
             self._turned_away = {}
             raise
         except RaftError as error:
-            self._avoid(link, url, start_position, error)
-            self._raise_if_most_refuse()
+            self._avoid(url, start_position, error)
+            self._note_failure(attempt, error)
+            if (final_error := self._refusal_by_most()) is not None:
+                self._turned_away = {}
+                raise final_error from None
             if isinstance(error, _REFUSED_AT_THIS_URL):  # another member may accept this client, so let the caller retry
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
@@ -367,8 +369,8 @@ class Endpoints:
         self._leader.notice(url, response, lambda other: self._status(link, other))
         return reply
 
-    def _avoid(self, link: _Link, url: str, start_position: int, error: RaftError) -> None:
-        """Direct the next requests away from a URL that has failed, and note why it failed.
+    def _avoid(self, url: str, start_position: int, error: RaftError) -> None:
+        """Direct the next requests away from a URL that has failed.
 
         Args:
             start_position: The position of the current URL when the request began. Counting from there
@@ -379,11 +381,25 @@ class Endpoints:
         self._leader.leave(url, hangs=timed_out)
         if url == self._urls[start_position]:
             self._at = (start_position + 1) % len(self._urls)
-        if link.stamps != self._access.stamps():  # a token or certificate was renewed
+
+    def _note_failure(self, attempt: _Attempt, error: RaftError) -> None:
+        """Record in `_turned_away` why an attempt has failed, or start afresh if there are new credentials."""
+        has_new_credentials = attempt.link.stamps != self._access.stamps()
+        if has_new_credentials:
             self._link = None
             self._turned_away = {}
         elif isinstance(error, _REFUSED_AT_THIS_URL):
-            self._turned_away[url] = error
+            self._turned_away[attempt.url] = error
+        elif isinstance(error.__cause__, NotSentError):
+            self._turned_away[attempt.url] = _UNREACHABLE
+
+    def _refusal_by_most(self) -> RaftError | None:
+        """Return the members' error if most members refuse this client and the others are unreachable."""
+        turned_away = self._turned_away.copy()
+        refusals = [reason for reason in turned_away.values() if isinstance(reason, RaftError)]
+        have_all_failed = len(turned_away) == len(self._urls)
+        do_most_refuse = 2 * len(refusals) > len(turned_away)
+        return refusals[0] if have_all_failed and do_most_refuse else None
 
     def _status(self, link: _Link, url: str) -> Response:
         """Request a member's status on a new connection. This blocks, and runs in a thread of `LeaderSearch`."""
@@ -394,77 +410,89 @@ class Endpoints:
     def _headers(self, link: _Link) -> Mapping[str, str]:
         return link.headers | {"x-raft-cluster": self._cluster} if self._cluster else link.headers
 
-    def _raise_if_most_refuse(self) -> None:
-        """Raise the members' error if most members refuse this client and the others are unreachable."""
-        turned_away = self._turned_away.copy()
-        refusals = [error for error in turned_away.values() if error is not None]
-        have_all_failed = len(turned_away) == len(self._urls)
-        do_most_refuse = 2 * len(refusals) > len(turned_away)
-        if have_all_failed and do_most_refuse:
-            self._turned_away = {}
-            raise refusals[0] from None
-
-    async def _send(
-        self, link: _Link, url: str, path: str, body: Mapping[str, Any], limit_s: float, watch_s: float
+    async def _send_exact_or_plain(
+        self, attempt: _Attempt, body: dict[str, object], plain: Callable[[], bytes], stay_until: float
     ) -> Response:
+        """Send a call in the exact form, or in the plain form if the member refuses the exact one."""
+        route = attempt.url, attempt.path
+        if time.monotonic() < self._plain_until.get(route, 0):
+            return await self._send(attempt, body | {"data": plain()})
+
+        exact_body = body | {"version": _EXACT_CALL_VERSION}
+        response = await self._send(attempt, exact_body)
+        while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
+            shortened = msgspec.structs.replace(attempt, limit_s=min(attempt.limit_s, left_s))
+            response = await self._send(shortened, exact_body)
+
+        is_exact_refused = response.status == 400 and _problem(response).code == "malformed"
+        if not is_exact_refused:
+            return response
+        self._plain_until[route] = time.monotonic() + PLAIN_S
+        return await self._send(attempt, body | {"data": plain()})
+
+    async def _send(self, attempt: _Attempt, body: Mapping[str, Any]) -> Response:
         """Return the member's response to one call, which may share a request with other calls."""
         loop = None if self._style is BLOCKING else asyncio.get_running_loop()
-
-        async def request(target: str, content: object) -> Response:
-            """Send one HTTP request. The member gets `limit_s`, and this client waits a margin longer."""
-            has_just_failed = self.last_failure != ""
-            margin_s = REPLY_S if has_just_failed else REPLY_S * self._scale
-            connect_timeout_s = min(limit_s + margin_s, CONNECT_S)
-            reply_timeout_s = limit_s + margin_s + watch_s
-            target += f"?wait={int(limit_s * 1000)}ms"
-            return await link.pool.request(
-                url, target, self._headers(link), msgspec.json.encode(content), connect_timeout_s, reply_timeout_s
-            )
-
-        async def request_all(bodies: list[Mapping[str, Any]]) -> Sequence[Response | None]:
-            """Return the response to each call of a batch, or None for each if the batch is refused."""
-            if len(bodies) == 1:
-                return [await request(path, bodies[0])]
-            response = await request(f"{path}/batch", {"calls": bodies})
-            if 400 <= response.status < 500:  # nothing was carried out; a member of 0.3.0 has no such path
-                self._alone_until[url] = time.monotonic() + ALONE_S
-                return [None] * len(bodies)
-            return _responses_in(response, len(bodies))
-
+        may_share_request = (
+            attempt.watch_s == 0
+            and len(body["data"]) <= BATCHED_BYTES_MAX
+            and time.monotonic() >= self._alone_until.get(attempt.url, 0)
+        )
         try:
-            goes_alone = watch_s or len(body["data"]) > BATCHED_BYTES_MAX or time.monotonic() < self._alone_until.get(url, 0)
-            if goes_alone:
-                return await request(path, body)
-            destination = link, loop, url, path, limit_s  # only calls that agree in all of these share a request
-            response = await self._batches.exchange(destination, body, request_all)
-            if response is None:  # the batch was refused
-                response = await request(path, body)
+            if may_share_request:
+                destination = attempt, loop  # only calls that agree in these share a request
+                response = await self._batches.exchange(destination, body, functools.partial(self._request_batch, attempt))
+                if response is not None:  # otherwise the batch was refused, and the call goes alone
+                    return response
+            return await self._request(attempt, attempt.path, body)
         except (NoResponseError, SenderInterruptedError) as error:
-            raise self._unanswered(link, url, error) from error
-        return response
+            if (refusal := _tls_refusal(error)) is not None:
+                raise _tls_error(refusal, attempt.url, attempt.link.credentials) from error
+            self.last_failure = f"{attempt.url} did not reply: {error}"
+            if isinstance(error, NotSentError):
+                raise _unreachable_error(attempt.url, error) from error
+            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from error
 
-    def _unanswered(self, link: _Link, url: str, error: Exception) -> RaftError:
-        """Note that a request got no response, and return the error that says whether it may have been carried out."""
-        if (refusal := _tls_refusal(error)) is not None:
-            return _tls_error(refusal, url, link.credentials)
-        self.last_failure = f"{url} did not reply: {error}"
-        if isinstance(error, NotSentError):
-            self._turned_away[url] = None  # unreachable
-            detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"
-            return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
-        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
+    async def _request_batch(self, attempt: _Attempt, bodies: list[Mapping[str, Any]]) -> Sequence[Response | None]:
+        """Send calls in one request. Return the response to each, or None for each if the batch is refused."""
+        if len(bodies) == 1:
+            return [await self._request(attempt, attempt.path, bodies[0])]
+        response = await self._request(attempt, f"{attempt.path}/batch", {"calls": bodies})
+        if 400 <= response.status < 500:  # nothing was carried out; a member of 0.3.0 has no such path
+            self._alone_until[attempt.url] = time.monotonic() + ALONE_S
+            return [None] * len(bodies)
+        return _responses_in(response, len(bodies))
+
+    async def _request(self, attempt: _Attempt, path: str, content: object) -> Response:
+        """Send one HTTP request. The member gets `limit_s`, and this client waits a margin longer."""
+        has_just_failed = self.last_failure != ""
+        margin_s = REPLY_S if has_just_failed else REPLY_S * self._scale
+        connect_timeout_s = min(attempt.limit_s + margin_s, CONNECT_S)
+        reply_timeout_s = attempt.limit_s + margin_s + attempt.watch_s
+        target = f"{path}?wait={int(attempt.limit_s * 1000)}ms"
+        headers = self._headers(attempt.link)
+        return await attempt.link.pool.request(
+            attempt.url, target, headers, msgspec.json.encode(content), connect_timeout_s, reply_timeout_s
+        )
 
     def _reply(self, url: str, response: Response) -> Reply:
         """Return the result in a response. If there is none, set `last_failure` and raise the matching error."""
-        if response.status == 200 and response.node is not None:
-            with contextlib.suppress(msgspec.MsgspecError):
-                reply = _decode_reply(response.content)
-                self._cluster = self._cluster or response.cluster or ""
-                return reply
+        if response.status != 200 or response.node is None:
+            self.last_failure = f"{url} replied with HTTP {response.status} {_problem(response).code}".rstrip()
+            raise _error(url, response)
+        try:
+            reply = _decode_reply(response.content)
+        except msgspec.MsgspecError:
             self.last_failure = f"the reply of {url} cannot be read"
-            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure))
-        self.last_failure = f"{url} replied with HTTP {response.status} {_problem(response).code}".rstrip()
-        raise _error(url, response)
+            raise OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, self.last_failure)) from None
+        self._cluster = self._cluster or response.cluster or ""
+        return reply
+
+
+def _unreachable_error(url: str, error: NotSentError) -> ForwardToLeader:
+    """Return the error for a request that was not sent. The application sees it only if no later attempt follows."""
+    detail = f"no member accepted the call in time, and the last member tried ({url}) cannot be reached: {error}"
+    return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
 
 
 def _responses_in(batch: Response, count: int) -> list[Response]:

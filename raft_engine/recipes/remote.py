@@ -16,7 +16,7 @@ import secrets
 import time
 import types
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from pathlib import Path
@@ -91,17 +91,17 @@ class RemoteClient:
         return self.style.run(self._call(_checked(request)))
 
     def query(self, request: Request) -> Any:
-        return self.style.run(self._query(_checked(request), request.finish))
+        return self.style.run(self._gated_query(_checked(request), request.finish))
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         """Run a query, and return its undecoded `Reply`. A member may wait for a result other than `unless`."""
         if unless is not None:
-            return self.style.run(self._ask(request, self._timeout_s, unless, watch_s=min(wait_s, WATCH_S)))
+            return self.style.run(self._query_until_answered(request, self._timeout_s, unless, watch_s=min(wait_s, WATCH_S)))
         # There is no result to compare with, so the member answers at once.
         if wait_s <= 0:  # the caller does not wait, so this is an ordinary query
-            return self.style.run(self._query(request, finish=lambda reply: reply))
+            return self.style.run(self._gated_query(request, finish=lambda reply: reply))
         # This is the first query of a long wait. Like the long polls that follow, it does not count against `CALLS_MAX`.
-        return self.style.run(self._ask(request, self._timeout_s, unless=None, watch_s=0))
+        return self.style.run(self._query_until_answered(request, self._timeout_s, unless=None, watch_s=0))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
         raise TypeError(
@@ -121,13 +121,14 @@ class RemoteClient:
         assert isinstance(reply, Reply), reply
         return request.finish(reply)
 
-    async def _query(self, request: Request, finish: Callable[[Reply], Any]) -> Any:
+    async def _gated_query(self, request: Request, finish: Callable[[Reply], Any]) -> Any:
+        """Run a query that counts against `CALLS_MAX`, and return `finish(reply)`."""
         deadline = self.style.now() + self._timeout_s
         async with self._gate():
             left_s = deadline - self.style.now()
             if left_s <= 0:
                 raise Overloaded(not_taken(self._timeout_s))
-            return finish(await self._ask(request, left_s, unless=None, watch_s=0))
+            return finish(await self._query_until_answered(request, left_s, unless=None, watch_s=0))
 
     def _gate(self) -> AbstractAsyncContextManager[object]:
         """Return the semaphore that limits the calls in progress. Threads need none, as each makes
@@ -181,17 +182,13 @@ class RemoteClient:
         session_id = msgspec.msgpack.decode(reply.value)
         return WriteOutcome(BEFORE_LOG, session_id)
 
-    async def _ask(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
+    async def _query_until_answered(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
         """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`.
-
-        A query of the application carries a random *ticket* in its field `now_ms`. By that ticket, a member
-        recognises a further attempt of a query that it is still running (`slow_queries.py`). A member answers
-        a query with a ticket without waiting for a change, so a long poll is sent without the ticket.
 
         The query is repeated at three levels, from the outside in:
 
         1. `until_answered` calls `attempt` again if a member fails or is silent.
-        2. `attempt` goes on to the next member if a member's version of the class lacks the query.
+        2. `_try_each_member` goes on to the next member if a member's version of the class lacks the query.
         3. `Endpoints.post` asks the same member again while that member reports that the query is still running.
 
         Args:
@@ -200,18 +197,14 @@ class RemoteClient:
         """
         watch_until = time.monotonic() + watch_s  # an attempt before this time is a long poll
         stay_until = time.monotonic() + PATIENCE * timeout_s  # until then, stay with a member that runs the query
-        query_data = request.data
-        if not request.method.is_built_in:
-            call = decode_any_call(request.data)
-            if isinstance(call, ExactCall):
-                ticket = secrets.randbits(63)
-                query_data = msgspec.structs.replace(call, now_ms=ticket).encoded()
+        query_data = request.data if request.method.is_built_in else _with_ticket(request.data)
 
         async def attempt(query_data: bytes, limit_s: float) -> Reply:
             """Send the query once. `until_answered` passes the same `query_data` to each attempt."""
             watch_left_s = max(0.0, watch_until - time.monotonic())
             is_long_poll = watch_left_s > 0
-            data = request.data if is_long_poll else query_data  # `request.data` has no ticket
+            # A long poll goes without the ticket, because a member never waits for a change if a query has one.
+            data = request.data if is_long_poll else query_data
             watch_ms = int(watch_left_s * 1000 + 0.999)  # rounded up
             body: dict[str, object] = {"data": data, "unless": unless, "watch_ms": watch_ms}
             endpoints = self._process.get().endpoints
@@ -225,12 +218,7 @@ class RemoteClient:
                 stay_until=stay_until,
                 to_leader=request.method.is_built_in,
             )
-            # During a deploy only some members may have the query. One is enough, so try each.
-            for _ in range(len(endpoints) - 1):
-                with contextlib.suppress(NotYetSupported):
-                    return await post()
-                endpoints.move_on()
-            return await post()
+            return await _try_each_member(endpoints, post)
 
         total_s = timeout_s + watch_s
         try:
@@ -240,12 +228,31 @@ class RemoteClient:
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        # For a large result, `unless` is only its hash. A member before 0.5.0 does not recognise the hash, and
-        # returns the unchanged result at once. The pause keeps the caller from polling it in a tight loop.
         is_unchanged_large_result = unless and reply.value != unless and fingerprint(reply.value) == unless
-        if is_unchanged_large_result:
+        if is_unchanged_large_result:  # an old member has answered without waiting (see `REPEAT_S`)
             await self.style.sleep(min(watch_s, REPEAT_S))
         return reply
+
+
+def _with_ticket(query_data: bytes) -> bytes:
+    """Return a query with a random *ticket* in its field `now_ms`. A query in the plain form gets none.
+
+    By the ticket, a member recognises a further attempt of a query that it is still running (`slow_queries.py`).
+    """
+    call = decode_any_call(query_data)
+    if not isinstance(call, ExactCall):
+        return query_data
+    return msgspec.structs.replace(call, now_ms=secrets.randbits(63)).encoded()
+
+
+async def _try_each_member(endpoints: Endpoints, post: Callable[[], Awaitable[Reply]]) -> Reply:
+    """Post a query to one member after the other, until a member has it. During a deploy, some may lack it."""
+    for _ in range(len(endpoints) - 1):
+        try:
+            return await post()
+        except NotYetSupported:
+            endpoints.move_on()
+    return await post()
 
 
 def _plain_write(numbered: tuple[int, int, int, bytes], request: Request) -> bytes:
