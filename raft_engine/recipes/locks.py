@@ -45,7 +45,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import enum
 import logging
 import math
 import os
@@ -55,7 +54,7 @@ import sys
 import threading
 import time
 from collections import deque
-from typing import Any, Final, Self, cast
+from typing import Any, Final, NamedTuple, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
@@ -80,6 +79,10 @@ _ABANDONED: Final[deque[str]] = deque(maxlen=4096)
 the other waiters of its process renew the shared lease. When the lock is passed to it, the first waiter
 in the line finds it here, and repeats the release.
 """
+_NO_LEASE: Final = 0
+"""Takes the place of the index of an expired lease, if the caller has seen none expire."""
+_QUEUED: Final = 0
+"""Takes the place of the fencing token, if the caller has to wait for the lock."""
 _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
 
@@ -94,14 +97,17 @@ class LockBusy(RaftError):
     """The lock did not become free within `wait_s`."""
 
 
-class _WaitEnd(enum.Enum):
-    """Why a wait in the queue has ended, if the cluster has not told the waiter to ask again."""
+class _FreshGrant(NamedTuple):
+    """A wait has ended with the lock, whose lease counts from the time `lease_from`."""
 
-    GRANT = enum.auto()
-    """The waiter has read its grant. It holds the lock if the lease was fresh, and must otherwise ask again."""
-    WOKEN_WITHOUT_GRANT = enum.auto()
-    """The waiter was woken, but found no grant. It must ask again, because only the first in the line watches."""
-    DEADLINE = enum.auto()
+    token: int
+    lease_from: float
+
+
+class _AskAgain(NamedTuple):
+    """A wait has ended without the lock. `expired_lease` is the index of the holder's lease, if that has expired."""
+
+    expired_lease: int = _NO_LEASE
 
 
 class Holder:
@@ -157,7 +163,8 @@ class Holder:
         UNRELEASED.add(self)
         try:
             with Place((id(self._shared), "lock", self.name, self._ttl_ms), self._style, self.owner) as place:
-                if await self._acquire(place, deadline) and self._decision.acquire(blocking=False):
+                has_lock = await self._ask_and_wait(place, deadline)
+                if has_lock and self._decision.acquire(blocking=False):  # this fails if `dismiss` came first
                     place.line.holder = self.owner
                     return True
         except GeneratorExit:  # the caller's event loop has ended
@@ -193,7 +200,7 @@ class Holder:
         while time.monotonic() < deadline:
             await watch.next(deadline)
 
-    async def _acquire(self, place: Place, deadline: float) -> bool:
+    async def _ask_and_wait(self, place: Place, deadline: float) -> bool:
         """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`.
 
         Each round sends one request, which ends in one of three ways:
@@ -201,9 +208,9 @@ class Holder:
         - It fails. If it was the first, the error is raised. Later the caller may have a place to keep, so a
           refusal is retried until the deadline.
         - It returns a token. The caller holds the lock, unless the answer took longer than the lease lasts.
-        - It returns 0. The caller waits in the queue, until it has the lock or a reason to ask again.
+        - It returns `_QUEUED`. The caller waits in the queue, until it has the lock or a reason to ask again.
         """
-        expired_lease = 0  # the index of the holder's lease, if the last wait has seen it expire
+        expired_lease = _NO_LEASE
         has_been_answered = False
         late_grants = 0
         while not self._is_dismissed:
@@ -221,69 +228,69 @@ class Holder:
                 continue
             has_been_answered = True
 
-            if token:
+            if token != _QUEUED:
                 self._hold(token, lease_from)
                 if self.is_held:
                     return True
                 late_grants += 1  # the lease ran out before the answer arrived
                 if late_grants == LATE_GRANTS_MAX:
                     raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
-            else:
-                place.renewed_at = asked_at
-                wait_end = await self._until_turn(place, deadline, queued_at=lease_from)
-                if self.is_held:  # the wait has ended with a fresh grant
-                    return True
-                if wait_end is _WaitEnd.DEADLINE:
-                    return False
-                expired_lease = wait_end.expired if isinstance(wait_end, Turn) else 0
+                continue
+
+            place.renewed_at = asked_at
+            outcome = await self._wait_in_queue(place, deadline, queued_at=lease_from)
+            if outcome is None:
+                return False
+            if isinstance(outcome, _AskAgain):
+                expired_lease = outcome.expired_lease
+                continue
+            self._hold(outcome.token, outcome.lease_from)
+            if self.is_held:  # even a fresh lease runs out if the process is paused
+                return True
+            expired_lease = _NO_LEASE
         return False
 
     def _hold(self, token: int, lease_from: float) -> None:
         self.token = token
         self.held_until = lease_from + self._ttl_ms / 1000
 
-    async def _ask(self, expired: int) -> int:
+    async def _ask(self, expired_lease: int) -> int:
         """Take the lock or join its queue, with the newest command that all members have.
 
-        Args:
-            expired: The index of the holder's lease if that has expired, else 0.
-
         Returns:
-            The fencing token, or 0 if this caller has to wait.
+            The fencing token, or `_QUEUED`.
         """
         shared = self._shared
         client = self._shared.raft_client
-        arguments = (self.name, self.owner, self._ttl_ms, expired)
+        arguments = (self.name, self.owner, self._ttl_ms, expired_lease)
         if self._places_have_leases:
             try:
-                if expired:
+                if expired_lease != _NO_LEASE:
                     # Replace the holder in an entry of its own. A lease is identified by its index,
                     # so one entry must not start both the next holder's lease and that of this place.
                     await self._style.result(shared.lock_queue(*arguments))
-                return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, 0)))
+                return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, _NO_LEASE)))
             except NotYetSupported:
                 self._places_have_leases = False
         # The queue came in the same version as sessions. A client of `connect` cannot write without a session.
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
         command = shared.lock_queue if has_queue else shared.lock_take
         state: LockState = await self._style.result(command(*arguments))
-        return state.token if state.owner == self.owner else 0
+        return state.token if state.owner == self.owner else _QUEUED
 
-    async def _until_turn(self, place: Place, deadline: float, queued_at: float) -> Turn | _WaitEnd:
-        """Wait in the queue until the lock is granted, or until there is a reason to ask again.
+    async def _wait_in_queue(self, place: Place, deadline: float, queued_at: float) -> _FreshGrant | _AskAgain | None:
+        """Wait until the lock is granted, or until there is a reason to ask again. Return None at the deadline.
 
         The first waiter in the line watches the lock and renews the places. Any other waiter sleeps
         until it is woken, and then reads the lock once.
 
         Args:
             queued_at: When the request that joined the queue was sent, on the clock of `now`.
-
-        Returns:
-            The cluster's `Turn` if that tells the waiter to ask again, or else the reason why the wait has ended.
         """
-        is_awake = place.is_first or await place.signal.wait(deadline - time.monotonic())
-        if not (is_awake or place.is_first):  # it may have become the first just at the deadline
-            return _WaitEnd.DEADLINE
+        if not place.is_first:
+            was_woken = await place.signal.wait(deadline - time.monotonic())
+            if not was_woken and not place.is_first:  # it may have become the first just at the deadline
+                return None
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
             renews_places = self._places_have_leases and place.is_first
@@ -294,29 +301,21 @@ class Holder:
                 await soon_after(deadline, self._style, self._renew_places(self.owner))
             read_at = self.now()
             reply = await self._read_turn(watch, place, period_s, deadline)
-            if isinstance(reply, tuple):  # a `Grant`
-                await self._hold_if_fresh(reply, place, queued_at, read_at)
-                return _WaitEnd.GRANT
-            if isinstance(reply, Turn) and reply.must_ask:
-                return reply
-
-            # Any other reply tells the waiter to go on waiting, and names the holder if that is in this process.
-            if not place.is_first:
-                return _WaitEnd.WOKEN_WITHOUT_GRANT
-            local_holder = reply.holder if isinstance(reply, Turn) else reply
-            await self._notify(place, local_holder)
+            if not isinstance(reply, Turn):
+                return await self._receive_grant(reply, place, queued_at, read_at)
+            if reply.must_ask:
+                return _AskAgain(reply.expired)
+            if not place.is_first:  # it was woken, but has no grant, and only the first in the line may watch
+                return _AskAgain()
+            await self._wake_or_release(place, reply.holder)
             if time.monotonic() >= deadline:
-                return _WaitEnd.DEADLINE
+                return None
 
-    async def _read_turn(self, watch: Watch, place: Place, period_s: float, deadline: float) -> Grant | Turn | str:
+    async def _read_turn(self, watch: Watch, place: Place, period_s: float, deadline: float) -> Grant | Turn:
         """Read the lock. The first waiter in the line waits for a change, until the deadline or its next renewal.
 
         Args:
             period_s: The time between two renewals of the places.
-
-        Returns:
-            The result of `SharedState._lock_turn`. A string means that this waiter goes on waiting. It
-            is the holder if that is in this process, and is otherwise empty.
         """
         if place.is_first and time.monotonic() < deadline:
             until = min(deadline, place.renewed_at + period_s)
@@ -324,22 +323,24 @@ class Holder:
         else:
             reading = watch.now()
         try:
-            turn: Grant | Turn | str = await reading
+            reply: Grant | Turn | str = await reading
         except Refused:
             if time.monotonic() >= deadline:
                 raise
-            return ""  # go on as if another process held the lock
-        return turn
+            return Turn(must_ask=False)
+        if isinstance(reply, str):  # the short form in which `SharedState._lock_turn` says "go on waiting"
+            return Turn(must_ask=False, holder=reply)
+        return reply
 
-    async def _notify(self, place: Place, holder: str) -> None:
+    async def _wake_or_release(self, place: Place, holder: str) -> None:
         """Wake the waiter of this process that has become the holder, or release the lock if that waiter is gone."""
         place.wake(holder)
         if holder in _ABANDONED:
             with contextlib.suppress(Refused):
                 await self._style.result(self._shared.lock_release(self.name, holder))
 
-    async def _hold_if_fresh(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> None:
-        """Hold the granted lock if its lease is fresh. Otherwise the caller has to ask for the lock again.
+    async def _receive_grant(self, grant: Grant, place: Place, queued_at: float, read_at: float) -> _FreshGrant | _AskAgain:
+        """Return a grant that is fresh. After an older one, try to renew the lease of the waiters behind this caller.
 
         Args:
             grant: The fencing token, the index of the granted lease, and the newest index that the read has seen.
@@ -347,7 +348,7 @@ class Holder:
             read_at: When the read that returned the grant was sent.
         """
         if not self._places_have_leases:  # with such members, a grant is never used
-            return
+            return _AskAgain()
         token, lease_index, newest_index = grant
         # Choose between the two moments of "Hand-over". A read that was sent at `marked_at` saw no lease beyond
         # `marked_index`, so a lease with a higher index began after `marked_at`.
@@ -358,14 +359,14 @@ class Holder:
         fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S)
         is_fresh = self.now() - lease_from < fresh_s
         if is_fresh:
-            self._hold(token, lease_from)
-            return
+            return _FreshGrant(token, lease_from)
 
         # The other waiters in the line share this lease, so their grants would be too old as well. They would count
         # a renewed lease from `read_at`. So it is renewed only if more than half of its fresh time would be left.
         is_worth_renewing = self.now() - read_at < fresh_s / 2
         if is_worth_renewing:
             await self._renew_for_line(place, newest_index, read_at)
+        return _AskAgain()
 
     async def _renew_for_line(self, place: Place, newest_index: int, read_at: float) -> None:
         """Renew the lease of the other waiters in the line, after a read that saw no lease beyond `newest_index`."""
@@ -382,36 +383,31 @@ class Holder:
             await self._style.result(self._shared._lock_stay(self.name, waiter, self._ttl_ms))
 
     async def keep(self, released: Signal) -> None:
-        """Renew the lock until it is released or lost. After a loss, leave the lock.
-
-        A renewal (`lock_take`) also takes a free lock, with a new token. So a renewal that was applied after the
-        release may have taken the lock again. It then sets `was_replaced`, and the holder leaves a second time.
-        """
-        was_released = await self._renew_until(released)
-        if was_released:
-            return
-        is_already_leaving = self.is_over
-        if is_already_leaving and not self.was_replaced:
-            return
-        self.leave_later()
-
-    async def _renew_until(self, released: Signal) -> bool:
-        """Renew the lock regularly. Return True once `released` is set, or False once the lock is not held."""
+        """Renew the lock until it is released or lost. After a loss, leave the lock."""
         ttl_s = self._ttl_ms / 1000
         asked_at = self.held_until - ttl_s  # the moment from which the first lease is counted
-        while not await released.wait(asked_at + ttl_s / RENEWALS - self.now()):
+        while True:
+            renew_at = asked_at + ttl_s / RENEWALS
+            if await released.wait(renew_at - self.now()):
+                return
             if not self.is_held:
-                return False
+                break
             asked_at = self.now()
             try:
-                state: LockState = await self._style.result(self._shared.lock_take(self.name, self.owner, self._ttl_ms, 0))
+                renewal = self._shared.lock_take(self.name, self.owner, self._ttl_ms, _NO_LEASE)
+                state: LockState = await self._style.result(renewal)
             except RaftError:
                 continue
             self.was_replaced = (state.owner, state.token) != (self.owner, self.token)
-            if self.was_replaced or not self.is_held:
-                return False
+            if self.was_replaced:
+                # Leave even a second time. If the renewal was applied after the release, it may have taken the free lock.
+                self.leave_later()
+                return
+            if not self.is_held:
+                break
             self.held_until = asked_at + ttl_s
-        return True
+        if not self.is_over:  # the lease has run out, and the holder is not leaving yet
+            self.leave_later()
 
     def leave_later(self) -> None:
         """Leave in the background, because the cluster may not be answering."""
@@ -461,12 +457,13 @@ class _Interruption:
         self._is_armed = True
         self._has_cancelled = False
         self._timer = self._set_timer()
-        renewing.add_done_callback(lambda _: self._check())
+        renewing.add_done_callback(lambda _: self._cancel_or_wait())
 
     def _set_timer(self) -> asyncio.TimerHandle:
-        return self._task.get_loop().call_later(self._holder.held_until - self._holder.now(), self._check)
+        return self._task.get_loop().call_later(self._holder.held_until - self._holder.now(), self._cancel_or_wait)
 
-    def _check(self) -> None:
+    def _cancel_or_wait(self) -> None:
+        """Cancel the task if the lock is lost. Otherwise wait for the end of the renewed lease."""
         self._timer.cancel()
         if not self._is_armed:
             return
@@ -618,9 +615,6 @@ class SharedLock(Recipe[Owner_co]):
     async def _release(self, leaving_with: type[BaseException] | None, *, is_block: bool = True) -> None:
         """Release the lock, and raise `LockLost` if it was lost and the caller has to be told.
 
-        A loss shows in one of two ways. Either the holder knows of it already (not `was_held`), or the cluster
-        answers the release by saying that this caller was not the holder (`was_taken_away`).
-
         Args:
             leaving_with: The type of the exception with which the `with` block ends, if any.
             is_block: False for a call of `release`.
@@ -633,21 +627,24 @@ class SharedLock(Recipe[Owner_co]):
             return
         with self._place_in_line:  # at the end of this block, the next user of this object gets its turn
             was_held = holder.is_held
-            was_taken_away = False
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
             if not was_held:
                 holder.leave_later()
+                was_taken_away = holder.was_replaced
             elif leaving_with in _INTERRUPTS:
                 await withdraw(holder)
+                return
             else:
                 was_taken_away = not await holder.release()
-        if was_held and not was_taken_away:
-            return
+                if not was_taken_away:
+                    return
+
+        # The lock was lost before its release.
         if not _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
             return
-        if was_taken_away or holder.was_replaced:
+        if was_taken_away:
             raise LockLost(f"the lock {self.name!r} was taken away")
         raise LockLost(f"the lock {self.name!r} was not renewed within {self._ttl_ms / 1000:g} s")
 

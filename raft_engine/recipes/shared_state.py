@@ -207,7 +207,7 @@ class SharedState(Replicated):
             return
         for name, held in [*_lock_states(self.locks)]:  # a copy, because the loop removes locks
             if not held.waiting and has_expired(held.changed, held.ttl_ms):
-                self._pass_on(name, ())
+                self._pass_on(name, waiting=())
 
     def may_take_long(self) -> bool:
         """Return False, because every command of `Shared` is short."""
@@ -265,26 +265,21 @@ class SharedState(Replicated):
         held = self.locks.get(name)
         if held is None:
             return Turn(must_ask=True)
-        is_granted = held.owner == owner
-        local_holder = ""
-        if not is_granted:
-            if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
-                return Turn(must_ask=True, expired=held.changed)
-            if process_of(held.owner) == process_of(owner):
-                local_holder = held.owner
-            # Without sessions, the members may be too old to have a queue, so a waiter need not be in it.
-            has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
-            if has_lost_place:
-                return Turn(must_ask=True, holder=local_holder)
+        if held.owner == owner:
+            if not owner.endswith(READS_GRANTS):
+                return Turn(must_ask=True)
+            places = self.raft_state.leases.recorded.waiters.get(name, {})
+            newest_index = max(held.token, held.changed, *places.values())
+            return held.token, held.changed, newest_index
+        if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
+            return Turn(must_ask=True, expired=held.changed)
 
-        # The waiter either has the lock, or goes on waiting. The form of that answer depends on its client.
-        if not owner.endswith(READS_GRANTS):
-            return Turn(must_ask=is_granted, holder=local_holder)
-        if not is_granted:
-            return local_holder
-        places = self.raft_state.leases.recorded.waiters.get(name, {})
-        newest_index = max(held.token, held.changed, *places.values())
-        return held.token, held.changed, newest_index
+        local_holder = held.owner if process_of(held.owner) == process_of(owner) else ""
+        # Without sessions, the members may be too old to have a queue, so a waiter need not be in it.
+        has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
+        if has_lost_place:
+            return Turn(must_ask=True, holder=local_holder)
+        return local_holder if owner.endswith(READS_GRANTS) else Turn(must_ask=False, holder=local_holder)
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
