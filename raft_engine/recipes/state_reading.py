@@ -75,11 +75,12 @@ class _Decoded(NamedTuple):
 
 
 class _Attribute(NamedTuple):
-    """An attribute as the snapshot has it."""
+    """An attribute as the snapshot has it, and what is unbuilt in its value."""
 
     name: str
     described: str
     value: Any
+    unbuilt: _Unbuilt
 
 
 def restore(state: State, chunks: Iterable[bytes]) -> None:
@@ -144,52 +145,38 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
 def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Decoded:
     """Decode the frames of a snapshot or an announcement. Return this class's values, and the foreign attributes.
 
+    Data of version 3 records no program, so a renamed class is recognised only in an attribute whose annotation
+    leads to it. Earlier attributes may hold that class too, so `chunks` are then read again, with more `renames`.
+
     Args:
         programs: The programs that may have written the data, unless the data records them
             itself.
         renames: For data of version 3, the new class for each old name that is known so far. None
             for data of any later version.
     """
-    if renames is None:
-        return _read_version_4_or_later(state, chunks, programs)
-    return _read_version_3(state, chunks, programs, renames)
-
-
-def _read_version_4_or_later(state: State, chunks: Iterable[bytes], programs: Programs) -> _Decoded:
-    source = _AttributeReader(state, chunks, programs, renames={}, is_version_3=False)
-    while (attribute := source.next_own_attribute()) is not None:
-        name, described, value = attribute
-        source.decoded.values[name] = _adapted(state, name, described, value, source.unbuilt)
-    return source.decoded
-
-
-def _read_version_3(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any]) -> _Decoded:
-    """Decode data of version 3, which records no program.
-
-    A renamed class is therefore recognised only in an attribute whose annotation leads to it. Whenever that
-    happens, the data is read again from the start, because earlier attributes may hold that class too.
-    So `chunks` must be a list or the like. Each pass knows more `renames`, and the last one finds no new ones.
-    """
-    source = _AttributeReader(state, chunks, programs, renames, is_version_3=True)
-    while (attribute := source.next_own_attribute()) is not None:
-        new_renames = source.new_renames()
-        if new_renames:
-            return _read_version_3(state, chunks, source.programs, renames | new_renames)
-        name, described, value = attribute
-        if _has_class_to_convert_to(state, name) and _lacks_removed_classes(source.unbuilt):
-            value = _without_removed_classes(state, name, value, source.unbuilt)
-            source.decoded.values[name] = _fitted_to_annotation(state, name, described, value)
+    is_version_3 = renames is not None
+    known_renames = renames or {}
+    source = _AttributeReader(state, chunks, programs, known_renames, is_version_3=is_version_3)
+    decoded = _Decoded(values={}, foreign={})
+    while (attribute := source.next_attribute()) is not None:
+        name = attribute.name
+        if name == PROGRAMS:
+            source.programs = msgspec.msgpack.decode(attribute.value, type=Programs)
+            decoded.values[name] = source.programs
+        elif not _belongs_to_class(state, attribute, source.programs):
+            if name not in state.machine.raft_local:
+                decoded.foreign[name] = attribute.described, attribute.value
+        elif is_version_3:
+            if new_renames := source.new_renames(attribute.unbuilt):
+                return read_values(state, chunks, source.programs, known_renames | new_renames)
+            decoded.values[name] = _adapted_from_version_3(state, attribute)
         else:
-            source.decoded.values[name] = _adapted(state, name, described, value, source.unbuilt)
-    return source.decoded
+            decoded.values[name] = _adapted(state, attribute)
+    return decoded
 
 
 class _AttributeReader:
-    """One pass over the attributes in data of version 3 or later.
-
-    The pass and its caller fill `decoded` together. The pass adds the programs and the foreign attributes, which
-    need no conversion. The caller takes each other attribute from `next_own_attribute`, converts it, and adds it.
-    """
+    """One pass over the attributes in data of version 3 or later, which replaces renamed classes by their successors."""
 
     def __init__(
         self, state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any], *, is_version_3: bool
@@ -200,38 +187,26 @@ class _AttributeReader:
         """The name of the attribute that is being read. `_described` is its annotation."""
         self._described = ""
         self.programs = programs
-        """The programs that may have written the data. A record in the data replaces them."""
-        self.decoded = _Decoded(values={}, foreign={})
+        """The programs that may have written the data."""
         names = state.names_of_version_3 if is_version_3 else state.tracker.names
         # The reader calls `_successor_of` in the middle of a value, whenever it meets a class that `names` lacks.
         self._reader: Reader = Reader(names, renamed=self._successor_of, is_old=is_version_3)
         self._items = self._reader.read(chunks)
 
-    @property
-    def unbuilt(self) -> _Unbuilt:
-        """The unbuilt objects and functions of the attribute that was read last."""
-        return self._reader.foreign
+    def next_attribute(self) -> _Attribute | None:
+        """Read the three items of the next attribute: name, annotation and value. Return None at the end of the data."""
+        self._reader.foreign.clear()
+        try:
+            self._name = next(self._items)
+        except StopIteration:
+            return None
+        self._described = next(self._items)
+        value = next(self._items)
+        return _Attribute(self._name, self._described, value, unbuilt=[*self._reader.foreign])
 
-    def next_own_attribute(self) -> _Attribute | None:
-        """Return the next attribute that belongs to this version of the class, or None at the end of the data."""
-        self.unbuilt.clear()
-        for name in self._items:  # each attribute has three items: name, annotation and value
-            self._name = name
-            self._described = described = next(self._items)
-            value = next(self._items)
-            if name == PROGRAMS:
-                self.programs = msgspec.msgpack.decode(value, type=Programs)
-                self.decoded.values[name] = self.programs
-            elif _belongs_to_class(self._state, name, described, self.programs, self.unbuilt):
-                return _Attribute(name, described, value)
-            elif name not in self._state.machine.raft_local:
-                self.decoded.foreign[name] = described, value
-            self.unbuilt.clear()
-        return None
-
-    def new_renames(self) -> dict[str, Any]:
+    def new_renames(self, unbuilt: _Unbuilt) -> dict[str, Any]:
         """Return the newly found successors of the classes in `unbuilt`, by their old names."""
-        shapes = {stand_in.shape for stand_in, _ in self.unbuilt if isinstance(stand_in.shape, Shape)}
+        shapes = {stand_in.shape for stand_in, _ in unbuilt if isinstance(stand_in.shape, Shape)}
         successors = {}
         for shape in shapes:
             if shape.name not in self._renames and (cls := self._successor_of(shape)):
@@ -254,8 +229,10 @@ class _AttributeReader:
         return state.names.find(new_name or "")
 
 
-def _belongs_to_class(state: State, name: str, described: str, programs: Programs, unbuilt: _Unbuilt) -> bool:
-    """Return whether the attribute that was just read belongs to this version of the class."""
+def _belongs_to_class(state: State, attribute: _Attribute, programs: Programs) -> bool:
+    """Return whether an attribute belongs to this version of the class."""
+    name = attribute.name
+    writer_declared_it = bool(attribute.described)
     if name.startswith("-"):
         return True  # every version has the parts of the state that are no attributes
     tracker = state.tracker
@@ -263,14 +240,22 @@ def _belongs_to_class(state: State, name: str, described: str, programs: Program
     if new_object_has_it:
         # If only the writer declares the attribute, and no command here uses it, it is the state of another version.
         is_state_here = name in tracker.used
-        writer_declared_it = bool(described)
         return is_state_here or not writer_declared_it
     # A new object lacks this attribute, but a helper function of a command may have created it. In
     # that case it has no annotation, no program names it, and this version knows all its classes.
     is_in_a_program = any(name in program.all_attributes for program in programs.by_id.values())
-    if described or is_in_a_program or unbuilt:
+    if writer_declared_it or is_in_a_program or attribute.unbuilt:
         return False
     return tracker.may_be_state(name)
+
+
+def _adapted_from_version_3(state: State, attribute: _Attribute) -> Any:
+    """Like `_adapted`, except that the objects of removed classes may be converted to other classes."""
+    name, described, value, unbuilt = attribute
+    if _has_class_to_convert_to(state, name) and _lacks_removed_classes(unbuilt):
+        converted = _without_removed_classes(state, name, value, unbuilt)
+        return _fitted_to_annotation(state, name, described, converted)
+    return _adapted(state, attribute)
 
 
 def _lacks_removed_classes(unbuilt: _Unbuilt) -> bool:
@@ -299,12 +284,13 @@ def _has_class_to_convert_to(state: State, name: str) -> bool:
     return any(cls not in KINDS and kind_of(cls) for cls in classes_in(state.types[name]))
 
 
-def _adapted(state: State, name: str, described: str, value: Any, unbuilt: _Unbuilt) -> Any:
+def _adapted(state: State, attribute: _Attribute) -> Any:
     """Return the value of an attribute that another version of the class may have written.
 
     Raises:
         ValueError: An object in the value is unbuilt. An unbuilt function alone is no error.
     """
+    name, described, value, unbuilt = attribute
     _refuse_unbuilt_objects(name, unbuilt)
     # Only functions can be unbuilt from here on, typically the factories of `defaultdict`s.
     if _lacks_only_its_factory(value, unbuilt):
