@@ -48,13 +48,10 @@ COMPARED_BYTES_MAX: Final = 1024
 """The size up to which a value is compared before and after each command that reads it."""
 _COLLECTIONS: Final = (dict, list, set, deque)
 
+_ENCODED_ABSENT: Final[list[bytes]] = []
+"""The encoding of `ABSENT`."""
 _Encoding = list[bytes] | Exception
-"""The result of encoding an attribute. There are three cases:
-
-- A list with content is the encoded value.
-- An empty list means that the attribute is absent.
-- An exception says why the value cannot be stored.
-"""
+"""The encoded value of an attribute, or the exception that says why the value cannot be stored."""
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -63,8 +60,7 @@ class Tracker:
     """The attributes of one object whose `__init__` has run.
 
     Attributes:
-        first: The encoded first value of each attribute that can be stored. An empty list means
-            that the attribute did not exist.
+        first: The encoded first value of each attribute that can be stored, which may be `_ENCODED_ABSENT`.
         names: The registry through which classes and functions are encoded by name.
         used: The attributes that are state: the declared ones, and those that commands use.
         unstorable: Why the other first values cannot be stored.
@@ -96,8 +92,7 @@ class Tracker:
         """The undeclared and local collections that a command has made larger. Growth shows that a collection
         holds data of commands, even if it cannot be encoded for a comparison.
         """
-        self._has_run = False
-        """Whether any command has begun on this object."""
+        self._has_run_a_command = False
         self._warned: set[str] = set()
 
         # The running command. These are empty between two commands.
@@ -197,10 +192,10 @@ class Tracker:
             return ABSENT
 
     def _encoded(self, name: str) -> _Encoding:
-        """Encode the present value of an attribute. See `_Encoding` for the three kinds of result."""
+        """Encode the present value of an attribute. If it cannot be stored, return the error."""
         value = self._value(name)
         try:
-            return [] if value is ABSENT else encoded(value, self.names)
+            return _ENCODED_ABSENT if value is ABSENT else encoded(value, self.names)
         except (CannotKeep, RuntimeError) as error:  # another thread that changes the value causes a `RuntimeError`
             return error
         except Exception as error:
@@ -229,7 +224,7 @@ class Tracker:
         first = self.first_value(name)
         if issubclass(type(first), _COLLECTIONS) and len(first) < self._size(name):
             return True  # without encoding a large value
-        return self._encoded(name) != self.first.get(name, [])
+        return self._encoded(name) != self.first.get(name, _ENCODED_ABSENT)
 
     def assign(self, values: dict[str, Any]) -> None:
         """Give attributes these values, and count them as used. `ABSENT` removes an attribute."""
@@ -261,7 +256,7 @@ class Tracker:
             if isinstance(encoding, Exception):
                 self._leave_out(name, encoding)
                 continue
-            if not encoding:  # the attribute is absent
+            if encoding == _ENCODED_ABSENT:
                 continue
             if encoding != self.first.get(name) or name in settled:
                 values[name] = self._value(name)
@@ -288,7 +283,7 @@ class Tracker:
         if is_stateless(value):
             return False
         if self._lacks_first_value(name):
-            return self._has_run  # no comparison is possible, so any command may have changed the value
+            return self._has_run_a_command  # no comparison is possible, so any command may have changed the value
         if name in self._filled:
             return True
         first = self.first_value(name)
@@ -359,11 +354,11 @@ class Tracker:
                 its changes to them are undone. Otherwise their values would depend on the moment
                 at which each node was upgraded.
         """
-        self._has_run = True
+        self._has_run_a_command = True
         self._set_aside = aside
         # Swap in the first values. An unused attribute is swapped only once the command assigns or reads it.
         for name in self.used.intersection(aside):
-            self._use_and_swap_if_aside(name)
+            self._swap_in_first_value(name)
         values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._ignored_vars}
         sizes_before = {name: self._size(name) for name in self._not_yet_filled}
         try:
@@ -375,27 +370,18 @@ class Tracker:
                     self._filled.add(name)
                     self._not_yet_filled.remove(name)
 
-            # Find the assignments through `vars(self)`, which `__setattr__` has not seen.
             unused = self._vars.keys() - self._ignored_vars - self.used
-            changed = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
+            assigned_through_vars = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
             # If another thread has made one of these assignments just now, it has added the name to `_ignored_vars`.
-            changed -= self._ignored_vars
-
-            # Find the values that the command has read and then changed in place.
+            assigned_through_vars -= self._ignored_vars
             changed_in_place = {
                 name
                 for name, encoding in self._encodings_at_read.items()
                 if isinstance(encoding, list) and encoding != self._encoded(name)
             }
-            changed |= changed_in_place
-
-            # The changed attributes become state.
+            changed = assigned_through_vars | changed_in_place
             for name in filter(self.may_be_state, changed - self.used):
-                self.used.add(name)
-                if name in aside:
-                    # The change was found only now, so the real value was not saved. But no earlier command has
-                    # changed this attribute, so the real value is the first value.
-                    self._real_values[name] = self.first_value(name)
+                self._mark_used_after_change(name)
 
             # Undo the changes to the attributes that were set aside.
             self.assign(self._real_values)
@@ -407,14 +393,27 @@ class Tracker:
         value = self._vars.get(name)
         return len(value) if issubclass(type(value), _COLLECTIONS) else 0
 
-    def _use_and_swap_if_aside(self, name: str) -> None:
-        """Count an attribute as state. If it is set aside, replace its value by the first value for this command."""
+    def _mark_used_before_change(self, name: str) -> None:
+        """Count an attribute as state, because the running command may be about to change it."""
         self.used.add(name)
-        if name in self._set_aside and name not in self.unstorable:
-            if name not in self._used_from_start:
-                self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
-            self._real_values[name] = self._value(name)
-            self.assign({name: self.first_value(name)})
+        if name in self._set_aside:
+            self._swap_in_first_value(name)
+
+    def _mark_used_after_change(self, name: str) -> None:
+        """Count an attribute as state, because the running command turns out to have changed it."""
+        self.used.add(name)
+        if name in self._set_aside:
+            # It is too late to save the real value. But no earlier command has changed it, so it is the first value.
+            self._real_values[name] = self.first_value(name)
+
+    def _swap_in_first_value(self, name: str) -> None:
+        """Save the real value of an attribute that is set aside, and let the running command see the first value."""
+        if name in self.unstorable:
+            return
+        if name not in self._used_from_start:
+            self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
+        self._real_values[name] = self._value(name)
+        self.assign({name: self.first_value(name)})
 
     def note_assignment(self, name: str) -> None:
         """Note that any thread is about to assign an attribute that is not in `used`."""
@@ -422,7 +421,7 @@ class Tracker:
             self._ignored_vars.add(name)
         elif self.may_be_state(name):
             self._assigned.add(name)
-            self._use_and_swap_if_aside(name)
+            self._mark_used_before_change(name)
 
     def note_read(self, name: str) -> None:
         """Note that a command is about to read an attribute, and so may change its value in place.
@@ -440,7 +439,7 @@ class Tracker:
         self._encodings_at_read[name] = encoding
         can_be_compared = isinstance(encoding, list) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
         if name in self._set_aside or not can_be_compared:
-            self._use_and_swap_if_aside(name)
+            self._mark_used_before_change(name)
 
 
 @functools.cache

@@ -66,20 +66,29 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
         deep: Also search the functions that get `self` as an argument. A class's id leaves them
             out, as in 0.4.0.
     """
-    unsearched = _application_members(cls)
-    commands = [name for name, definitions in unsearched.items() if any(isinstance(one, Command) for one in definitions)]
-    todo = [name for name in commands if only is None or name == only]
     uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set(), influential=set())
+    for steps, self_name in _reachable_code(cls, only, deep=deep):
+        _note_uses(steps, self_name, uses)
+    return uses
+
+
+def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tuple[list[dis.Instruction], str]]:
+    """Yield the instructions of the commands and of each function that they may call, with its name for `self`."""
+    members = _application_members(cls)
+    commands = [name for name, definitions in members.items() if any(isinstance(one, Command) for one in definitions)]
+    todo = [name for name in commands if only is None or name == only]
+    searched: set[str] = set()
     while todo:
-        member_name = todo.pop()
-        # There are no definitions if the name was searched already, or is no member of the class.
-        for member in unsearched.pop(member_name, ()):
+        name = todo.pop()
+        if name in searched or name not in members:
+            continue
+        searched.add(name)
+        for member in members[name]:
             functions = _receivers(member) if deep else [(member, "self")]
             for function, self_name in functions:
                 steps = [*_instructions(function)]
-                _note_uses(steps, self_name, uses)
-                todo += _accessed_names(steps)  # any of these may be a method, so each is searched in turn
-    return uses
+                yield steps, self_name
+                todo += _accessed_names(steps)  # any of these may be a method
 
 
 def _application_members(cls: type) -> dict[str, list[Any]]:
