@@ -279,7 +279,9 @@ class Codec:
         return _written(Writer(self.state.names, Purpose.CALL), result)
 
     def decode_result(self, method: Method[..., Any], data: bytes, *, is_own: bool = False) -> Any:
-        """Decode a result in either form. The form of a command's result is also noted, for `has_exact_calls`.
+        """Decode a result in either form, and convert it to the method's return annotation.
+
+        The form of a command's result is also noted, for `has_exact_calls`.
 
         Args:
             is_own: Whether this process computed the result. If so, the result of a command is not
@@ -296,15 +298,15 @@ class Codec:
             values = self._read_result(method, frames)
         (result,) = values
 
-        # Convert the result to the method's return annotation, with one exception for each kind of method.
         if isinstance(method, Command):
-            is_used_as_it_is = is_own
-        else:
-            is_used_as_it_is = method.is_built_in and _is_flat(result)
-        if not is_used_as_it_is:
-            with suppress(RecursionError):
-                return conformed(result, method.types.get("return", Any), Role.RESULT)
-        return result
+            if is_own:
+                return result
+        elif method.is_built_in and _is_flat(result):
+            return result
+        try:
+            return conformed(result, method.types.get("return", Any), Role.RESULT)
+        except RecursionError:
+            return result
 
     def _read_result(self, method: Method[..., Any], data: bytes) -> list[Any]:
         """Decode a result that another version of the class may have written. Return a list with that one value.
@@ -329,11 +331,14 @@ class Codec:
             return values
         is_known = [self.state.names.find(shape.name) is not None for shape in reader.shapes if shape.name]
         knows_only_some_classes = any(is_known) and not all(is_known)
-        if not knows_only_some_classes:
-            return values
-        (without_classes,) = ColumnReader(_NO_CLASSES).read([data])
-        by_rows = self.encode_result(without_classes)[len(EXACT_MARK) :]
-        return self._read_result(method, by_rows)
+        if knows_only_some_classes:
+            return self._read_result(method, self._recoded_by_rows(data))
+        return values
+
+    def _recoded_by_rows(self, by_columns: bytes) -> bytes:
+        """Return the frames of the same result without columns. No object is built, so each class keeps its name."""
+        (without_classes,) = ColumnReader(_NO_CLASSES).read([by_columns])
+        return self.encode_result(without_classes)[len(EXACT_MARK) :]
 
 
 def _is_flat(result: Any) -> bool:
@@ -372,7 +377,7 @@ class Request:
         self.then: Callable[[Any], Any] | None = None
         self._codec = codec
         self._arguments = arguments
-        self._plain = b""
+        self._cached_plain: bytes | None = None
         try:
             self.data = codec.call(method, arguments, query_option=query_option).encoded()
         except Exception as error:
@@ -393,18 +398,17 @@ class Request:
         The plain form is sent if the cluster has only plain calls. It is also sent, with a warning, if the exact
         form cannot hold an argument whose plain form fits the annotation.
         """
-        try:
+        with suppress(Exception):  # the plain form cannot hold the call either, or does not fit the annotations
             data = self.plain()
             is_known_to_keep_plain_calls = self._codec.has_exact_calls is False
             if is_known_to_keep_plain_calls:
                 return data
-            if not isinstance(error, TypeError):
-                return None
-            self.method.checked(decode_call(data).arguments, len(data))  # raises unless the annotations fit
-            warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
-        except Exception:  # noqa: BLE001 (the plain form cannot hold the call either, or does not fit the annotations)
-            return None
-        return data
+            has_unsupported_type = isinstance(error, TypeError)
+            if has_unsupported_type:
+                self.method.checked(decode_call(data).arguments, len(data))  # raises unless the annotations fit
+                warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
+                return data
+        return None
 
     def plain(self) -> bytes:
         """Return the call in the plain form, which is encoded only once.
@@ -419,15 +423,15 @@ class Request:
             raise NotYetSupported(problem)
         if not self._codec.has_plain_name(method):
             raise NotYetSupported(f"{problem}, or functools.wraps in its decorator")
-        if self._plain:
-            return self._plain
+        if self._cached_plain is not None:
+            return self._cached_plain
         try:
-            self._plain = encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
+            self._cached_plain = encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
         except (TypeError, OverflowError, UnicodeError, RecursionError) as error:
             if isinstance(error, UnicodeError) and not self._codec.has_exact_calls:
                 raise
             raise NotPlain(f"{problem}, and exact_calls=True in a cluster from before 0.4.0: {error}") from None
-        return self._plain
+        return self._cached_plain
 
     def finish(self, outcome: Reply | Failure, *, is_own: bool = False) -> Any:
         """Return the caller's result, or raise its exception.

@@ -413,21 +413,21 @@ class Check:
         if record is None or record.kind != _kind_name(shape.kind):
             return f"no annotation names {shape.name or shape.kind.name}"
         field_count = len(shape.fields)
-        contents = foreign.parts[field_count:]  # the values of the fields come first
+        items = foreign.parts[field_count:]  # what follows the attributes: an enum's value, or the items of a tuple
 
         if shape.kind is ENUM:
-            enum_value = contents[-1]
+            enum_value = items[-1]
             is_value_of_flag = bool(record.flags) and type(enum_value) is int
             has_only_known_bits = is_value_of_flag and (enum_value & ~int(record.flags, 16)) == 0
             if has_only_known_bits or ascii(enum_value) in record.members:
                 return ""
             return f"{shape.name} has no member {enum_value!r:.100}"
 
-        tuple_fields = record.members  # apart from an enum, only a named tuple has any
-        if tuple_fields:
-            if len(record.fields.required) <= len(contents) <= len(tuple_fields):
+        is_named_tuple = record.members != []  # apart from an enum, no other class has members
+        if is_named_tuple:
+            if len(record.fields.required) <= len(items) <= len(record.members):
                 return ""
-            return f"{shape.name} does not take {len(contents)} fields"
+            return f"{shape.name} does not take {len(items)} fields"
 
         # The sender marks each attribute as a field with data (`NEEDED`), a field at its default (`DEFAULT`), or no field.
         types = record.fields.types
@@ -549,22 +549,24 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         return any(name in program.classes for program in self.by_id.values())
 
     def name_in(self, target: Program, name: str) -> str | None:
-        """Return the name in `target` of the class that some recorded program calls `name`, or None.
-
-        If `target` lacks that name, the programs that have it are tried, the newest first. Such a `source` may list
-        the same class under an alias that `target` has too. Otherwise `target` may have a successor of the class.
-        """
+        """Return the name in `target` of the class that some recorded program calls `name`, or None."""
         if name in target.classes:
             return name
-        for source in reversed(self.by_id.values()):
-            record = source.classes.get(name)
-            if record is None:
-                continue
-            aliases = [other for other in target.classes if other in source.classes and source.classes[other] == record]
-            if aliases:
-                return aliases[0]
-            # A rename counts only if each of the two classes is the best match of the other.
-            successor = target.successor(record, source.classes)
-            if successor and source.successor(target.classes[successor], target.classes) == name:
-                return successor
+        for source in reversed(self.by_id.values()):  # the newest first
+            if name in source.classes and (translated := _translated_name(name, source, target)) is not None:
+                return translated
         return None
+
+
+def _translated_name(name: str, source: Program, target: Program) -> str | None:
+    """Return what `target` calls a class of `source`: an alias that both programs have, or else the class's successor."""
+    record = source.classes[name]
+    for alias in target.classes:
+        if source.classes.get(alias) == record:
+            return alias
+    successor = target.successor(record, source.classes)
+    if not successor:
+        return None
+    # A rename counts only if each of the two classes is the best match of the other.
+    best_match_in_source = source.successor(target.classes[successor], target.classes)
+    return successor if best_match_in_source == name else None

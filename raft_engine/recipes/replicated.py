@@ -171,9 +171,9 @@ class Replicated(ServedMachine):
     """The attributes that are annotated as sets."""
     _raft_tracker: Tracker | None = None
     """Observes which attributes the commands use, because even one without an annotation then becomes state."""
-    _raft_has_run_plain = False
-    """Whether this node has applied a command while the state had a version below 4, whatever the form of the call."""
-    _raft_has_recomputed = False
+    _raft_ran_before_programs = False
+    """Whether this node has applied a command before the members' programs were recorded."""
+    _raft_ran_other_code = False
     """Whether this node has applied the application's latest command with source code that no member ran at that
     point of the log. If so, this node may have computed another result than the one that the caller got.
     """
@@ -404,7 +404,7 @@ class Replicated(ServedMachine):
             return Reply(self._raft_encoded(result, call))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             # A query changes nothing, so even a fault of this node goes to the caller instead of stopping the node.
-            return self._raft_failure(error) or Failure(cast("Exception", error))
+            return self._raft_detached_failure(error) or Failure(cast("Exception", error))
         finally:
             leases.ignores_clock = False
 
@@ -434,7 +434,7 @@ class Replicated(ServedMachine):
 
     def _raft_why_log_is_safer(self) -> str:
         """Return why a snapshot of this node may lack effects that a replay of the log would restore, or an empty string."""
-        if self._raft_has_recomputed:
+        if self._raft_ran_other_code:
             return "other code wrote the latest commands that it has applied"
         return self.raft_state.tracker.doubt()
 
@@ -503,14 +503,16 @@ class Replicated(ServedMachine):
         session, serial, floor, data = numbered
         call = decode_any_call(data)
         is_retry_or_expired, stored_result = sessions.find(session, serial, floor)
-        if not is_retry_or_expired:
-            result = self._raft_run(call, entry.index)
-            sessions.keep(session, serial, _stored_form(result, is_exact_call=isinstance(call, ExactCall)))
-            if isinstance(result, Failure):
-                _remember_failure(self._raft_failures, session, serial, result)
-            return result
+        if is_retry_or_expired:
+            return self._raft_earlier_outcome(call, session, serial, stored_result)
+        result = self._raft_run(call, entry.index)
+        sessions.keep(session, serial, _stored_form(result, is_exact_call=isinstance(call, ExactCall)))
+        if isinstance(result, Failure):
+            _remember_failure(self._raft_failures, session, serial, result)
+        return result
 
-        # From here on, the write is not applied.
+    def _raft_earlier_outcome(self, call: Call | ExactCall, session: int, serial: int, stored_result: object) -> object:
+        """Rebuild what `_raft_run` returned for the first attempt of a write, or return `Expired` if that is not known."""
         if isinstance(stored_result, Expired):
             return stored_result
         is_plain = isinstance(call, Call)
@@ -546,19 +548,17 @@ class Replicated(ServedMachine):
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
 
-        # The effect of the command may depend on this node's version of the class. Two flags note that for snapshots:
-        # - No programs are recorded yet. `_raft_note` will ask for a snapshot, so that the command is never replayed.
-        # - No member had this node's `code`, the hash of its source. `_raft_why_log_is_safer` then distrusts a snapshot.
+        # The effect of the command may depend on this node's version of the class, which matters for snapshots.
         if not state.is_recorded:
-            self._raft_has_run_plain = True
-        code_of_members = state.programs.code
-        can_compare_code = state.code and code_of_members
-        if can_compare_code and not method.is_built_in:
-            self._raft_has_recomputed = state.code not in code_of_members.values()
+            self._raft_ran_before_programs = True
+        own_source_hash = state.code
+        member_source_hashes = state.programs.code
+        if own_source_hash and member_source_hashes and not method.is_built_in:
+            self._raft_ran_other_code = own_source_hash not in member_source_hashes.values()
 
         # Run the command. From version 3 on, sets are kept sorted, so that they iterate alike on every node.
-        has_lossless_snapshots = state.is_exact
-        if has_lossless_snapshots:
+        keeps_sets_sorted = state.is_exact
+        if keeps_sets_sorted:
             method.make_repeatable(typed)
 
         is_tracked = bool(hidden_attributes) or not method.is_built_in
@@ -567,15 +567,15 @@ class Replicated(ServedMachine):
             with state.tracker.command(hidden_attributes) if is_tracked else contextlib.nullcontext():
                 result = self._raft_in_context(method.run, self, typed)
         except BaseException as error:
-            failure = self._raft_failure(error)
+            failure = self._raft_detached_failure(error)
             if failure is None:  # a fault of this node, which the other nodes do not have
                 raise
-            if self._raft_has_recomputed and not method.is_built_in:
+            if self._raft_ran_other_code and not method.is_built_in:
                 self._raft_replay.note_failure(call.name, index, error)
             return failure
         finally:
             self.applying_thread = None
-            if has_lossless_snapshots:
+            if keeps_sets_sorted:
                 state.after_command()
 
         # Encode or copy the result now, before the next command can change the objects in it.
@@ -585,7 +585,7 @@ class Replicated(ServedMachine):
             return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
         return detached(result, self)  # the result cannot be encoded
 
-    def _raft_failure(self, error: BaseException) -> Failure | None:
+    def _raft_detached_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that
         the error shares nothing with the state.
         """
@@ -598,7 +598,7 @@ class Replicated(ServedMachine):
         """Apply one of `_INTERNAL_ENTRIES`."""
         state = self.raft_state
         if isinstance(note, Announcement):
-            if self._raft_has_run_plain and not state.is_recorded:
+            if self._raft_ran_before_programs and not state.is_recorded:
                 state.wants_snapshot = True  # so that the commands from before version 4 are never replayed
             record(state, note)
         elif isinstance(note, Expectation):

@@ -154,19 +154,15 @@ class State:
 
     @property
     def keeps_plain_calls(self) -> bool:
-        """Whether calls, queries and locks behave as they did before 0.4.0.
-
-        state's version   calls are plain
-        5 or later        if the choice under `CALLS` says so
-        4                 never
-        3 or earlier      if any choice is stored, or a node has reported a version below 4
-        """
-        if self.is_recorded:
-            has_chosen_plain_calls = self.versions.get(CALLS) == PLAIN_VERSION
-            return has_chosen_plain_calls and self.version >= TRACKED
+        """Whether calls, queries and locks behave as they did before 0.4.0."""
+        state_version = self.versions.get(CLUSTER, 0)
+        if state_version >= TRACKED:
+            return self.versions.get(CALLS) == PLAIN_VERSION
+        if state_version == RECORDED:
+            return False
         if CALLS in self.versions:
             return True  # before version 4, the only possible choice is plain calls
-        # The negative keys hold the versions of the nodes.
+        # No choice is stored yet, so one old node decides. The negative keys hold the versions of the nodes.
         reports = self.versions.copy()  # another thread may apply a report meanwhile
         return any(key < 0 and version < RECORDED for key, version in reports.items())
 
