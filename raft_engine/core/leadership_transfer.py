@@ -117,7 +117,10 @@ def _why_not_transfer(state: RaftState, leader: LeaderState, progress: Progress 
 
 
 def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Ask the target to campaign if it holds every entry. Otherwise extend its time to catch up (rule 5)."""
+    """Ask the target to campaign if it holds every entry. Otherwise extend its time to catch up (rule 5).
+
+    This is called at the start of a transfer, and again as the members answer.
+    """
     leader = state.leader
     if leader is None or leader.transfer is None or leader.transfer.requested:
         return
@@ -125,8 +128,10 @@ def hand_over(state: RaftState, now: Millis, out: Outbox) -> None:
     progress = leader.progress.get(transfer.to)
     if progress is None:
         return
-    if not transfer.is_named:
-        progress = _switch_to_fitter_target(state, leader, transfer, progress, now)
+    fitter = None if transfer.is_named else _fitter_target(state, leader, progress, now)
+    if fitter is not None:
+        _redirect(state, transfer, fitter.peer)
+        progress = fitter
     if progress.matching == state.log.last.index:
         _ask_to_campaign(state, leader, transfer, progress, now, out)
     else:
@@ -154,23 +159,21 @@ def _extend_catch_up(state: RaftState, transfer: Transfer, target: Progress, now
     transfer.deadline = max(transfer.deadline, min(renewed_deadline, latest_deadline))
 
 
-def _switch_to_fitter_target(
-    state: RaftState, leader: LeaderState, transfer: Transfer, target: Progress, now: Millis
-) -> Progress:
-    """Redirect the transfer if a fitter voter is ready, and return the target that the transfer then has.
+def _fitter_target(state: RaftState, leader: LeaderState, target: Progress, now: Millis) -> Progress | None:
+    """Return the best successor if it is ready, and fitter than `target`.
 
     While it catches up, the target may report that it is drained or damaged. A lower `Fitness` is better.
     """
     best = best_successor(state, leader, now)
-    if best is None:
-        return target
-    is_no_fitter = best.fitness >= target.fitness
-    if is_no_fitter or not is_ready(state, best, now):
-        return target
-    transfer.to = best.peer
+    if best is not None and best.fitness < target.fitness and is_ready(state, best, now):
+        return best
+    return None
+
+
+def _redirect(state: RaftState, transfer: Transfer, to: PeerId) -> None:
+    transfer.to = to
     if state.transfer_waiter is not None:
-        state.transfer_waiter.to = best.peer.node_id
-    return best
+        state.transfer_waiter.to = to.node_id
 
 
 def on_transfer_response(state: RaftState, sender: PeerId, response: TransferResponse, now: Millis, out: Outbox) -> None:
@@ -243,7 +246,8 @@ def on_leader_known(state: RaftState, out: Outbox) -> None:
     state.transfer_waiter = None
     effective: dict[str, object] = {"leader": state.known_leader, "term": state.term}
     if state.known_leader == waiter.to:
-        outcome = TriggerOutcome(True, True, f"node {waiter.to} leads term {state.term}", effective)
+        detail = f"node {waiter.to} leads term {state.term}"
+        outcome = TriggerOutcome(changed=True, observed=True, detail=detail, effective=effective)
         out.respond(waiter.ticket, outcome)
     else:
         detail = f"node {state.known_leader} was elected in term {state.term}, not node {waiter.to}"
@@ -256,7 +260,8 @@ def expire_waiter(state: RaftState, now: Millis, out: Outbox) -> None:
     if waiter is not None and now >= waiter.deadline:
         state.transfer_waiter = None
         effective: dict[str, object] = {"to": waiter.to}
-        out.respond(waiter.ticket, TriggerOutcome(True, False, f"node {waiter.to} was asked to take over", effective))
+        detail = f"node {waiter.to} was asked to take over"
+        out.respond(waiter.ticket, TriggerOutcome(changed=True, observed=False, detail=detail, effective=effective))
 
 
 # -- the target ------------------------------------------------------------------------------------
@@ -265,8 +270,9 @@ def expire_waiter(state: RaftState, now: Millis, out: Outbox) -> None:
 def on_asked_to_campaign(state: RaftState, sender: PeerId, request: TransferRequest, now: Millis, out: Outbox) -> None:
     """Campaign at the request of the leader."""
     reason = _why_not_take_over(state, sender, request)
-    out.push(SendMessage(sender, TransferResponse(state.vote, not reason, reason)))
-    if not reason:
+    accepted = not reason
+    out.push(SendMessage(sender, TransferResponse(state.vote, accepted, reason)))
+    if accepted:
         campaign(state, now, out, pre_vote=False, transfer=True)
 
 

@@ -62,7 +62,7 @@ def on_change_requested(state: RaftState, event: MembershipChangeRequested, now:
         learners = event.add_learners if event.blocking else {}
         leader.changes.append(PendingChange(event.ticket, learners, now + event.wait_ms))
         on_progress(state, now, out)
-        expire(state, now, out)
+        expire(state, now, out)  # answers at once if `wait_ms` is 0
 
 
 def _wait_or_answer(
@@ -155,16 +155,14 @@ def _wanted_voters(
     gets the learner's incarnation only if the request names the node.
     """
     old_voters = state.membership.configs[-1]
-    named_in_request = (event.voters or frozenset()) | event.add_voters
-    # `event.voters` replaces the whole set. If it is None, the additions and removals apply to the present voters.
-    base_ids = old_voters.keys() if event.voters is None else event.voters
-    wanted_ids = (base_ids | event.add_voters) - event.remove_voters - event.remove_members
+    wanted_ids = _wanted_voter_ids(event, old_voters)
     if not wanted_ids:
         return Refusal(RefusalCode.EMPTY_MEMBERSHIP, "a cluster needs at least one voter", state.me.node_id)
+    named_ids = (event.voters or frozenset()) | event.add_voters
+    named_learners = {node_id: learners[node_id] for node_id in named_ids if node_id in learners}
     new_voters: Incarnations = {}
     for node_id in sorted(wanted_ids):
-        learner_incarnation = learners.get(node_id) if node_id in named_in_request else None
-        incarnation = learner_incarnation or old_voters.get(node_id)
+        incarnation = named_learners.get(node_id) or old_voters.get(node_id)
         if incarnation is None:
             not_found = _not_found(state, node_id, "a learner or voter")
             return Refusal(
@@ -175,6 +173,12 @@ def _wanted_voters(
             return refusal
         new_voters[node_id] = incarnation
     return new_voters
+
+
+def _wanted_voter_ids(event: MembershipChangeRequested, old_voters: Incarnations) -> frozenset[NodeId]:
+    """Apply the additions and removals to the whole set that the request gives, or else to the present voters."""
+    base_ids = frozenset(old_voters) if event.voters is None else event.voters
+    return (base_ids | event.add_voters) - event.remove_voters - event.remove_members
 
 
 def _why_not_promote(state: RaftState, leader: LeaderState, learner: PeerId) -> Refusal | None:
@@ -208,8 +212,8 @@ def _not_found(state: RaftState, node_id: NodeId, what: str) -> Refusal:
 
 def _membership(configs: tuple[Incarnations, ...], learners: Incarnations, nodes: dict[NodeId, NodeAddress]) -> Membership:
     """Return a membership that keeps only the addresses of its members."""
-    named = {node_id for config in configs for node_id in config} | learners.keys()
-    return Membership(configs, learners, {node_id: nodes[node_id] for node_id in sorted(named)})
+    member_ids = {node_id for config in configs for node_id in config} | learners.keys()
+    return Membership(configs, learners, {node_id: nodes[node_id] for node_id in sorted(member_ids)})
 
 
 def _append(state: RaftState, membership: Membership, now: Millis, out: Outbox) -> None:
@@ -316,21 +320,22 @@ def _hand_over_if_removed(state: RaftState, leader: LeaderState, now: Millis, ou
     if leader.removed_at is None:
         leader.removed_at = now
     wait_ms = state.config.removed_leader_step_down_ms
-    if wait_ms < 0 or now < leader.removed_at + wait_ms:  # a negative setting means "only on request"
+    leaves_only_on_request = wait_ms < 0
+    if leaves_only_on_request or now < leader.removed_at + wait_ms:
         return
-    transfer = leader.transfer
-    if transfer is None:
-        best = best_successor(state, leader, now)
-        if best is None:
-            return
-        if not best.connected and best.matching != state.log.last.index:
-            return  # it lacks entries, and cannot be sent them
-        transfer = Transfer(best.peer, now, now + state.config.election_timeout_max_ms, is_named=False)
-        leader.transfer = transfer
-        hand_over(state, now, out)  # this sets `transfer.requested` if the successor holds every entry
-    if transfer.requested:
-        to = transfer.to.node_id
+    if leader.transfer is None:
+        _begin_transfer_to_best_successor(state, leader, now, out)
+    if leader.transfer is not None and leader.transfer.requested:
+        to = leader.transfer.to.node_id
         step_down(state, f"node {state.me.node_id} was removed; node {to} is asked to lead", now, out)
+
+
+def _begin_transfer_to_best_successor(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
+    """Begin a transfer, if there is a successor that holds every entry or can be sent the rest."""
+    best = best_successor(state, leader, now)
+    if best is not None and (best.connected or best.matching == state.log.last.index):
+        leader.transfer = Transfer(best.peer, now, now + state.config.election_timeout_max_ms, is_named=False)
+        hand_over(state, now, out)
 
 
 def on_step_down_requested(state: RaftState, event: StepDownRequested, now: Millis, out: Outbox) -> None:
@@ -380,7 +385,8 @@ def _promote_returned_node(state: RaftState, leader: LeaderState, membership: Me
     """
     for node_id, incarnation in sorted(membership.learners.items()):
         progress = leader.progress.get(PeerId(node_id, incarnation))
-        if node_id in membership.configs[-1] and progress is not None and _is_caught_up(state, progress):
+        has_id_of_voter = node_id in membership.configs[-1]
+        if has_id_of_voter and progress is not None and _is_caught_up(state, progress):
             learners = dict(membership.learners)
             del learners[node_id]
             voters = membership.configs[-1] | {node_id: incarnation}
@@ -401,12 +407,14 @@ def _add_returned_node_as_learner(
         if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
             node_id = progress.peer.node_id
             incarnation = Incarnation(progress.replaced_by)
-            if membership.learners.get(node_id) != incarnation:  # otherwise it was added already
-                _consume_permission_to_return(leader, node_id)
-                out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)
-                learners = membership.learners | {node_id: incarnation}
-                _append(state, _membership(membership.configs, learners, membership.nodes), now, out)
-                return
+            is_already_learner = membership.learners.get(node_id) == incarnation
+            if is_already_learner:
+                continue
+            _consume_permission_to_return(leader, node_id)
+            out.report("revert_allowed", f"node {node_id} is re-admitted as incarnation {incarnation[:8]}", node_id)
+            learners = membership.learners | {node_id: incarnation}
+            _append(state, _membership(membership.configs, learners, membership.nodes), now, out)
+            return
 
 
 def _may_return(state: RaftState, progress: Progress, now: Millis) -> bool:

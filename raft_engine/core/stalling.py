@@ -4,9 +4,9 @@ In these rules, a *timeout* is `stall_timeout_ms`. The *probe* is a blank entry 
 find out whether the disks of the other voters work. Each voter reports its `Fitness` to lead. From best to
 worst, that is FIT, DRAINED, DAMAGED, HALTED, UNTRUSTED or STALLED, and a better one compares as lower.
 
-A leader hands over in two cases: after a whole timeout of waiting (rule 4, `_hand_over`), or sooner if a
-log that used to be quick stops (rule 6, `_hand_over_early`). Either function is called at every tick of
-the wait. One call appends a probe, and the later calls check which voters have stored it.
+A leader hands over in two cases: after a whole timeout of waiting (rule 4, `_hand_over_after_stall`), or
+sooner if a log that used to be quick stops (rule 6, `_hand_over_early`). Either function is called at every
+tick of the wait. One call appends a probe, and the later calls check which voters have stored it.
 
 Rules:
 1. A node is stalled once its log has completed no write for a timeout, or the runtime reports such
@@ -85,10 +85,14 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     # Writes of the log are numbered. `last_io` is the last one issued, and `flushed_io` the last one completed.
     is_write_pending = state.flushed_io != state.last_io
     has_completed_write = state.flushed_io != state.flushed_io_at_tick
+    state.flushed_io_at_tick = state.flushed_io
     if is_write_pending and not has_completed_write:
-        _continue_log_wait(state, now, out)
+        state.log_waited_ms += ran_ms(state, now)
+        on_waited(state, "the log", state.log_waited_ms, now, out)
+        if not state.stall and _hangs_suddenly(state, now):
+            _on_sudden_hang(state, now, out)
     else:
-        _end_log_wait(state, now)
+        _end_log_wait(state, now, has_completed_write=has_completed_write)
     if state.stalled_at is not None:
         _recover_from_stall(state, now - state.stalled_at, out)
 
@@ -113,29 +117,24 @@ def _measure_apply_wait(state: RaftState, now: Millis) -> None:
         state.apply_waited_ms += ran_ms(state, now)
 
 
-def _continue_log_wait(state: RaftState, now: Millis, out: Outbox) -> None:
-    """Add this tick to the wait for the log, and act if the wait has become too long (rules 1 and 6)."""
-    state.log_waited_ms += ran_ms(state, now)
-    on_waited(state, "the log", state.log_waited_ms, now, out)
-    if not _hangs_suddenly(state, now):
-        return
+def _on_sudden_hang(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Act on a hanging log before it counts as stalled (rule 6)."""
     if state.leader is not None:
         _hand_over_early(state, state.leader, now, out)
     elif state.known_leader is not None:
         _release_writers(state, f"the disk of node {state.me.node_id} does not answer", out)
 
 
-def _end_log_wait(state: RaftState, now: Millis) -> None:
+def _end_log_wait(state: RaftState, now: Millis, *, has_completed_write: bool) -> None:
     """Remember how long the log took, and begin to measure anew."""
-    if state.log_waited_ms and _has_waited_long(state):
+    if state.log_waited_ms and _is_log_slow(state):
         state.log_was_slow_at = now
-    if state.flushed_io != state.flushed_io_at_tick:
+    if has_completed_write:
         state.log_took_ms = state.log_waited_ms
-    state.flushed_io_at_tick = state.flushed_io
     state.log_waited_ms = 0.0
 
 
-def _has_waited_long(state: RaftState) -> bool:
+def _is_log_slow(state: RaftState) -> bool:
     """Return whether the present wait for the log is long enough for rule 6."""
     config = state.config
     return state.log_waited_ms >= max(config.stall_timeout_ms * EARLY_SHARE, float(config.election_timeout_max_ms))
@@ -143,13 +142,9 @@ def _has_waited_long(state: RaftState) -> bool:
 
 def _hangs_suddenly(state: RaftState, now: Millis) -> bool:
     """Return whether a log that used to be quick keeps entries waiting that a quorum has stored."""
-    if state.stall:
-        return False  # rule 4 applies
     quorum_is_ahead = state.committed > state.flushed
-    if not quorum_is_ahead or not _has_waited_long(state):
-        return False
     was_slow_recently = now < state.log_was_slow_at + REMEMBERED_TIMEOUTS * state.config.stall_timeout_ms
-    return not was_slow_recently
+    return _is_log_slow(state) and quorum_is_ahead and not was_slow_recently
 
 
 def _release_writers(state: RaftState, why: str, out: Outbox) -> None:
@@ -189,7 +184,7 @@ def _probe(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> N
 
 
 def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: Outbox) -> None:
-    """Begin or prolong a stall if the node has waited for `what` long enough."""
+    """Begin or prolong a stall if the node has waited for `what` long enough. A stalled leader tries to hand over."""
     timeout = state.config.stall_timeout_ms
     me = state.me.node_id
     share_needed = 0.5 if state.stall else 1.0  # half a timeout prolongs a stall (rule 2)
@@ -201,12 +196,12 @@ def on_waited(state: RaftState, what: str, waited_ms: Millis, now: Millis, out: 
         state.update_fitness()
         out.report("disk_stalled", state.stall, me, warning=True)
     if state.leader is not None:
-        _hand_over(state, state.leader, now, out)
+        _hand_over_after_stall(state, state.leader, now, out)
     elif state.known_leader is not None:
         _release_writers(state, state.stall, out)
 
 
-def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
+def _hand_over_after_stall(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) -> None:
     """Take the next step of rule 4. Hand over if a recent probe justifies that, or probe again after half a timeout."""
     successor = _ready_successor(state, leader, now)
     if successor is None or not _can_serve(successor):
@@ -215,27 +210,18 @@ def _hand_over(state: RaftState, leader: LeaderState, now: Millis, out: Outbox) 
     if probe_age_in_timeouts > PROBE_VALID_SHARE:
         _probe(state, leader, now, out)
         return
-    probe_succeeded = successor.matching >= leader.probe_index and _can_elect(state, leader, now)
-    if (
-        probe_succeeded
-        and _knows_stalls_of_voters(state, probe_age_in_timeouts)
-        and _would_lead_better(state, leader, successor)
-    ):
+    if successor.matching < leader.probe_index or not _can_elect(state, leader, now):
+        return  # the probe has not succeeded yet
+    is_log_stalled = state.log_waited_ms >= state.config.stall_timeout_ms
+    if not is_log_stalled and probe_age_in_timeouts <= REPORT_WAIT_SHARE:
+        return  # the probe does not test the stalled file, so the voters get time to report the same stall
+    if _would_lead_better(state, leader, successor):
         begin_transfer(state, leader, successor, now, out, is_named=False)
 
 
 def _can_serve(successor: Progress) -> bool:
     """Return whether a successor is fit, drained or merely damaged, and not halted, untrusted or stalled."""
     return successor.fitness < Fitness.HALTED
-
-
-def _knows_stalls_of_voters(state: RaftState, probe_age_in_timeouts: float) -> bool:
-    """Return whether this leader would know if the voters had the same stall as it has (rule 4).
-
-    For a stalled log, the probe shows that. For any other file, the voters need time to report it.
-    """
-    is_log_stalled = state.log_waited_ms >= state.config.stall_timeout_ms
-    return is_log_stalled or probe_age_in_timeouts > REPORT_WAIT_SHARE
 
 
 def _would_lead_better(state: RaftState, leader: LeaderState, successor: Progress) -> bool:
@@ -250,12 +236,14 @@ def _can_elect(state: RaftState, leader: LeaderState, now: Millis) -> bool:
     A committed probe proves that. Otherwise the voters that hold the probe are counted together with those
     that may lack it only because of this node's disk.
     """
+    if state.committed >= leader.probe_index:
+        return True
     able_to_vote = {
         peer
         for peer, progress in leader.progress.items()
         if progress.matching >= leader.probe_index or _waits_for_this_disk(state, progress, now)
     }
-    return state.committed >= leader.probe_index or has_quorum(state.membership.configs, able_to_vote)
+    return has_quorum(state.membership.configs, able_to_vote)
 
 
 def _waits_for_this_disk(state: RaftState, progress: Progress, now: Millis) -> bool:
@@ -263,10 +251,9 @@ def _waits_for_this_disk(state: RaftState, progress: Progress, now: Millis) -> b
     is_answering = progress.counts and progress.acked_at > now - state.config.election_timeout_max_ms
     if not is_answering or progress.fitness == Fitness.STALLED:
         return False
+    target_last = progress.received
+    if target_last.term < state.term:
+        return True  # it is unknown how much of that log agrees, so the target may need any old entry
     # Entries up to here are durable or purged, so sending them may take a read from this node's disk.
     on_disk_upto = max(state.flushed, state.purge_upto.index)
-    # `received` is the end of the target's log, according to its last answer.
-    lacks_entries_on_disk = progress.received.index < on_disk_upto
-    # Without an entry of this term, the end of the target's log does not show how much of it agrees.
-    has_nothing_of_this_term = progress.received.term < state.term
-    return has_nothing_of_this_term or lacks_entries_on_disk
+    return target_last.index < on_disk_upto

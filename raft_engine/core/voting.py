@@ -127,7 +127,13 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
     _fail_requests_to_leader(state, leader, why, out)
     if not state.membership.is_member(state.me):
         answer_writes_after(state, state.committed, f"{why}; the write may still take effect", out)
-    _keep_held_writes(state, leader, out)
+    transfer = leader.transfer
+    if transfer is not None and transfer.requested:
+        # The successor is campaigning. The callers of the held writes wait, so that they can be sent to the winner.
+        state.handed_over = HandedOver(transfer.to.node_id, leader.held_writes, transfer.deadline)
+    else:
+        for write in leader.held_writes:
+            out.respond(write.ticket, state.refuse_not_leader())
     if state.handed_over is None:
         fail_reads(state, out)  # after a handover, the reads wait for the new leader, as the held writes do
     out.report("stepped_down", why, state.me.node_id, warning=True)
@@ -147,18 +153,6 @@ def _fail_requests_to_leader(state: RaftState, leader: LeaderState, why: str, ou
     for number, requester in unconfirmed_reads:
         if requester is not None:  # a follower has asked, and the index 0 tells it that its request is refused
             out.push(SendMessage(requester, ReadIndexResponse(number, LogIndex(0), NOBODY)))
-
-
-def _keep_held_writes(state: RaftState, leader: LeaderState, out: Outbox) -> None:
-    """Keep the writes held for a transfer until the new leader is known, so that their callers can
-    be sent to that leader.
-    """
-    transfer = leader.transfer
-    if transfer is not None and transfer.requested:
-        state.handed_over = HandedOver(transfer.to.node_id, leader.held_writes, transfer.deadline)
-        return
-    for write in leader.held_writes:
-        out.respond(write.ticket, state.refuse_not_leader())
 
 
 def forward_held_writes(state: RaftState, out: Outbox) -> None:
@@ -270,9 +264,9 @@ def _must_hold(state: RaftState) -> LogId:
     Normally, that is the end of this node's log. But a recovering node has lost entries, and a candidate must
     not win only because of that loss. So the node also demands `recovery.until`, the entry that it must regain.
 
-    After a planned wipe, that entry is the *barrier*: a no-op that so many other voters have stored that every
-    quorum includes one of them. Their refusals alone are not enough, though. A candidate that has missed a
-    membership change counts its quorum among older voters, where this node's vote could elect it.
+    Before a planned wipe, that entry is stored on enough other voters to block every quorum (`barrier`). This
+    node must still demand it: a candidate that has missed a membership change asks an older set of voters,
+    in which a quorum may include none of those holders.
     """
     last = state.log.last
     return last if state.recovery is None else max(last, state.recovery.until)
