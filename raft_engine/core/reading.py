@@ -56,18 +56,19 @@ _REFUSED: Final = 0
 def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out: Outbox) -> None:
     """Serve reads of this node's callers."""
     if state.recovery is not None or state.me in state.excluded:
-        out.respond_reads(event.tickets, _recovering(state))
+        out.respond_reads(event.tickets, _refusal_while_recovering(state))
         return
     if state.damage is not None and (damaged := state.why_out_of_service()) is not None:
         out.respond_reads(event.tickets, damaged)
         return
     leader = state.leader
-    # Only a leader has a lease. A follower accepts other reads if it knows a leader, or if it has just handed
-    # its own leadership over. In that case the reads wait until the next leader is known.
-    has_leader_to_ask = state.known_leader is not None or state.handed_over is not None
-    if leader is None and (event.lease or not has_leader_to_ask):
-        out.respond_reads(event.tickets, state.refuse_not_leader())
-        return
+    if leader is None:
+        needs_to_lead = event.lease  # only a leader has a lease
+        awaits_successor = state.handed_over is not None  # the reads then wait until the next leader is known
+        has_leader_to_ask = state.known_leader is not None or awaits_successor
+        if needs_to_lead or not has_leader_to_ask:
+            out.respond_reads(event.tickets, state.refuse_not_leader())
+            return
     state.last_read_id += 1
     number = state.last_read_id
     state.read_waiters[number] = ReadWaiter(event.tickets, _NO_INDEX_YET, now + event.wait_ms)
@@ -81,10 +82,10 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
     else:
         _wait_for_round(state, leader, number, requester=None, now=now, out=out)
     if event.wait_ms <= 0 and number in state.read_waiters:
-        _end_wait(state, number, out)
+        _refuse_as_timed_out(state, number, out)
 
 
-def _recovering(state: RaftState) -> Refusal:
+def _refusal_while_recovering(state: RaftState) -> Refusal:
     """Return the refusal of a node that is recovering or excluded."""
     if state.recovery is not None:
         detail = f"node {state.me.node_id} is recovering until its log holds entry {state.recovery.until.index}"
@@ -143,7 +144,7 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
     ]
     for number in covered_reads:
         if is_refused:
-            out.respond_reads(state.read_waiters.pop(number).tickets, _not_leader(state, response.leader))
+            out.respond_reads(state.read_waiters.pop(number).tickets, _refusal_naming_successor(state, response.leader))
         else:
             state.read_waiters[number].index = response.index
     if covered_reads:
@@ -153,14 +154,12 @@ def on_read_index_response(state: RaftState, response: ReadIndexResponse, now: M
         _ask_leader(state, state.last_read_id, now, out)
 
 
-def _not_leader(state: RaftState, leader: NodeId) -> Refusal:
-    """Return the refusal of a read after the node that was asked, `state.known_leader`, has named `leader`
-    as the leader in its place.
-    """
-    if leader == state.me.node_id:  # the refusal must not send the caller back to this node
+def _refusal_naming_successor(state: RaftState, successor: NodeId) -> Refusal:
+    """Return the refusal of a read after `state.known_leader` has answered that `successor` leads in its place."""
+    if successor == state.me.node_id:  # the refusal must not send the caller back to this node
         return state.refuse_not_leader()
-    detail = f"node {state.me.node_id} is not the leader: node {leader} has taken over from node {state.known_leader}"
-    return Refusal(RefusalCode.NOT_LEADER, detail, leader)
+    detail = f"node {state.me.node_id} is not the leader: node {successor} has taken over from node {state.known_leader}"
+    return Refusal(RefusalCode.NOT_LEADER, detail, successor)
 
 
 def _lease_read_allowed(state: RaftState, leader: LeaderState, now: Millis) -> bool:
@@ -245,7 +244,7 @@ def expire(state: RaftState, now: Millis, out: Outbox) -> None:
     if waits_for_leader and now >= state.read_asked_at + state.config.election_timeout_min_ms:
         _ask_leader_again(state, now, out)
     for number in [number for number, read in state.read_waiters.items() if now >= read.deadline]:
-        _end_wait(state, number, out)
+        _refuse_as_timed_out(state, number, out)
 
 
 def _refuse_unapplied(state: RaftState, out: Outbox) -> None:
@@ -254,7 +253,7 @@ def _refuse_unapplied(state: RaftState, out: Outbox) -> None:
         out.respond_reads(state.read_waiters.pop(number).tickets, stalled)
 
 
-def _end_wait(state: RaftState, number: int, out: Outbox) -> None:
+def _refuse_as_timed_out(state: RaftState, number: int, out: Outbox) -> None:
     """Refuse the reads under `number` as timed out, and say what they were waiting for."""
     read = state.read_waiters.pop(number)
     extra: dict[str, object] = {}

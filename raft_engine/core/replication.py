@@ -225,7 +225,7 @@ def sync_targets(state: RaftState, leader: LeaderState) -> None:
         del leader.progress[gone]
     for peer in sorted(members - leader.progress.keys()):
         last = state.log.last.index
-        progress = Progress(peer, state.next_session(), last + 1, last)  # the indexes are `next` and `sent_upto`
+        progress = Progress(peer, state.next_session(), next=last + 1, sent_upto=last)
         progress.connected = peer in state.connected
         leader.progress[peer] = progress
     # Each `voter` is a pair of node id and incarnation, which compares equal to the `PeerId` with those fields.
@@ -246,7 +246,10 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
     if not progress.connected:
         return  # heartbeats continue; an answer or a new connection restarts replication
     last = state.log.last.index
-    while progress.next <= last or progress.mode is not Mode.REPLICATE:
+    while True:
+        has_streamed_all = progress.next > last and progress.mode is Mode.REPLICATE
+        if has_streamed_all:
+            return
         if not progress.has_room(state.config.max_inflight_requests):
             return
         prev = state.log.get(progress.next - 1)
@@ -397,12 +400,19 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         progress.is_spare = _is_spare(leader, progress)
 
     if progress.mode is Mode.PROBE and not progress.inflight:
-        # The next probe would fail if its `prev` were beyond the end of the target's log, so move it back there.
-        # But do not move it before `promised`, or a loss of acknowledged entries would go unnoticed.
-        progress.next = min(progress.next, max(response.last.index, progress.promised) + 1)
+        _move_probe_back_to_log_end(progress, response.last)
     if progress.snapshot is not None:
-        _end_needless_transfer(state, progress, progress.snapshot, response.last, out)
+        _end_needless_snapshot(state, progress, progress.snapshot, response.last, out)
     send(state, leader, progress, now, out)
+
+
+def _move_probe_back_to_log_end(progress: Progress, target_last: LogId) -> None:
+    """Avoid a probe beyond the end of the target's log, which would only fail.
+
+    But if that log ends before `promised`, the probe has to fail, because that reveals the loss (rule 4).
+    """
+    highest_prev = max(target_last.index, progress.promised)
+    progress.next = min(progress.next, highest_prev + 1)
 
 
 def _is_spare(leader: LeaderState, progress: Progress) -> bool:
@@ -427,7 +437,7 @@ def _led_by_another_run(state: RaftState, progress: Progress, last: LogId) -> st
     )
 
 
-def _end_needless_transfer(state: RaftState, progress: Progress, meta: SnapshotMeta, last: LogId, out: Outbox) -> None:
+def _end_needless_snapshot(state: RaftState, progress: Progress, meta: SnapshotMeta, last: LogId, out: Outbox) -> None:
     """End the transfer of a snapshot that the target, whose log ends at `last`, no longer needs.
 
     - The target has acknowledged the snapshot's last entry. So it has installed the snapshot, and the answer
@@ -470,14 +480,19 @@ def _on_conflict(state: RaftState, progress: Progress, response: AppendResponse,
         # The target had acknowledged the entry that it lacks (rule 4).
         _on_revert(state, progress, response.last, now, out)
     elif conflict > progress.promised and progress.mode in {Mode.PROBE, Mode.REPLICATE}:
-        # An ordinary mismatch (paper 5.3). One at or below `promised` is ignored, because without `check` its
-        # request may be older than the acknowledgement of that entry.
-        # The logs can agree only before the conflict, and at or before the target's hint, `response.last`.
-        may_agree_at = min(conflict - 1, response.last.index)
-        if may_agree_at >= state.log.purged.index:  # the terms of earlier entries are unknown
-            # The target has no higher term up to its hint, so skip this log's entries of higher terms too.
-            may_agree_at = state.log.last_at_or_below(may_agree_at, response.last.term).index
+        # An ordinary mismatch (paper 5.3). A conflict at or below `promised` is out of date instead: the target
+        # had not acknowledged that entry when the request was sent (no `check`), but has done so since.
+        may_agree_at = _last_possible_match(state, conflict, hint=response.last)
         progress.probe(state.next_session(), may_agree_at + 1)
+
+
+def _last_possible_match(state: RaftState, conflict: int, hint: LogId) -> int:
+    """Return the highest index at which the logs may agree: before the conflict, and not after the target's hint."""
+    index = min(conflict - 1, hint.index)
+    if index < state.log.purged.index:
+        return index  # the terms of purged entries are unknown
+    # The target has no higher term up to its hint, so skip this log's entries of higher terms too.
+    return state.log.last_at_or_below(index, hint.term).index
 
 
 def _on_revert(state: RaftState, progress: Progress, last: LogId, now: Millis, out: Outbox) -> None:
@@ -518,14 +533,16 @@ def on_peer_connected(state: RaftState, event: PeerConnected, now: Millis, out: 
     progress.failure = ""
     progress.replaced_by = progress.rolled_back = ""
     if progress.is_only_replaced:
-        # The target was fenced only because another incarnation answered at its address (`on_peer_replaced`).
-        # The expected one is back, so a probe ends the fencing. The fencing has set `matching` to 0, so the
-        # probe starts from `promised`, and checks that the target still has that entry.
-        next_index = progress.promised + 1 if progress.promised else progress.next
-        progress.probe(state.next_session(), next_index)
+        _end_fencing(state, progress)  # the expected incarnation is back (`on_peer_replaced`)
     progress.awaits_answer = True
     restart(state, leader, progress, now, out)
     _send_heartbeat(state, leader, progress, out)
+
+
+def _end_fencing(state: RaftState, progress: Progress) -> None:
+    """Return to mode PROBE. The first probe checks that the target still has the last entry that it acknowledged."""
+    next_index = progress.promised + 1 if progress.promised else progress.next
+    progress.probe(state.next_session(), next_index)
 
 
 def on_peer_lost(state: RaftState, event: PeerLost, out: Outbox) -> None:
@@ -542,7 +559,11 @@ def on_peer_lost(state: RaftState, event: PeerLost, out: Outbox) -> None:
 
 
 def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Outbox) -> None:
-    """Exclude a member whose node returned with a new data directory."""
+    """Fence a member whose node returned with a new data directory, that is, as another incarnation.
+
+    The old directory may be intact, and merely not mounted. So the fencing ends if the expected incarnation
+    connects again, unless the target was already fenced for lost data. `is_only_replaced` tells these cases apart.
+    """
     leader = state.leader
     progress = leader.progress.get(event.peer) if leader is not None else None
     if leader is None or progress is None:
@@ -551,15 +572,13 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
     progress.rolled_back = ""
     if progress.replaced_by != event.seen:
         progress.replaced_by = event.seen
-        leader.is_settled = False
+        leader.is_settled = False  # `membership_change` may have to re-admit the node
         detail = f"node {event.peer.node_id} returned as incarnation {event.seen[:8]}, the cluster expects {event.peer}"
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
-    # `is_only_replaced` lets `on_peer_connected` end the fencing if the expected incarnation returns.
-    # It is set if the target was not fenced until now (`counts`), and kept if this event is a repetition.
-    # It stays false for a target that is fenced for lost data. `quarantine` resets both inputs, so read them first.
-    is_only_replaced = progress.counts or progress.is_only_replaced
+    is_fenced_for_lost_data = progress.mode is Mode.REVERTED and not progress.is_only_replaced
+    is_only_replaced = not is_fenced_for_lost_data
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced
 
