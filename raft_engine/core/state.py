@@ -187,6 +187,10 @@ class RaftState:
     recovery: Recovery | None
     """The entry that this node must hold again after a loss of data, or None (`participation`)."""
     flags: RuntimeFlags = field(default_factory=RuntimeFlags)
+    shut_down: bool = False
+
+    # -- damage and stalls -------------------------------------------------------------------------
+
     damage: Damage | None = None
     """What is wrong with the state machine. The rules are in `damage`."""
     stall: str = ""
@@ -207,6 +211,9 @@ class RaftState:
     """The applied index at the last tick."""
     fitness: int = 0
     """The `Fitness` that follows from damage, stalls and `flags`. It is stored because every reply contains it."""
+
+    # -- role and elections ------------------------------------------------------------------------
+
     leader: LeaderState | None = None
     candidate: CandidateState | None = None
     known_leader: NodeId | None = None
@@ -244,13 +251,23 @@ class RaftState:
     woke_at: Millis = float("-inf")
     """When this node last noticed that it had been suspended or starved. Messages that arrived
     meanwhile are still unread."""
+    elect_waiter: ElectWaiter | None = None
+    transfer_waiter: TransferWaiter | None = None
     led_upto: LogId = BEFORE_LOG
     """The end of the log when this process last stopped leading."""
+
+    # -- peers -------------------------------------------------------------------------------------
+
     connected: set[PeerId] = field(default_factory=set)
+    last_session: int = 0
+    """The number of the latest replication session that this node has begun."""
     excluded: dict[PeerId, str] = field(default_factory=dict)
     """The nodes that count for no quorum, with the reason. This node itself is a key while it must
     not participate. `participation` has the rules, and the code that changes this field.
     """
+
+    # -- writes of the log -------------------------------------------------------------------------
+
     last_io: int = 0
     """The number of the last write of the log that was issued. Those up to `flushed_io` are durable."""
     flushed_io: int = 0
@@ -258,8 +275,9 @@ class RaftState:
     """The waiting actions, by the number of the write that they wait for. The Engine executes an
     action when `flushed_io` reaches that number.
     """
-    last_session: int = 0
-    """The number of the latest replication session that this node has begun."""
+
+    # -- clients' writes ---------------------------------------------------------------------------
+
     writes: deque[tuple[int, Ticket]] = field(default_factory=deque)
     """(index, ticket) of writes appended here that are not applied. They are kept when leadership
     is lost, since they may still be committed."""
@@ -268,6 +286,9 @@ class RaftState:
     handed_over: HandedOver | None = None
     """The writes held by this node when it transferred its leadership, and those that arrive before
     the next leader is known."""
+
+    # -- purging -----------------------------------------------------------------------------------
+
     purge_upto: LogId = BEFORE_LOG
     """The entry up to which purging is scheduled or done. No entry at or below its index is read
     any more.
@@ -279,6 +300,9 @@ class RaftState:
     keeps_entries_for_targets: bool = False
     """Whether the last purge by policy has left entries for a target (`purging`, rule 4)."""
     purge_waiters: list[PurgeWaiter] = field(default_factory=list)
+
+    # -- snapshots ---------------------------------------------------------------------------------
+
     building_snapshot: bool = False
     snapshot_attempt_index: int = 0
     """The applied index when the last build of a snapshot began, whether or not it succeeded."""
@@ -293,8 +317,9 @@ class RaftState:
     installing: SnapshotMeta | None = None
     installing_for: tuple[PeerId, int, int] | None = None
     """(leader, session, round) to answer when the snapshot in `installing` is in place."""
-    elect_waiter: ElectWaiter | None = None
-    transfer_waiter: TransferWaiter | None = None
+
+    # -- reads -------------------------------------------------------------------------------------
+
     read_waiters: dict[int, ReadWaiter] = field(default_factory=dict)
     last_read_id: int = 0
     """The id of the latest read. The ids start at a random number, so that no answer to a request
@@ -308,7 +333,6 @@ class RaftState:
     """The node to which the latest `ReadIndexRequest` was sent."""
     read_asked_at: Millis = 0.0
     """When that request was sent."""
-    shut_down: bool = False
 
     # -- derived -----------------------------------------------------------------------------------
 
