@@ -26,7 +26,7 @@ import msgspec
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred
-from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH
+from raft_engine.kv.blocks import BLOCK_ROWS_MAX, LENGTH, Block
 from raft_engine.kv.building import Builder
 from raft_engine.kv.connections import ERRORS, damaged_database, raise_translated
 from raft_engine.kv.database import Database, Reader
@@ -71,20 +71,14 @@ class Converter:
         if database.meta.format != UNCHECKED_FORMAT:
             return None
         try:
-            return self._advance(database, changes)
+            if self._damage.reason:
+                self.cancel()
+            elif self._attempt is not None:
+                return self._continue(self._attempt, changes)
+            elif time.monotonic() >= self._not_before.get(database.path, 0.0):
+                self._begin(database)
         except (RaftError, OSError, *ERRORS) as error:
             self._postpone(error)
-            return None
-
-    def _advance(self, database: Database, changes: Mapping[bytes, Item | None]) -> Path | None:
-        """Cancel, continue or begin an attempt. Return the new file if the attempt is complete."""
-        if self._damage.reason:
-            self.cancel()
-            return None
-        if self._attempt is not None:
-            return self._continue(self._attempt, changes)
-        if time.monotonic() >= self._not_before.get(database.path, 0.0):
-            self._begin(database)
         return None
 
     def _postpone(self, error: BaseException) -> None:
@@ -126,7 +120,10 @@ class Converter:
 
 
 class _Attempt:
-    """One attempt to convert `source`. The writing thread calls its methods.
+    """One attempt to convert `source`.
+
+    The copying thread executes `_run`, and owns the new file until `copied` is done. The writing thread calls
+    `follow` meanwhile, and then `finish` and `close`.
 
     Attributes:
         copied: A future that is done when the copying thread has ended, normally because it has copied
@@ -145,8 +142,8 @@ class _Attempt:
         """The layers that `source` has committed, and that `_catch_up` has not repeated yet. Oldest first."""
         self._next_key: bytes | None = b""
         """The keys before this key have been copied. None means that all keys have been copied."""
-        self._is_following = False
-        """Whether the copying has begun. Earlier changes need not be repeated, because the copy reads them."""
+        self._has_begun_copying = False
+        """Changes from before the copying need not be repeated, because the copy reads them."""
         self._is_closed = False
         with ExitStack() as opened:
             self._view = opened.enter_context(closing(source.pinned()))
@@ -164,7 +161,7 @@ class _Attempt:
         Raises:
             SnapshotDeferred: Too many changes are waiting. This error postpones any bulk work, not only a snapshot.
         """
-        if changes and self._is_following:
+        if changes and self._has_begun_copying:
             self._waiting.append(changes)
         if len(self._waiting) > WAITING_LAYERS_MAX:
             raise SnapshotDeferred("the database format conversion cannot keep up with the writes")
@@ -210,7 +207,7 @@ class _Attempt:
         try:
             with closing(self._view):
                 self._view.check_structure()
-            self._is_following = True
+            self._has_begun_copying = True
             try:
                 self._copy()
             except ERRORS as error:
@@ -226,7 +223,12 @@ class _Attempt:
         unsynced_bytes = 0
         with closing(Reader(self.source)) as reader:
             while self._next_key is not None and not self._is_closed:
-                unsynced_bytes += self._copy_block(reader, self._next_key)
+                block = self._copy_block(reader, self._next_key)
+                if block is None:
+                    self._next_key = None
+                else:
+                    self._next_key = block.last_key + b"\0"  # the smallest possible key after the block
+                    unsynced_bytes += len(block.data)
                 if unsynced_bytes >= WRITE_BEHIND_BYTES:
                     require_space(self._files, self.path.parent, 0, self._builder.data_bytes)
                     self._files.write_behind(self._descriptor)
@@ -234,16 +236,14 @@ class _Attempt:
                 self._catch_up()
                 pacer.pause()
 
-    def _copy_block(self, reader: Reader, start: bytes) -> int:
-        """Copy one block of rows from the key `start` on, and move `_next_key` past it. Return the block's size."""
+    def _copy_block(self, reader: Reader, start: bytes) -> Block | None:
+        """Copy one block of rows from the key `start` on. Return that block, or None if no row is left."""
         with reader.transaction() as connection:
             block = next(read_blocks(connection, self.source.path, start), None)
-        if block is None:
-            self._next_key = None
-            return 0
-        self._builder.add_items(_decode_block(block.data[LENGTH.size :]).rows)
-        self._next_key = block.last_key + b"\0"  # the smallest possible key after the block
-        return len(block.data)
+        if block is not None:
+            without_length_prefix = block.data[LENGTH.size :]
+            self._builder.add_items(_decode_block(without_length_prefix).rows)
+        return block
 
     def _catch_up(self) -> None:
         """Repeat the waiting changes to the keys that are already copied. The other keys will

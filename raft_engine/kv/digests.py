@@ -42,7 +42,7 @@ time would cost more memory or disk for the changes meanwhile.
 
 A postponed mark that is still the newest after this time is computed, not dropped.
 """
-AWAITED_MAX: Final = 64
+EARLY_REQUESTS_MAX: Final = 64
 """The most requests that are kept for entries which are not applied yet. Beyond this number the
 oldest request is dropped, and its mark counts as not requested.
 """
@@ -51,8 +51,7 @@ oldest request is dropped, and its mark counts as not requested.
 class Digest:
     """The digest of the state after `log_id`. `value` is set when the computation is finished.
 
-    A turn has two parts. `work` computes without the lock, and only notes the outcome. `settle` then passes that
-    outcome on to `value`. The digest is *over* once `value` has a result or an error, or is cancelled.
+    The digest is *over* once `value` has a result or an error, or is cancelled.
 
     Hold the lock of `Digests` when you call any method except `work`.
     """
@@ -81,11 +80,9 @@ class Digest:
         """The time from which the wait for a request is counted."""
         self._steps: Generator[None, None, str] | None = digest_steps(view)
         """The computation. Each step hashes one block, and the generator returns the digest at its end."""
-        self._outcome: str | Exception | None = None
-        """The result of `work`, which runs without the lock. `settle` passes it on to `value`."""
 
-    def work(self, go_on: Callable[[], bool]) -> None:
-        """Compute the digest, or a part of it, while `go_on` returns true. Each call is one *turn* of the thread."""
+    def work(self, go_on: Callable[[], bool]) -> str | Exception | None:
+        """Compute while `go_on` returns true. Return the SHA-256, the error, or None if work remains."""
         steps = self._steps
         assert steps is not None, "a digest that is over has no turn"
         begun = time.monotonic()
@@ -93,27 +90,19 @@ class Digest:
             while go_on():
                 next(steps)
         except StopIteration as end:
-            self._outcome = end.value
+            sha256: str = end.value
+            return sha256
         except Exception as error:  # noqa: BLE001 (reported to the caller)
-            self._outcome = error
-        self.took_s += time.monotonic() - begun
+            return error
+        finally:
+            self.took_s += time.monotonic() - begun
+        return None
 
-    @property
-    def error(self) -> Exception | None:
-        """Why the state could not be read, or None."""
-        return self._outcome if isinstance(self._outcome, Exception) else None
+    def release_view(self) -> None:
+        """Free the view of a digest that is over."""
+        self._steps = None  # the generator holds the view
 
-    def settle(self) -> None:
-        """Set the result if the computation is finished, and release the view if it is no longer
-        needed.
-        """
-        outcome = self._outcome
-        if outcome is not None and not self.is_over:
-            self._publish(outcome)
-        if self.is_over:
-            self._steps = None  # the generator holds the view
-
-    def _publish(self, outcome: str | Exception) -> None:
+    def publish(self, outcome: str | Exception) -> None:
         """Pass the outcome on to `value`, unless a caller has just cancelled that future."""
         is_cancelled = not self.value.set_running_or_notify_cancel()
         if is_cancelled:
@@ -147,7 +136,7 @@ class Digests:
         """Unfinished digests in the order of their requests."""
         self._requested_early: dict[LogIndex, None] = {}
         """The indexes that were requested before their marks were applied, as an ordered set."""
-        self._current: Digest | None = None
+        self._of_current_state: Digest | None = None
         """The latest digest that `of_current_state` has begun."""
         self._working: Digest | None = None
         """The digest that the thread is computing."""
@@ -185,7 +174,7 @@ class Digests:
             self._postpones_next = False
             if value:
                 newest.value.set_result(value)
-                newest.settle()
+                newest.release_view()
             while len(self._marks) > MARKS_MAX:
                 oldest = next(iter(self._marks))
                 self._abandon(self._marks.pop(oldest))
@@ -209,7 +198,7 @@ class Digests:
                 self._ask(digest)
                 return digest
             self._requested_early[index] = None
-            if len(self._requested_early) > AWAITED_MAX:
+            if len(self._requested_early) > EARLY_REQUESTS_MAX:
                 oldest = next(iter(self._requested_early))
                 del self._requested_early[oldest]
             return None
@@ -223,10 +212,10 @@ class Digests:
         may show an earlier entry than `last_applied`, and the digest's `log_id` names that entry.
         """
         with self._changed:
-            current = self._current
+            current = self._of_current_state
             if current is None or not _can_be_shared(current, last_applied):
                 current = Digest(take_view(), self._damage.count, view_s)
-                self._current = current
+                self._of_current_state = current
             self._ask(current)
             return current
 
@@ -242,7 +231,7 @@ class Digests:
         """Cancel a digest and release its view. If the thread is reading the view, `_end_turn` releases it."""
         digest.cancel()
         if digest is not self._working:
-            digest.settle()
+            digest.release_view()
 
     def _abandon_all(self) -> None:
         for digest in (*self._requested, *self._marks.values()):
@@ -295,37 +284,42 @@ class Digests:
     # --- the thread -------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        while (digest := self._next_turn()) is not None:
-            digest.work(go_on=self._is_still_most_urgent)
+        with self._changed:
+            digest = self._wait_for_turn()
+        while digest is not None:
+            outcome = digest.work(go_on=self._is_still_most_urgent)
+            with self._changed:
+                self._end_turn(digest, outcome)
+                del outcome  # the traceback of an error may hold the view
+                digest = self._wait_for_turn()
 
-    def _next_turn(self) -> Digest | None:
-        """End the current turn, and wait for the digest to compute next.
+    def _wait_for_turn(self) -> Digest | None:
+        """Wait for the digest to compute next, and begin its turn. Hold the lock.
 
         Without such a digest, the thread stays only for the deadlines of the marks that wait for a request. If
         none is left, return None, which ends the thread. `_wake` starts another one when there is new work.
         """
-        with self._changed:
-            self._end_turn()
-            while (digest := self._most_urgent()) is None:
-                now = time.monotonic()
-                self._drop_expired_marks(now)
-                wait_s = self._seconds_to_next_deadline(now)
-                if wait_s is None:
-                    self._thread = None
-                    return None
-                self._changed.wait(wait_s)
-            digest.has_started = True
-            self._working = digest
-            return digest
+        while (digest := self._most_urgent()) is None:
+            now = time.monotonic()
+            self._drop_expired_marks(now)
+            wait_s = self._seconds_to_next_deadline(now)
+            if wait_s is None:
+                self._thread = None
+                return None
+            self._changed.wait(wait_s)
+        digest.has_started = True
+        self._working = digest
+        return digest
 
-    def _end_turn(self) -> None:
-        """Put aside the digest that the thread has worked on, and publish its result if it has one. Hold the lock."""
-        digest = self._working
-        if digest is None:
-            return
-        if digest.error is not None:
-            self._damage.record_error(digest.error)
-        digest.settle()
+    def _end_turn(self, digest: Digest, outcome: str | Exception | None) -> None:
+        """Publish the outcome of `Digest.work`, unless the digest was cancelled meanwhile. Hold the lock."""
+        if isinstance(outcome, Exception):
+            self._damage.record_error(outcome)
+        was_cancelled = digest.is_over
+        if outcome is not None and not was_cancelled:
+            digest.publish(outcome)
+        if digest.is_over:
+            digest.release_view()
         self._working = None
 
     def _is_still_most_urgent(self) -> bool:
