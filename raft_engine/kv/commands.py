@@ -201,7 +201,7 @@ def encode_put(key: bytes, value: bytes, condition: Condition | None = None, ide
     if len(value) > VALUE_BYTES_MAX:
         raise ValueError(f"the value has {len(value)} bytes; at most {VALUE_BYTES_MAX} are allowed")
     wire_condition = None if condition is None else _wire_condition(condition)
-    wire_idempotency_key = None if idempotency_key is None else _checked(idempotency_key)
+    wire_idempotency_key = None if idempotency_key is None else _validated_idempotency_key(idempotency_key)
     return _encode((COMMAND_VERSION, wire_idempotency_key, ((PUT, key, value, wire_condition),)))
 
 
@@ -248,7 +248,7 @@ def encode_operations(operations: Sequence[Operation], idempotency_key: bytes | 
             wire_operations.append(_wire_operation(operation))
         except ValueError as error:
             raise ValueError(f"operation {number}: {error}") from error
-    data = _encode((COMMAND_VERSION, _checked(idempotency_key), wire_operations))
+    data = _encode((COMMAND_VERSION, _validated_idempotency_key(idempotency_key), wire_operations))
     if len(data) > DATA_BYTES_MAX:
         raise ValueError(f"the operations have {len(data)} bytes together; an entry holds at most {DATA_BYTES_MAX}")
     return data
@@ -283,7 +283,7 @@ def _check_key(key: bytes) -> None:
         raise ValueError(f"the key has {len(key)} bytes; 1 to {KEY_BYTES_MAX} are allowed")
 
 
-def _checked(idempotency_key: bytes | None) -> bytes | None:
+def _validated_idempotency_key(idempotency_key: bytes | None) -> bytes | None:
     if idempotency_key is not None and not 1 <= len(idempotency_key) <= IDEMPOTENCY_KEY_BYTES_MAX:
         raise ValueError(
             f"the idempotency key has {len(idempotency_key)} bytes; 1 to {IDEMPOTENCY_KEY_BYTES_MAX} are allowed"

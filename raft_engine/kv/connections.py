@@ -150,11 +150,7 @@ def has_checksums() -> bool:
 
 
 def base_vfs() -> str:
-    """Return the name of the VFS that reads and writes the store's files.
-
-    The fallback is the VFS that `UNVERIFIED_VFS` names. But `connect` skips the check of the file's size only if
-    its caller passes that name.
-    """
+    """Return the name of the VFS that reads and writes the store's files."""
     return _CHECKSUM_VFS if has_checksums() else "unix"
 
 
@@ -165,7 +161,11 @@ def uri_of(path: Path, options: str = "") -> str:
 
 
 def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
-    """Return a connection to the existing file at `path`. A string must come from `uri_of`."""
+    """Return a connection to the existing file at `path`. A string must come from `uri_of`.
+
+    `vfs` defaults to `base_vfs`. A truncated file is accepted only if the caller passes `UNVERIFIED_VFS`.
+    """
+    accepts_truncated_file = vfs == UNVERIFIED_VFS
     uri = path if isinstance(path, str) else uri_of(path)
     connection = apsw.Connection(
         uri, apsw.SQLITE_OPEN_READWRITE | apsw.SQLITE_OPEN_URI, vfs or base_vfs(), _STATEMENTS_CACHED
@@ -175,7 +175,7 @@ def connect(path: Path | str, cache_kib: int, vfs: str = "") -> apsw.Connection:
         # runs checkpoints, after it has verified the write-ahead log.
         connection.config(apsw.SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1)
         connection.config(apsw.SQLITE_DBCONFIG_TRUSTED_SCHEMA, 0)  # the file may have come from a peer
-        connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, vfs == UNVERIFIED_VFS)  # skips the check of the file's size
+        connection.config(apsw.SQLITE_DBCONFIG_WRITABLE_SCHEMA, accepts_truncated_file)  # also skips SQLite's size check
         connection.set_busy_timeout(BUSY_MS)
         connection.pragma("cache_size", -cache_kib)
         connection.pragma("temp_store", "MEMORY")  # the journal of a large statement would go to /var/tmp
@@ -271,5 +271,10 @@ def is_failed_read(error: Exception) -> bool:
     if isinstance(error, SyncError):  # it may have lost data, so it must not be retried as a read is
         return False
     if isinstance(error, apsw.CorruptError):
-        return _SYSTEM.xGetLastError()[0] in {errno.EIO, errno.ENXIO}
+        return errno_shows_failed_read()
     return getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_CORRUPTFS or getattr(error, "errno", 0) == errno.EIO
+
+
+def errno_shows_failed_read() -> bool:
+    """Return whether the last system call that failed in this thread reported an error of the disk."""
+    return _SYSTEM.xGetLastError()[0] in {errno.EIO, errno.ENXIO}

@@ -29,10 +29,9 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Final, NamedTuple, NoReturn, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn
 
 import apsw
 
@@ -47,7 +46,7 @@ from raft_engine.kv.connections import (
     add_checksums,
     connect,
     damaged_database,
-    is_failed_read,
+    errno_shows_failed_read,
     raise_translated,
     require_checksums,
 )
@@ -85,8 +84,6 @@ from raft_engine.storage.gradual_write import write_gradually
 from raft_engine.storage.spare_descriptors import SPARES
 from raft_engine.types.log_id import LogId
 
-T = TypeVar("T")
-
 WRITER_CACHE_KIB: Final = 4 * 1024
 _READER_CACHE_KIB: Final = 2 * 1024
 _VIEW_CACHE_KIB: Final = 4 * 1024
@@ -97,6 +94,7 @@ _STEPS_PER_PAUSE: Final = 10_000
 """How many pages or instructions SQLite's check handles between two pauses. Each pause needs the GIL."""
 VACUUM_PAGES: Final = 256
 """The most pages by which one commit shrinks the file: 1 MiB."""
+_CLOSED_DESCRIPTOR: Final = -1
 _PAGES_PER_STEP: Final = 1024
 _REUSED_WAL_BYTES: Final = 4 * 1024 * 1024
 """A write-ahead log of this size is not truncated after a commit."""
@@ -167,7 +165,7 @@ class Database:
         self._cluster_id = cluster_id
         self._files = files or Files()
         self._descriptor_lock = threading.Lock()
-        """Keeps `_descriptor` open while another thread uses it. `close` sets the descriptor to -1."""
+        """Keeps `_descriptor` open while another thread uses it."""
         self.looked_up = LookedUp(applied=None, keys=set(), sizes=[])
         with _translating("opening the state machine", path), ExitStack() as on_failure:
             # SQLite gives its other files the mode of this file. Closing any descriptor of the file
@@ -204,8 +202,9 @@ class Database:
     def _check_recovered(self) -> None:
         """Check the whole database after SQLite has dropped commits from the write-ahead log.
 
-        If a power failure caused the loss, none of the dropped commits had reached the file. If an
-        altered frame caused it, the file may have pages that are newer than the remaining frames.
+        After a power failure, the dropped commits were never synced, so no checkpoint has copied them and the
+        file is sound. But if a frame was damaged later, a checkpoint may have copied some of their pages. The
+        file then mixes two states.
         """
         with closing(self.pinned()) as pinned:
             pinned.check_structure()
@@ -222,7 +221,7 @@ class Database:
         """
         self._reader.close()
         self.list_reader.close()
-        if self._descriptor < 0:
+        if self._descriptor == _CLOSED_DESCRIPTOR:
             return
         with suppress(RaftError):
             self.check_in_place()
@@ -233,7 +232,7 @@ class Database:
         self.wal.close()
         with self._descriptor_lock:
             descriptor = self._descriptor
-            self._descriptor = -1
+            self._descriptor = _CLOSED_DESCRIPTOR
         self._files.close(descriptor)
 
     # --- writing ----------------------------------------------------------------------------------
@@ -469,7 +468,7 @@ class Database:
             OSError: A system call failed.
         """
         with self._descriptor_lock:
-            return self._files.size(self._descriptor) if self._descriptor >= 0 else 0
+            return 0 if self._descriptor == _CLOSED_DESCRIPTOR else self._files.size(self._descriptor)
 
     def used_bytes(self) -> int:
         """Return the size of the pages that are not free. Called by the writing thread."""
@@ -484,7 +483,7 @@ class Database:
             StorageError: The database is closed.
         """
         with self._descriptor_lock:
-            if self._descriptor < 0:
+            if self._descriptor == _CLOSED_DESCRIPTOR:
                 raise StorageError("the database is closed", path=str(self.path))
             return self._files.pread(self._descriptor, count, offset)
 
@@ -583,8 +582,9 @@ class Pinned:
 
     def __init__(self, path: Path, uri: str | None = None, *, wal: WriteAheadLog | None = None, verify: bool = True) -> None:
         self._path = path
-        self._verify_frames: Callable[[], None] = (lambda: None) if wal is None else partial(wal.verify, wal.held)
-        """Verifies the frames that were held when the view began. The view reads no later frames."""
+        self._wal = wal
+        self._held_at_start = None if wal is None else wal.held
+        """The frames that were held when the view began. The view reads no later frames."""
         self._lock = threading.RLock()
         self._why_closed = ""
         """The reason given to `close`, or "". It is set without the lock, so that a long read sees it and stops."""
@@ -608,6 +608,10 @@ class Pinned:
     def remembered_count(self) -> int:
         return self.meta.window_to - self.meta.window_from
 
+    def _verify_frames(self) -> None:
+        if self._wal is not None and self._held_at_start is not None:
+            self._wal.verify(self._held_at_start)
+
     def copy_to(self, path: Path) -> None:
         """Copy the pages of this view into an empty file. The copy is not synced."""
         with self._reading("copying the state machine"), closing(connect(path, _VIEW_CACHE_KIB)) as copy:
@@ -618,7 +622,7 @@ class Pinned:
             with copy.backup("main", self.connection, "main") as backup:
                 while True:
                     is_done = backup.step(_PAGES_PER_STEP)
-                    if is_done or self._why_closed:
+                    if is_done or self._why_closed:  # for a closed view, `_reading` raises the error
                         break
             self._verify_frames()
 
@@ -654,17 +658,20 @@ class Pinned:
         doing = "checking the state machine"
         if code := re.search(r"error code=(\d+)", finding):
             raise_translated(apsw.exception_for(int(code[1])), doing, self._path)
-        # Without a code, only the thread's `errno` shows a failed read. Given any `CorruptError`,
-        # `is_failed_read` tests that `errno`.
-        if is_failed_read(apsw.CorruptError()):
+        if errno_shows_failed_read():
             raise_translated(apsw.exception_for(apsw.SQLITE_IOERR_READ), doing, self._path)
         message = f"the structure of the database is inconsistent: SQLite reports: {finding.splitlines()[-1]}"
         raise damaged_database(message, self._path)
 
     def blocks(self) -> Iterator[Block]:
-        """Yield the keys in order."""
+        """Yield the keys in order. The lock is held only while a block is read, so `close` can come in between."""
         count = 0
-        for block in self._steps(read_blocks(self.connection, self._path)):
+        unread_blocks = read_blocks(self.connection, self._path)
+        while True:
+            with self._reading("reading the state machine"):
+                block = next(unread_blocks, None)
+            if block is None:
+                break
             count += block.row_count
             self.read_count = count
             yield block
@@ -676,10 +683,7 @@ class Pinned:
     def remembered(self) -> Iterator[Remembered]:
         """Yield the stored results in order, and check that their numbers fill the window without a gap."""
         next_number = self.meta.window_from
-        with self._reading("reading the state machine"):
-            cursor: Iterator[Any] = self.connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
-        batches = iter(lambda: list(islice(cursor, BLOCK_ROWS_MAX)), [])  # ends at the first empty batch
-        for row in chain.from_iterable(self._steps(batches)):
+        for row in self._remembered_rows():
             numbered = checked_remembered(row, self._path)
             if numbered.number != next_number:
                 break
@@ -688,6 +692,17 @@ class Pinned:
         if next_number != self.meta.window_to:
             raise damaged_database(f"idempotency key {next_number} is missing", self._path)
 
+    def _remembered_rows(self) -> Iterator[Any]:
+        """Yield the rows in order. The lock is held only while a batch is read, so `close` can come in between."""
+        with self._reading("reading the state machine"):
+            cursor = self.connection.execute(f"{_SELECT_REMEMBERED} ORDER BY number")
+        while True:
+            with self._reading("reading the state machine"):
+                rows = list(islice(cursor, BLOCK_ROWS_MAX))
+            if not rows:
+                return
+            yield from rows
+
     def close(self, why: str = "it is closed") -> None:
         """End the transaction when the reader has finished its current step. The reader's next step
         fails with `why`.
@@ -695,15 +710,6 @@ class Pinned:
         self._why_closed = self._why_closed or why
         with self._lock:
             self.connection.close(force=True)
-
-    def _steps(self, steps: Iterator[T]) -> Iterator[T]:
-        """Yield the items of `steps`. The lock is held only while an item is read, so `close` can come in between."""
-        while True:
-            with self._reading("reading the state machine"):
-                step = next(steps, None)
-            if step is None:
-                return
-            yield step
 
     @contextmanager
     def _reading(self, doing: str) -> Iterator[None]:

@@ -172,7 +172,7 @@ class DiskStore(KeyValueStore, SendsFile):
         """How long the writing thread will need for the last applied batch."""
         self.changes_max = changes_that_fit(self._state_files.free_bytes())
         database = self._state_files.open_newest()
-        self._continue_from(database)
+        self._adopt_meta_of(database)
         self._writer = LayerWriter(
             self,
             database,
@@ -183,8 +183,8 @@ class DiskStore(KeyValueStore, SendsFile):
             write_after_s=write_after_s,
         )
 
-    def _continue_from(self, database: Database) -> None:
-        """Continue from the state in the database."""
+    def _adopt_meta_of(self, database: Database) -> None:
+        """Take over the applied entry, the window of idempotency keys and the format from the database."""
         meta = database.meta
         self.last_applied = meta.applied
         self.window_from = meta.window_from
@@ -242,13 +242,16 @@ class DiskStore(KeyValueStore, SendsFile):
         A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
         if self._reserved_file.is_wanted and _is_mark(entry):
-            # `keep` starts this mark's digest, which is all that the base class would do here.
-            self._reserved_file.keep(self._hold_file_at(entry.log_id))
+            self._apply_mark_and_reserve_file(entry.log_id)
             return None
         result = super()._apply_other(entry, decoded)
         if len(self._writer.now.layers[0].items) >= self.changes_max:
             self._writer.freeze(entry.log_id)
         return result
+
+    def _apply_mark_and_reserve_file(self, mark: LogId) -> None:
+        """Hold the file at a mark. `keep` starts the digest of that file, which serves as the mark's digest."""
+        self._reserved_file.keep(self._hold_file_at(mark))
 
     def _fail_batch(self, error: BaseException) -> None:
         """Let the writing thread fail when it reaches the newest layer, which may hold a half-applied entry."""
@@ -284,17 +287,17 @@ class DiskStore(KeyValueStore, SendsFile):
         """
         with self._state_files.replacing:
             with suppress(Damaged):
-                self._writer.check_sound()
+                self._writer.check_sound()  # raises the error that has stopped the writing thread, if any
             replacement = self._state_files.put_in_place(path)
             with self._gate:
                 with suppress(Damaged):
                     self._writer.flush()
                 replaced = self._writer.now.database
-                has_failed = self._writer.failure is not None
+                was_writer_stopped = self._writer.failure is not None
                 self._writer.continue_from(replacement)
-                self._continue_from(replacement)
+                self._adopt_meta_of(replacement)
                 self.known_damage.clear()
-            if has_failed:
+            if was_writer_stopped:
                 self._writer.restart()
             self._state_files.discard(replaced)
 
@@ -447,8 +450,9 @@ class DiskStore(KeyValueStore, SendsFile):
         wal = self._writer.now.database.wal
         held_bytes = wal.held.size
         held_s = time.monotonic() - wal.held_since
-        is_held_long = held_s > ALARM_BESIDE_VIEWS_S or self._writer.held_by_others_s > ALARM_AFTER_S
-        if held_bytes <= ALARM_BYTES or not is_held_long:
+        is_held_long = held_s > ALARM_BESIDE_VIEWS_S
+        is_held_by_another_process = self._writer.held_by_others_s > ALARM_AFTER_S
+        if held_bytes <= ALARM_BYTES or not (is_held_long or is_held_by_another_process):
             return None
         detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
         hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
@@ -472,15 +476,15 @@ class DiskStore(KeyValueStore, SendsFile):
                 stored = contents.database.get(key)
             except Closed:
                 self._raise_unless_replaced(contents.database)
+                continue
             except RaftError as error:
                 self.known_damage.record_error(error)
                 raise
-            else:
-                contents.cache.keep(key, stored)
-                has_waited = time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk()
-                if has_waited or self.is_slow:
-                    self._note_reads(1, has_waited=has_waited)
-                return stored
+            contents.cache.keep(key, stored)
+            has_waited = time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk()
+            if has_waited or self.is_slow:  # a fast read matters only while the disk counts as slow
+                self._note_reads(1, has_waited=has_waited)
+            return stored
 
     def _note_reads(self, count: int, *, has_waited: bool) -> None:
         """Update `is_slow` after reads from the database."""
