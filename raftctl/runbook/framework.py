@@ -111,7 +111,7 @@ AS_REQUESTED: Final = "as requested"
 """The cause of a rollback that `runs abort` begins."""
 _UNFINISHED: Final = "unfinished"
 """The outcome that the cluster records for a run that has not ended."""
-_STOPS: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
+_NO_ROLLBACK_CODES: Final = frozenset({"lock_lost", AWAITS_OPERATOR})
 """Failures after which nothing is undone, because another run or a person may be changing the cluster."""
 _REFUSALS: Final = frozenset({ExitCode.USAGE, ExitCode.REFUSED, ExitCode.AUTH, ExitCode.NOT_FOUND})
 """These exit codes say that nothing was changed."""
@@ -326,11 +326,25 @@ class Runbook(abc.ABC):
         """Return the receipt for people."""
 
 
-class _Action(NamedTuple):
+class _Guarded(NamedTuple):
     """A step or an undo in progress: how messages name it, and the rules that `Run.guard` checks."""
 
     what: str
     rules: Rules | None
+
+
+class _RollbackPlan(NamedTuple):
+    """What a rollback would do.
+
+    Attributes:
+        to_undo: The steps to undo, the latest first.
+        reasons_gone: Why the nodes of further steps no longer exist. The undo of those steps is skipped.
+        why_too_late: Why the run can only be finished, or None if the rollback may begin.
+    """
+
+    to_undo: Sequence[Step]
+    reasons_gone: Sequence[str] = ()
+    why_too_late: str | None = None
 
 
 class _FailedUndo(NamedTuple):
@@ -372,17 +386,18 @@ class Run:
         """The steps that an earlier process has begun. Any time may have passed since."""
         self.is_abort_refused = False
         """Whether the run ends only because it was too late for `runs abort`, so that nothing has failed."""
-        self._step = ""
-        self._title = "Check the driver"
+        self._step_name = ""
+        """The step under which the journal files notes and facts."""
+        self._status_title = "Check the driver"
         """What the run is doing. Before its first step, a run only tries its tools."""
-        self._action = _Action(what="", rules=None)
+        self._guarded = _Guarded(what="", rules=None)
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
         state_type: type[State] = get_type_hints(type(runbook))["state"]
         self.state = state_of(progress.facts, state_type)
         runbook.state = self.state
-        self._saved = facts_of(runbook.state)
-        """The state as the journal has it, from which `_unsaved` tells the changes."""
+        self._saved_facts = facts_of(runbook.state)
+        """The state as the journal has it, from which `_unsaved_facts` tells the changes."""
 
     def has_begun(self, step: str) -> bool:
         return step in self.progress.begun
@@ -411,7 +426,7 @@ class Run:
             self._journal.write(event, **plain)
             self.progress.take({"event": event, **plain})
             if "facts" in plain:  # a record with the field `facts` contains all unsaved state
-                self._saved = facts_of(self.runbook.state)
+                self._saved_facts = facts_of(self.runbook.state)
         # Passing on a finished step would cost a write to the cluster, and the next record passes it on anyway.
         if event != "step_done":
             self.show_progress()
@@ -444,12 +459,12 @@ class Run:
         When the method returns, the state is on disk. The state is in the cluster too, if the cluster accepts
         writes.
         """
-        if facts := self._unsaved():
-            self.write("facts", step=self._step, facts=facts)
+        if facts := self._unsaved_facts():
+            self.write("facts", step=self._step_name, facts=facts)
             self._lock.keep()
 
-    def _unsaved(self) -> Facts:
-        return changes(self._saved, facts_of(self.runbook.state))
+    def _unsaved_facts(self) -> Facts:
+        return changes(self._saved_facts, facts_of(self.runbook.state))
 
     def note(self, message: str) -> None:
         """Write a remark to the journal, and show it."""
@@ -468,12 +483,12 @@ class Run:
 
     def _record_note(self, message: str) -> None:
         if self._journal is not None:  # the rules of a run that is only planned may make a remark
-            self.write("note", step=self._step, message=message)
+            self.write("note", step=self._step_name, message=message)
 
     def _show_in_passing(self, text: str, *, margin: str) -> None:
         """Show text in the status line if the output is brief. Otherwise print a line that begins with `margin`."""
         if self._is_brief and not self.progress.undoing:
-            self.output.status(f"{self._title}: {text}")
+            self.output.status(f"{self._status_title}: {text}")
         else:
             self.output.note(margin + text)
 
@@ -484,7 +499,7 @@ class Run:
 
     def _announce(self, title: str) -> None:
         """Show the title of the step that begins."""
-        self._title = title
+        self._status_title = title
         if self._is_brief:
             self.output.status(title)
         else:
@@ -505,8 +520,11 @@ class Run:
         counts_as_repair = self._counts_as_repair(outcome)
         if not state.took_over and not counts_as_repair:
             return
-        if not self._may_record(outcome):
-            return
+        if isinstance(self._lock, NoLock):
+            return  # a run that takes no lock leaves no record
+        can_write_now = self._lock.is_held and not runbook.has_stopped_writes(self)
+        if outcome == _UNFINISHED and not can_write_now:
+            return  # the record can wait for the end of the run, when the write is tried in any case
         entry = PastRun(
             run=self.run_id,
             cluster_id=self.cluster_id,
@@ -525,16 +543,6 @@ class Run:
             return True
         # Otherwise a repair counts only if it has got as far as a result, be the data right or wrong.
         return self.state.repairs and outcome in {"done", "digest_mismatch"}
-
-    def _may_record(self, outcome: str) -> bool:
-        """Return whether the run may try to write its record to the cluster now."""
-        if isinstance(self._lock, NoLock):  # a run that takes no lock leaves no record
-            return False
-        can_write_now = self._lock.is_held and not self.runbook.has_stopped_writes(self)
-        if can_write_now:
-            return True
-        # A run in progress can leave the record to its end. The end is the last chance, so the write is tried anyway.
-        return outcome != _UNFINISHED
 
     # -- waiting -----------------------------------------------------------------------------------
 
@@ -556,7 +564,7 @@ class Run:
         def again_with_lock() -> bool:
             self._keep_lock_while_waiting()
             if guarded and next_guard.is_over:
-                self._guard_request()
+                self._guard_or_withdraw_request()
                 next_guard.restart()
             return again()
 
@@ -567,7 +575,7 @@ class Run:
         if self._lock.has_tried_to_take:
             self._lock.keep()
 
-    def _guard_request(self) -> None:
+    def _guard_or_withdraw_request(self) -> None:
         """Check the rules while a person is asked to act, and withdraw the request if that fails."""
         try:
             self.guard()
@@ -595,21 +603,21 @@ class Run:
 
         A failing rule is checked again while the cluster settles, with the full timeout for each node.
         """
-        observed = self._observe_replication(full_timeout_for=())
+        observed = self._write_and_observe(full_timeout_for=())
         settling = Settling(self.session, observed)
         findings = self.overridden(rules(self, observed))
         if not _is_refused(findings):
             return findings
         # The first retry follows at once, as a node may only have been slow.
-        observed = self._observe_replication(full_timeout_for=ALL_NODES)
+        observed = self._write_and_observe(full_timeout_for=ALL_NODES)
         findings = self.overridden(rules(self, observed))
         while _is_refused(findings) and settling.again(observed):
             self._keep_lock_while_waiting()
-            observed = self._observe_replication(full_timeout_for=ALL_NODES)
+            observed = self._write_and_observe(full_timeout_for=ALL_NODES)
             findings = self.overridden(rules(self, observed))
         return findings
 
-    def _observe_replication(self, full_timeout_for: Container[int]) -> Observation:
+    def _write_and_observe(self, full_timeout_for: Container[int]) -> Observation:
         """Return a poll in which a member is up only if it has stored a fresh entry.
 
         On an idle cluster, only a write reveals a disk that hangs. The write is a renewal of the lock, so a
@@ -638,7 +646,7 @@ class Run:
         Raises:
             CtlError: `refused` if a rule does not hold.
         """
-        what, rules = self._action
+        what, rules = self._guarded
         assert rules is not None, f"{what} stops, wipes, overwrites or removes, so it must declare its rules"
         findings = self.judge(rules)
         if (error := refusal(findings, what)) is not None:
@@ -651,13 +659,13 @@ class Run:
                 self.output.warn(str(one))
 
     def _enter(self, step: Step, *, undo: bool = False) -> None:
-        """Make a step or its undo the current action, and check the rules of that action."""
-        self._step = step.name
+        """Make `guard` check the rules of this step, or of its undo, and check them a first time."""
+        self._step_name = step.name
         if undo:
-            self._action = _Action(f"the rollback of '{step.title}'", step.undo_rules)
+            self._guarded = _Guarded(f"the rollback of '{step.title}'", step.undo_rules)
         else:
-            self._action = _Action(f"the step '{step.title}'", step.rules)
-        if self._action.rules is not None:
+            self._guarded = _Guarded(f"the step '{step.title}'", step.rules)
+        if self._guarded.rules is not None:
             self.guard()
 
     # -- forward -----------------------------------------------------------------------------------
@@ -682,7 +690,7 @@ class Run:
 
     def _do(self, step: Step, title: str) -> None:
         self._lock.keep()
-        self._step = step.name
+        self._step_name = step.name
         step.precheck(self)
         self._enter(step)
         self._record_begun(step)
@@ -694,7 +702,7 @@ class Run:
             self.session.changes.has_changed = True
         summary = step.do(self)
         step.verify(self)
-        self.write("step_done", step=step.name, facts=self._unsaved(), summary=summary)
+        self.write("step_done", step=step.name, facts=self._unsaved_facts(), summary=summary)
         self.is_resumed = False
         if summary and not self._is_brief:
             self.output.note(f"      {summary}")
@@ -713,7 +721,7 @@ class Run:
         error = cause if isinstance(cause, CtlError) else CtlError("interrupted", "interrupted")
         signals.ignore_all()  # an undo must not be interrupted
         self.write("step_failed", step=step.name, code=error.code, message=error.message)
-        if error.code in _STOPS:
+        if error.code in _NO_ROLLBACK_CODES:
             return self.needs_attention(error)
         return self.back(f"the step '{step.title}' failed", error)
 
@@ -736,44 +744,46 @@ class Run:
             return self.needs_attention(error)  # the finished steps stay, so the run can be continued or given up
 
         try:
-            gone_steps = self._why_gone_by_step(undoable)
-            # A run whose node is gone cannot be finished either, so the runbook is not asked whether it is too late.
-            why_no_undo = self.runbook.why_no_undo(self) if undoable and not gone_steps else None
+            plan = self._plan_rollback(undoable)
         except CtlError as check_error:
             obstacle = f"it is unknown whether a rollback is possible: {check_error.message}"
             return self._end_not_rolled_back(lead_in, error, obstacle)
-        if why_no_undo is not None:
-            return self._end_past_point_of_no_return(error, why_no_undo)
+        if plan.why_too_late is not None:
+            return self._end_past_point_of_no_return(error, plan.why_too_late)
 
-        to_undo = [step for step in undoable if step.name not in gone_steps]
-        if to_undo and not self.progress.undoing:
+        if plan.to_undo and not self.progress.undoing:
             # After the record `undoing`, even a resume goes backwards. So check the rules of the first undo before
             # that record: if they refuse, the operator can still choose either direction.
             try:
-                self._enter(to_undo[0], undo=True)
+                self._enter(plan.to_undo[0], undo=True)
             except CtlError as guard_error:
                 return self._end_not_rolled_back(lead_in, error, guard_error.message)
 
         if begun:
             self.write("undoing", why=error.message)
-        failures = self._undo_all(to_undo)
+        failures = self._undo_all(plan.to_undo)
         if failures:
             return self._end_after_failed_undos(lead_in, error, failures)
-        undone_titles = [step.title for step in to_undo]
-        reasons_gone = sorted(set(gone_steps.values()))
-        return self._end_rolled_back(lead_in, error, undone=undone_titles, gone=reasons_gone)
+        return self._end_rolled_back(lead_in, error, undone=[step.title for step in plan.to_undo], gone=plan.reasons_gone)
 
-    def _end_after_failed_undos(self, lead_in: str, error: CtlError, failures: Sequence[_FailedUndo]) -> CtlError:
-        """End a run in which an undo has failed, or has found that the run can only be finished."""
-        for failure in failures:
-            if failure.error.code == "point_of_no_return":
-                return self._end_past_point_of_no_return(error, failure.error.message)
-        obstacles = "; ".join(f"the rollback of '{one.step.title}' also failed: {one.error.message}" for one in failures)
-        return self._end_not_rolled_back(lead_in, error, obstacles + self._nodes_down())
+    def _plan_rollback(self, undoable: Sequence[Step]) -> _RollbackPlan:
+        """Ask the cluster and the runbook which of these steps can still be undone."""
+        if not undoable:
+            return _RollbackPlan(to_undo=[])
+        why_gone = self._why_gone_by_step(undoable)
+        if why_gone:
+            # A run whose node is gone cannot be finished either, so the runbook is not asked whether it is too late.
+            remaining = [step for step in undoable if step.name not in why_gone]
+            return _RollbackPlan(to_undo=remaining, reasons_gone=sorted(set(why_gone.values())))
+        return _RollbackPlan(to_undo=undoable, why_too_late=self.runbook.why_no_undo(self))
 
-    def _end_not_rolled_back(self, lead_in: str, error: CtlError, obstacle: str) -> CtlError:
-        """Leave the run to the operator, because `obstacle` has kept the rollback from beginning or from finishing."""
-        return self.needs_attention(CtlError("needs_attention", f"{lead_in} ({error.message}), and {obstacle}"))
+    def _why_gone_by_step(self, steps: Sequence[Step]) -> dict[str, str]:
+        """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
+        checks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
+        if not checks:
+            return {}
+        observed = self.client.observe()
+        return {name: why for name, why_gone in checks.items() if (why := why_gone(observed))}
 
     def _undo_all(self, steps: Sequence[Step]) -> list[_FailedUndo]:
         """Undo steps, and return those whose undo failed.
@@ -790,7 +800,7 @@ class Run:
                 self._record_undone(step, after_failure=bool(failures))
                 continue
             failures.append(_FailedUndo(step, error))
-            if error.code in _STOPS or error.code == "point_of_no_return":
+            if error.code in _NO_ROLLBACK_CODES or error.code == "point_of_no_return":
                 break
         return failures
 
@@ -826,13 +836,19 @@ class Run:
             return True
         return any(node in other.nodes for node in one.nodes)
 
-    def _why_gone_by_step(self, steps: Sequence[Step]) -> dict[str, str]:
-        """Return, for each step whose node no longer exists, the reason. The undo of such a step could never succeed."""
-        checks = {step.name: step.why_gone for step in steps if step.why_gone is not None}
-        if not checks:
-            return {}
-        observed = self.client.observe()
-        return {name: why for name, why_gone in checks.items() if (why := why_gone(observed))}
+    # -- how a rollback ends -------------------------------------------------------------------------
+
+    def _end_after_failed_undos(self, lead_in: str, error: CtlError, failures: Sequence[_FailedUndo]) -> CtlError:
+        """End a run in which an undo has failed, or has found that the run can only be finished."""
+        for failure in failures:
+            if failure.error.code == "point_of_no_return":
+                return self._end_past_point_of_no_return(error, failure.error.message)
+        obstacles = "; ".join(f"the rollback of '{one.step.title}' also failed: {one.error.message}" for one in failures)
+        return self._end_not_rolled_back(lead_in, error, obstacles + self._nodes_down())
+
+    def _end_not_rolled_back(self, lead_in: str, error: CtlError, obstacle: str) -> CtlError:
+        """Leave the run to the operator, because `obstacle` has kept the rollback from beginning or from finishing."""
+        return self.needs_attention(CtlError("needs_attention", f"{lead_in} ({error.message}), and {obstacle}"))
 
     def _end_rolled_back(self, lead_in: str, error: CtlError, undone: Sequence[str], gone: Sequence[str]) -> CtlError:
         """End a run whose rollback is complete. `undone` has the titles of its steps, and `gone` says why it skipped others."""
@@ -866,10 +882,10 @@ class Run:
     def _end_past_point_of_no_return(self, error: CtlError, reason: str) -> CtlError:
         """Leave the cluster in a safe state and ask the operator to continue, because the run can no longer be undone."""
         self.write("no_way_back", why=reason)
-        self.is_abort_refused = _is_requested_abort(error)
-        message = f"the run cannot be rolled back, because {reason}"
-        if not self.is_abort_refused:  # a requested abort has no failure to report
-            message = f"{error.message}; {message}"
+        too_late = f"the run cannot be rolled back, because {reason}"
+        is_abort = _is_requested_abort(error)
+        message = too_late if is_abort else f"{error.message}; {too_late}"
+        self.is_abort_refused = is_abort  # so that `Runbook.attention_hint` does not ask to fix a cause
 
         securing_error = self._try_secure()
         if securing_error is not None:
