@@ -366,7 +366,7 @@ class Rejoin(Rebuild):
                 driver=driver,
                 do=self._start,
                 verify=self._check_started,
-                undo=self._stop_again,
+                undo=self._undo_start,
                 undo_rules=self._rules_to_undo,
                 why_gone=self._why_gone,
             ),
@@ -452,57 +452,6 @@ class Rejoin(Rebuild):
         if is_up(run.client, self._target):
             raise CtlError("not_observed", f"the engine of node {self._target} is running, although it was stopped")
 
-    def _start_node(self, run: Run) -> None:
-        """Start the node, and drain it again if it was drained, because a start ends a drain."""
-        self._driver(run).start()
-        if self.state.drained:
-            set_campaigns(run, self._target, campaigns=False)
-
-    def _start_again(self, run: Run) -> None:
-        """Undo the step `stop`. Steps are undone in reverse order, so `_undo_protect` has run already."""
-        if self.state.ran_wiped:
-            self._start_and_revoke_permission(run)
-            return
-        # A process can answer while its engine is stopped. If the run found the node like that, and the process still
-        # answers, there is nothing to start.
-        is_as_found = not self.state.ran and status_if_answering(run.client, self._target) is not None
-        if not is_as_found:
-            self._start_with_old_data(run)
-
-    def _start_and_revoke_permission(self, run: Run) -> None:
-        """Start a node that has run with wiped data, and then revoke the permission that `_permit_old_log` has granted."""
-        has_started = self._start_with_old_data(run)
-        if has_started:
-            self._until_followed(run)
-        disarm(run, self._target)
-
-    def _start_with_old_data(self, run: Run) -> bool:
-        """Start the node for an undo, and return whether its engine runs.
-
-        An engine that ran before the stop has to start. Any other may be unable to, because its data is damaged.
-        """
-        if self.state.ran:
-            self._start_node(run)
-            return True
-        return wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
-
-    def _until_followed(self, run: Run) -> None:
-        """Wait until the leader replicates to the node again.
-
-        The undo has put the old log back, so replication must resume before the permission is revoked.
-        """
-
-        def follows() -> bool:
-            observed = run.client.observe()
-            replication = observed.replication(self._target)
-            if not observed.has_caught_up(self._target, lag_max=math.inf):
-                return False
-            if replication is None:  # the node itself leads
-                return True
-            return index_of(replication.matching) > 0  # the leader has found where the old log matches its own
-
-        run.wait(follows, FOLLOW_S, f"node {self._target} runs with its old data, but no leader replicates to it")
-
     def _protect(self, run: Run) -> str:
         """Write the barrier and grant the permission.
 
@@ -526,29 +475,6 @@ class Rejoin(Rebuild):
 
     def _has_run_since_stop(self, status: NodeStatus | None) -> bool:
         return status is not None and (not status.stopped or status.engine_run != self.state.engine_run)
-
-    def _undo_protect(self, run: Run) -> None:
-        """Revoke the permission, unless the node needs it once more to come back with its old log."""
-        if not self.state.ran_wiped:
-            disarm(run, self._target)
-            return
-        observed = run.client.observe()
-        if self._why_gone(observed):
-            disarm(run, self._target)
-            return
-        self._permit_old_log(run, observed)
-
-    def _permit_old_log(self, run: Run, observed: Observation) -> None:
-        """Grant the permission again. `_start_and_revoke_permission` revokes it when the stop is undone.
-
-        The undo discards what the node acknowledged after the wipe, so the leader must accept a shorter log.
-        """
-        others_lack_quorum = self.state.stops_writes or tolerance_left(observed, self._target) < 0
-        if others_lack_quorum:
-            # Only a leader can grant the permission, and none can be elected without the node's vote. The node
-            # cannot become the leader itself, because its old log lacks the barrier.
-            self._start_node(run)
-        grant_permission(run, self._target)
 
     # -- the wipe ----------------------------------------------------------------------------------
 
@@ -591,29 +517,26 @@ class Rejoin(Rebuild):
             return "the permission to come back empty has expired"
         return ""
 
-    def _undo_wipe(self, run: Run) -> None:
-        """Give the node its old data back.
-
-        If the reply to the wipe was lost, `take_back` may repeat the order to learn where the old data is. That could
-        wipe a node which the first order never reached, so `may_wipe` tells it whether a wipe is safe now.
-        """
-        may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
-        wipe.take_back(run, self.state, self._target, self._driver(run), may_wipe=may_wipe)
-
     # -- after the wipe ----------------------------------------------------------------------------
 
     def _start(self, run: Run) -> str:
         self.state.ran_wiped = True  # saved before the start, because an undo cannot tell later whether the node ran
         run.save()
-        self._discard(run)
+        self._discard_old_data(run)
         self._start_node(run)
         return f"the node starts no election and serves no read until it has {self._barrier}"
 
-    def _discard(self, run: Run) -> None:
+    def _start_node(self, run: Run) -> None:
+        """Start the node, and drain it again if it was drained, because a start ends a drain."""
+        self._driver(run).start()
+        if self.state.drained:
+            set_campaigns(run, self._target, campaigns=False)
+
+    def _discard_old_data(self, run: Run) -> None:
         """Delete the old data if `--discard-old-data` was given.
 
-        Only a running process can do that. So the method is called before the start, and again after the start
-        for a driver that has stopped the process.
+        Only a running process can do that. The driver `http` leaves the process running, so the call in the step `start`
+        deletes the data. The other drivers have stopped the process, so the call in the step `catch-up` does.
         """
         node = self._target
         state = self.state
@@ -632,14 +555,9 @@ class Rejoin(Rebuild):
             raise CtlError("not_observed", f"the engine of node {self._target} is stopped, although it was started")
         wipe.check_wipe_after_start(run, self.state, self._target)
 
-    def _stop_again(self, run: Run) -> None:
-        """Undo the step `start`. A node that has turned out not to be wiped keeps running."""
-        if self.state.wipe_order is not None:
-            self._driver(run).stop()
-
     def _catch_up(self, run: Run) -> str:
         state = self.state
-        self._discard(run)
+        self._discard_old_data(run)
         state.catch_up = watch_catch_up(run, self._target, state.incarnation, self._barrier, self.params)
         state.forbid_undo(f"node {self._target} has already received new data (beyond {self._barrier})")
         return f"caught up to entry {state.catch_up.matching} in {human_seconds(state.catch_up.seconds)}"
@@ -649,11 +567,82 @@ class Rejoin(Rebuild):
         wipe.check_wipe_after_start(run, self.state, self._target)
         return super()._prove(run)
 
+    # -- the rollback, in the order in which it runs -------------------------------------------------
+
     def why_no_undo(self, run: Run) -> str | None:
         """Return why the run cannot be undone. After the wipe, an undo is possible until the node holds
         entries beyond the barrier.
         """
         return wipe.why_undo_is_impossible(run, self.state, self._target) if run.has_begun("wipe") else None
+
+    def _undo_start(self, run: Run) -> None:
+        """Undo the step `start`. A node that has turned out not to be wiped keeps running."""
+        if self.state.wipe_order is not None:
+            self._driver(run).stop()
+
+    def _undo_wipe(self, run: Run) -> None:
+        """Give the node its old data back.
+
+        If the reply to the wipe was lost, `take_back` may repeat the order to learn where the old data is. That could
+        wipe a node which the first order never reached, so `may_wipe` tells it whether a wipe is safe now.
+        """
+        may_wipe = not any(one.verdict.refuses for one in wipe_rules(run.client.observe(), self._target))
+        wipe.take_back(run, self.state, self._target, self._driver(run), may_wipe=may_wipe)
+
+    def _undo_protect(self, run: Run) -> None:
+        """Revoke the permission, or grant it again if the node needs it to come back with its old log."""
+        node = self._target
+        if not self.state.ran_wiped:
+            disarm(run, node)
+            return
+        observed = run.client.observe()
+        if self._why_gone(observed):
+            disarm(run, node)
+            return
+
+        # The old log lacks what the node acknowledged after the wipe, so the leader must accept a shorter log again.
+        others_lack_quorum = self.state.stops_writes or tolerance_left(observed, node) < 0
+        if others_lack_quorum:
+            # Only a leader can grant the permission, and none can be elected without the node's vote. The node
+            # cannot become the leader itself, because its old log lacks the barrier.
+            self._start_node(run)
+        grant_permission(run, node)
+
+    def _start_again(self, run: Run) -> None:
+        """Undo the step `stop`, and then revoke the permission if `_undo_protect` has granted it again."""
+        node = self._target
+        ran_before_stop = self.state.ran
+        has_second_permission = self.state.ran_wiped
+        if ran_before_stop:
+            self._start_node(run)
+            has_started = True
+        elif not has_second_permission and status_if_answering(run.client, node) is not None:
+            return  # the node is as the run found it: its process answers, although its engine was stopped
+        else:
+            # The engine may be unable to start, because its old data is damaged. That does not fail the rollback.
+            has_started = wipe.start_for_undo(run, node, lambda: self._start_node(run))
+
+        if has_second_permission:
+            if has_started:
+                self._await_replication(run)
+            disarm(run, node)
+
+    def _await_replication(self, run: Run) -> None:
+        """Wait until the leader replicates to the node again.
+
+        The undo has put the old log back, so replication must resume before the permission is revoked.
+        """
+
+        def follows() -> bool:
+            observed = run.client.observe()
+            replication = observed.replication(self._target)
+            if not observed.has_caught_up(self._target, lag_max=math.inf):
+                return False
+            if replication is None:  # the node itself leads
+                return True
+            return index_of(replication.matching) > 0  # the leader has found where the old log matches its own
+
+        run.wait(follows, FOLLOW_S, f"node {self._target} runs with its old data, but no leader replicates to it")
 
     def secure(self, run: Run) -> None:
         """Start a node that may be wiped, so that it catches up although the run ends here without a rollback."""

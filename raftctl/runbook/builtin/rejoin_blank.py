@@ -56,6 +56,8 @@ from raftctl.views.catch_up import show_catch_up
 ADMIT_S: Final = 60.0
 """The leader notices a blank node when it next connects to it, perhaps after a back-off."""
 _POLL_EVERY_S: Final = 0.2
+_NOT_RECORDED: Final = ""
+"""The value of `BlankState.incarnation` until the preflight has recorded the new incarnation."""
 
 
 class BlankState(RebuildState, kw_only=True):
@@ -93,7 +95,7 @@ class RejoinBlank(Rebuild):
         """Return the progress of an earlier run. If the node's directory has changed again, return None to start anew."""
         status = observed.status(self._target)
         recorded = state_of(progress.facts, BlankState).incarnation
-        has_other_directory = status is not None and recorded not in {"", status.incarnation}
+        has_other_directory = status is not None and recorded not in {_NOT_RECORDED, status.incarnation}
         return None if has_other_directory else with_own_driver(session, self.params, progress)
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
@@ -231,26 +233,30 @@ class RejoinBlank(Rebuild):
             return status is not None and observed.is_new_incarnation(status) and not must_retire(observed, status)
 
         def retire(observed: Observation) -> None:
-            if (status := observed.status(node)) is None or not must_retire(observed, status):
-                return
-            run.guard()
-            try:
-                reply = run.session.engine.retire(node, cluster=self.state.cluster, incarnation=status.incarnation)
-            except CtlError as error:
-                if error.status != HTTPStatus.NOT_FOUND:
-                    raise
-                by_hand = f"stop node {node}, move its data directory away, start it with an empty one"
-                message = f"node {node} runs a version that cannot move its own data aside"
-                raise CtlError(
-                    "refused", message, hint=Advice(by_hand, "then", self.command), rule_ids=["blank-target"]
-                ) from error
-            run.note(printable(reply.detail))
+            status = observed.status(node)
+            if status is not None and must_retire(observed, status):
+                run.guard()
+                self._request_retirement(run, status.incarnation)
 
         self._check_source(run)
         reach(run, is_empty, retire, f"the data directory of node {node} is not empty", told_by=(node,))
         if self.state.drained:
             set_campaigns(run, node, campaigns=False)
         return f"node {node} runs with an empty data directory"
+
+    def _request_retirement(self, run: Run, incarnation: str) -> None:
+        """Ask the node to move the directory of this incarnation aside."""
+        node = self._target
+        try:
+            reply = run.session.engine.retire(node, cluster=self.state.cluster, incarnation=incarnation)
+        except CtlError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            by_hand = f"stop node {node}, move its data directory away, start it with an empty one"
+            message = f"node {node} runs a version that cannot move its own data aside"
+            hint = Advice(by_hand, "then", self.command)
+            raise CtlError("refused", message, hint=hint, rule_ids=["blank-target"]) from error
+        run.note(printable(reply.detail))
 
     def _preflight(self, run: Run) -> str:
         """Record the node's new incarnation, which alone will be admitted, and check the source of its data."""
@@ -299,9 +305,8 @@ class RejoinBlank(Rebuild):
     # -- catch-up ----------------------------------------------------------------------------------
 
     def _await_replacement(self, run: Run) -> str:
-        # `again` only pauses and renews the lock. `watch` follows the progress, and decides when to give up.
-        again = run.poll(math.inf, every_s=_POLL_EVERY_S)
-        watch = Watch(self.params)
+        pause = run.poll(math.inf, every_s=_POLL_EVERY_S)
+        watch = Watch(self.params)  # follows the progress, and decides when to give up
         with run.output.progress() as bar:
             while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(status_if_answering(run.client, self._target))
@@ -310,8 +315,12 @@ class RejoinBlank(Rebuild):
                 if why := watch.why_give_up():
                     message = f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})"
                     raise CtlError("needs_attention", message)
-                again()
+                pause()
             bar.finish()
+        return self._record_catch_up(observed, watch)
+
+    def _record_catch_up(self, observed: Observation, watch: Watch) -> str:
+        """Keep the figures of the finished catch-up for the receipt, and return the step's summary."""
         status = observed.status(self._target)
         applied = index_of(status.applied) if status is not None else 0
         seconds = round(watch.waited_s, 3)
@@ -338,8 +347,8 @@ class RejoinBlank(Rebuild):
         return is_only and is_settled(observed) and observed.has_caught_up(self._target, LAG_SMALL) and knows_it
 
     def why_no_undo(self, run: Run) -> str | None:
-        if not self.state.incarnation:
-            return None  # the preflight records it, so no permission has been granted yet
+        if self.state.incarnation == _NOT_RECORDED:
+            return None  # no permission has been granted yet
         observed = run.client.observe()
         if self._is_admitted(observed) and not why_gone(self._target, observed, incarnation=self.state.incarnation):
             return f"node {self._target} is already admitted, and any leader will finish the change"

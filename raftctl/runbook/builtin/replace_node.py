@@ -79,8 +79,11 @@ class ReplaceNode(Runbook):
         self.command = Command("replace-node", params.old, with_=new)
 
     def still_holds(self, observed: Observation) -> bool:
-        is_replaced = observed.role(self.params.new) == Role.VOTER and observed.role(self.params.old) == Role.NONE
-        return is_settled(observed) and is_replaced
+        return self._is_replaced(observed)
+
+    def _is_replaced(self, observed: Observation) -> bool:
+        has_new_roles = observed.role(self.params.new) == Role.VOTER and observed.role(self.params.old) == Role.NONE
+        return is_settled(observed) and has_new_roles
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:
         """Return the rules that no longer apply once the new node has become a voter."""
@@ -214,7 +217,7 @@ class ReplaceNode(Runbook):
         def replace(observed: Observation) -> None:
             expect = expect_same_members(observed)
             if not is_settled(observed):
-                return
+                return  # a change of members is under way, so `reach` polls again
             if expect.leader == old:  # the old node was elected again
                 hand_over(run, old)
             elif observed.role(old) == Role.LEARNER and observed.role(new) == Role.VOTER:
@@ -225,7 +228,7 @@ class ReplaceNode(Runbook):
                 wanted = sorted({*observed.membership.voters, new} - {old})
                 run.client.set_voters(wanted, retain=False, expect=expect, wait_s=BARRIER_WAIT_S)
 
-        reach(run, self.still_holds, replace, f"node {old} has not been replaced")
+        reach(run, self._is_replaced, replace, f"node {old} has not been replaced")
         return f"node {new} votes instead of node {old}"
 
     def _prove(self, run: Run) -> str:
@@ -233,6 +236,7 @@ class ReplaceNode(Runbook):
         return str(self.state.proof)
 
     def _raise_if_replaced(self, run: Run) -> None:
+        """Undo the step `replace`: if the voters have not changed, there is nothing to do, and otherwise it is too late."""
         if reason := self.why_no_undo(run):
             raise point_of_no_return(reason)
 

@@ -192,7 +192,11 @@ class RollingRestart(Runbook):
     def _restart(self, run: Run, *, node: int) -> str:
         """Restart a node, unless its engine has already been restarted, as it may have been before a resume."""
         status = status_if_answering(run.client, node)
-        old_engine_run = self._engine_run_before_restart(run, node)
+        if node not in self.state.engine_runs:
+            self.state.engine_runs[node] = run.client.status(node).engine_run  # this fails if the node does not answer
+            run.save()
+        old_engine_run = self.state.engine_runs[node]
+
         if status is None or status.stopped:  # as after a crash of raftctl between the stop and the start
             self._stop_and_start(run, node)
         elif status.engine_run == old_engine_run:  # the usual case
@@ -200,13 +204,6 @@ class RollingRestart(Runbook):
             self._stop_and_start(run, node)
         observed = wait_until_healthy(run, self.params.timeout_s)
         return self._check_restarted(observed, node, old_engine_run)
-
-    def _engine_run_before_restart(self, run: Run, node: int) -> EngineRun:
-        """Return the engine run that the restart ends. The first call for a node asks the node, and saves the answer."""
-        if node not in self.state.engine_runs:
-            self.state.engine_runs[node] = run.client.status(node).engine_run
-            run.save()
-        return self.state.engine_runs[node]
 
     def _stop_and_start(self, run: Run, node: int) -> None:
         driver = self._driver(run, node)
