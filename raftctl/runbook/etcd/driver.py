@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from raftctl.advice import Advice
-from raftctl.client.etcd.messages import Member, Place
+from raftctl.client.etcd.messages import Member, Place, Status
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
 from raftctl.errors import CtlError, usage
@@ -48,6 +48,8 @@ _EXAMPLES: Final = {
     for words in ("check", "stop", "wipe", "start {initial_cluster}", "load {retired}", "restore {retired}")
 }
 """Example commands, with the arguments that the scripts in `examples/etcd/` take."""
+_DATA_SCRIPT_VERBS: Final = frozenset({"load", "restore"})
+"""The verbs for which even the drivers `local` and `manual` use a command, the script `etcd-data.sh`."""
 READ_THE_LOG: Final = "read etcd's log on that machine: in `journalctl -u etcd`, /var/log/pods or `docker logs etcd`"
 _BY_HAND: Final = "the driver manual waits for you to do that; with --driver ssh, a new run does it by itself"
 KEPT_SNAPSHOT: Final = "the snapshot holds all of etcd's secrets, so delete it when you no longer need it"
@@ -134,6 +136,11 @@ class MemberDriver:
                     return output
         raise CtlError(AWAITS_OPERATOR, f"node {self.machine.node} is not checked yet", hint=TYPE_THEM)
 
+    def _keep_report(self, output: str) -> None:
+        """Remember the report in the output of `check` or `stop`, if the output has one."""
+        if REPORT_LINE.search(output):
+            self._report = MachineReport(output, self.machine.node)
+
     def check_report(self) -> None:
         """Judge the latest report. If the context has no `check` command, the first report comes from `stop`.
 
@@ -164,21 +171,17 @@ class MemberDriver:
         else:
             self._stop(request, guarded=machine.needs_person)
 
-    def _undo_wrong_stop(self, members: Mapping[int, Member], whose_start: int) -> None:
-        """Run the `start` of the node `whose_start`, to bring back another member that this member's `stop` has hit.
+    def _undo_wrong_stop(self, members: Mapping[int, Member], node: int) -> None:
+        """Run the command `start` of `node`, to bring back a member that was stopped by mistake.
 
-        `sparing_others` calls this first with the member that went down. If that does not help, it calls this with
-        the member that was meant to stop.
+        Say the `stop` of node 1 names the machine of node 2. `sparing_others` then tries the `start` of node 2. If
+        that does not help, it tries the `start` of node 1, which probably names the same wrong machine.
         """
         values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
-        if whose_start == self.machine.node:
-            self._start_where_stop_went(values)
-        else:
-            other = Machine(node=whose_start, driver="command", place=Place.of(members[whose_start]), process=None, pod=None)
+        if node != self.machine.node:
+            other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
             self._run_command(other, "start", values)
-
-    def _start_where_stop_went(self, values: Mapping[str, str]) -> None:
-        """Run this member's `start`. If its `stop` reached the wrong machine, its `start` may too, and repair that."""
+            return
         stop_reached_right_machine = self._report is not None and self._report.name == self.machine.place.name
         if not stop_reached_right_machine:
             self._run_command(self.machine, "start", values)
@@ -196,7 +199,8 @@ class MemberDriver:
             return self._run.session.etcd.is_silent(place.client_url) and not accepts_connections(place.peer_url, CONNECT_S)
 
         self._ask_person(request)
-        self._do_verb("stop", {})
+        output = self._do_verb("stop", {})
+        self._keep_report(output)
         check_others()
         self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN, guarded=guarded)
         self.has_stopped = True
@@ -204,29 +208,35 @@ class MemberDriver:
     def answers(self, member_id: str) -> bool:
         """Return whether the member answers under this id. Stop the member if it answers with the wrong identity.
 
-        The right ids are not enough, because the initial member of a cluster gets the same ids again when it
-        starts empty. Such a member is recognised by leading with fewer committed entries than the cluster had
-        before the run.
-
         Raises:
             CtlError: `needs_attention` if the member has answered under a wrong id, or with an empty store.
         """
-        client = self._run.session.etcd
-        place = self.machine.place
-        if (status := client.answer_at(place.client_url)) is None:
+        status = self._ask_status()
+        if status is None:
             return False
-        answered_id = f"{status.header.member:x}"
+        self._stop_if_stranger(status, member_id)
+        return f"{status.header.member:x}" == member_id
+
+    def _ask_status(self) -> Status | None:
+        return self._run.session.etcd.answer_at(self.machine.place.client_url)
+
+    def _stop_if_stranger(self, status: Status, expected_id: str) -> None:
+        """Stop the member, and raise `needs_attention`, if its status shows the wrong identity."""
+        cluster_id = self._run.session.etcd.identity.id
         answered_cluster = f"{status.header.cluster:x}"
-        if client.identity.id not in {"", answered_cluster}:
-            self.stop_stranger(f"as a member of the cluster {answered_cluster}, not of {client.identity.id}")
-        if answered_id != member_id:
-            if answered_id == place.old_id:
-                self.stop_stranger(f"under its old id {answered_id}, not as {member_id}")
-            return False  # behind a balancer, another member may answer
-        leads = status.leader == status.header.member
-        if leads and status.committed < self._state.committed:
-            self.stop_stranger("with an empty store, as a cluster of its own")
-        return True
+        if cluster_id and answered_cluster != cluster_id:
+            self.stop_stranger(f"as a member of the cluster {answered_cluster}, not of {cluster_id}")
+
+        answered_id = f"{status.header.member:x}"
+        if answered_id == expected_id:
+            # The initial member of a cluster gets the same ids again when it starts empty. It then leads with fewer
+            # committed entries than the cluster had before the run.
+            leads = status.leader == status.header.member
+            if leads and status.committed < self._state.committed:
+                self.stop_stranger("with an empty store, as a cluster of its own")
+        elif answered_id == self.machine.place.old_id:
+            self.stop_stranger(f"under its old id {answered_id}, not as {expected_id}")
+        # Any other id is no fault of this member: behind a balancer, another member may answer.
 
     def stop_stranger(self, how: str) -> NoReturn:
         """Stop a member that must not serve, whatever the rules say. `how` says how the member has answered.
@@ -264,8 +274,8 @@ class MemberDriver:
             self._until(self.machine.listens, self._start_request)
         # A member that has started empty is recognised by the earlier commit index, which a restore does not record.
         knows_earlier_commit_index = self._state.committed != 0
-        if knows_earlier_commit_index:
-            self._stop_if_stranger()
+        if knows_earlier_commit_index and (status := self._ask_status()) is not None:
+            self._stop_if_stranger(status, self.machine.place.old_id)
 
     def _start_with_old_options(self, initial_cluster: str) -> None:
         """Give the command that undoes a stop. Only a local process is left alone if it still runs."""
@@ -274,10 +284,6 @@ class MemberDriver:
             self._do_verb("start", {"initial_cluster": initial_cluster})
         elif not self.machine.listens():
             self._show(f"$ {self._local.start(initial_cluster, as_before=True)}")
-
-    def _stop_if_stranger(self) -> None:
-        """Stop the member and raise `needs_attention` if it answers with the wrong identity. Silence is accepted."""
-        self.answers(self.machine.place.old_id)
 
     @property
     def _start_request(self) -> str:
@@ -305,7 +311,8 @@ class MemberDriver:
         if machine.driver == "manual":
             self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
         elif is_pod_on_this_machine:
-            self._do_verb("check", values)
+            output = self._do_verb("check", values)
+            self._keep_report(output)
         with self._joining_manifest(initial_cluster) as stdin:
             self._do_verb("start", values, stdin)
             while_progressing(self._run, new_id, limit, wait_for_answer)
@@ -371,19 +378,23 @@ class MemberDriver:
         hint = Advice(_BY_HAND, log) if self.machine.driver == "manual" else log
         return CtlError("not_observed", message, hint=hint)
 
-    def _do_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
-        """Carry out one verb: print its command for a person, run its command, or act on a local process.
+    def _do_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> str:
+        """Carry out one verb: print its command for a person, act on a local process, or run its command.
 
         `values` fills the placeholders of the command, such as `{retired}`.
+
+        Returns:
+            The command's output, which is empty if raftctl has run no command.
         """
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.needs_person:
             redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
             self._print_command(verb, values, redirection)
-        elif self._local is None or verb in {"load", "restore"}:  # for these two, a local member has a script too
-            self._run_command(self.machine, verb, values, stdin)
-        else:
+            return ""
+        if self._local is not None and verb not in _DATA_SCRIPT_VERBS:
             self._act_on_process(self._local, verb, values["initial_cluster"])
+            return ""
+        return self._run_command(self.machine, verb, values, stdin)
 
     def _act_on_process(self, local: LocalMember, verb: str, initial_cluster: str) -> None:
         """Carry out `stop`, `wipe` or `start` for a process of this machine."""
@@ -394,14 +405,12 @@ class MemberDriver:
         elif not self.machine.listens():  # a killed run may have started the member already
             self._show(f"$ {local.start(initial_cluster)}")
 
-    def _run_command(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> None:
+    def _run_command(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> str:
         run = self._run
         limit_s = time_limit_s(run.session.settings.node(machine.node))
         if verb == "stop" and self._limit_s:
             limit_s = min(limit_s, self._limit_s)
-        output = machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
-        if verb in {"check", "stop"} and REPORT_LINE.search(output):
-            self._report = MachineReport(output, machine.node)
+        return machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
 
     def _print_command(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
         """Print the command of a verb, if raftctl knows the command.
@@ -413,7 +422,7 @@ class MemberDriver:
         say = self._run.output.say
         if pod is not None and verb in {"check", "stop"} and self._report is None:
             say(printable(f"  $ {pod.copy_command}"))
-        if pod is not None or verb in {"load", "restore"}:  # the driver `manual` has a script only for these two
+        if pod is not None or verb in _DATA_SCRIPT_VERBS:
             words = self.machine.words(self._run.session, verb, values, self._report)
             say(printable(f"  $ {pod.over_ssh(words) if pod else shlex.join(words)}{redirection}"))
 

@@ -154,30 +154,28 @@ def _intended_process(name: str, pid: int | None, start: str | None) -> MemberPr
         CtlError: `refused` if there is neither.
     """
     if pid is not None:
-        running = _with_its_file(_read_process(pid))
+        running = _with_config_file(_read_process(pid))
         return running if start is None else _with_new_command_line(name, running, start)
     if start is not None:
-        return _with_its_file(MemberProcess(words=shlex.split(start), folder=str(Path.home())))
+        return _with_config_file(MemberProcess(words=shlex.split(start), folder=str(Path.home())))
     hint = Advice(f"write its command line into the context: start = 'etcd --name {name} …'", f"or {_INSTEAD}")
     raise CtlError("refused", f"{name} is not a running process of yours, so its command line is unknown", hint=hint)
 
 
-def _with_its_file(process: MemberProcess) -> MemberProcess:
-    """Return the process with the options of its --config-file, if it has one.
+def _with_config_file(process: MemberProcess) -> MemberProcess:
+    """Return the process, which has no `file_options` yet, with those of its --config-file if it names one.
 
     Raises:
         CtlError: `refused` if the file cannot be read, or if the member would start as a cluster of its own.
     """
-    # While `file_options` is set, `option` does not look at the command line, which may name another file.
-    without_file = msgspec.structs.replace(process, file_options=None)
-    path = without_file.path("config-file")
+    path = process.path("config-file")
     if path is None:
-        return without_file
+        return process
     return msgspec.structs.replace(process, file_options=_options_in_file(path))
 
 
 def _options_in_file(path: Path) -> dict[str, str]:
-    """Return the name and the directories that a --config-file sets. The errors are those of `_with_its_file`."""
+    """Return the name and the directories that a --config-file sets. The errors are those of `_with_config_file`."""
     import yaml  # noqa: PLC0415 (slow to load, and few commands need it)
 
     try:
@@ -199,7 +197,9 @@ def _with_new_command_line(name: str, running: MemberProcess, start: str) -> Mem
     Raises:
         CtlError: `refused` if `start` names different directories than the running process uses.
     """
-    process = _with_its_file(msgspec.structs.replace(running, words=shlex.split(start), before=running.words))
+    # The new command line may name another --config-file, or none.
+    changed = msgspec.structs.replace(running, words=shlex.split(start), before=running.words, file_options=None)
+    process = _with_config_file(changed)
     for option, old, new in (
         ("data-dir", running.data_dir, process.data_dir),
         ("wal-dir", running.path("wal-dir"), process.path("wal-dir")),

@@ -2,7 +2,7 @@
 
 etcd knows a member by its *id*, and raftctl's polls know it by a *node number*. The new member has neither until it is
 added. So the steps select a member with a predicate `is_meant`, such as `state.is_old` or `state.has_url`, and
-`number_of` looks that member up in the latest poll.
+`number_of` looks that member up in the latest poll, whose list of members the client keeps (`listed_members`).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from raftctl.cluster.models import DigestReply
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.states import Role
 from raftctl.errors import CtlError
+from raftctl.runbook.builtin.rolling_restart import NO_NODE
 from raftctl.runbook.etcd.machine import EtcdState
 from raftctl.runbook.etcd.patience import while_progressing
 from raftctl.runbook.framework import Run
@@ -88,12 +89,12 @@ def rules_before_removal(
 
 
 def number_of(run: Run, is_meant: Callable[[Member], bool]) -> int:
-    """Return the node number of the member that `is_meant` selects in the last poll, or 0 if there is none."""
-    return next((node for node, member in run.session.etcd.listed_members().items() if is_meant(member)), 0)
+    """Return the node number of the member that `is_meant` selects in the last poll, or `NO_NODE` if there is none."""
+    return next((node for node, member in run.session.etcd.listed_members().items() if is_meant(member)), NO_NODE)
 
 
 def _is_listed(run: Run, is_meant: Callable[[Member], bool]) -> bool:
-    return number_of(run, is_meant) != 0
+    return number_of(run, is_meant) != NO_NODE
 
 
 def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member], bool]) -> list[Finding]:
@@ -101,8 +102,9 @@ def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member]
 
     If the new member has yet to be added, the rules for adding it are checked too, because a removal is final.
     """
-    if not (node := number_of(run, is_meant)):
-        return []
+    node = number_of(run, is_meant)
+    if node == NO_NODE:
+        return []  # there is nothing to remove
     rules = [*removal_rules(observed, node)]
     if not run.has_begun("add"):
         rules += addition_rules(observed, node)
@@ -111,10 +113,13 @@ def rules_to_remove(run: Run, observed: Observation, is_meant: Callable[[Member]
 
 def why_removed_for_good(run: Run, state: ExchangeState, what: str) -> str | None:
     """Return why a run can no longer be undone, None if the old id is still a member."""
-    is_removed = "remove" in run.progress.done
-    if not is_removed and run.has_begun("remove"):
-        is_removed = not any(state.is_old(member) for member in run.session.etcd.members())
-    return f"{what} has been removed, and etcd never accepts its old data again" if is_removed else None
+    reason = f"{what} has been removed, and etcd never accepts its old data again"
+    if "remove" in run.progress.done:
+        return reason
+    if not run.has_begun("remove"):
+        return None
+    is_still_member = any(state.is_old(member) for member in run.session.etcd.members())
+    return None if is_still_member else reason
 
 
 def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
@@ -122,7 +127,8 @@ def remove(run: Run, is_meant: Callable[[Member], bool], what: str) -> None:
 
     def act(_observed: Observation) -> None:
         run.guard()
-        if node := number_of(run, is_meant):
+        node = number_of(run, is_meant)
+        if node != NO_NODE:
             # The request names the member's id, so it needs no condition.
             run.client.remove_member(node, expect=None, wait_s=0.0)
 
@@ -145,7 +151,8 @@ def remove_old(run: Run, state: ExchangeState) -> str:
     It is safe to clear all of them: the member with the different data is gone, whichever member the alarm
     `corrupt` names, and etcd raises `nospace` again by itself.
     """
-    if node := number_of(run, state.is_old):
+    node = number_of(run, state.is_old)
+    if node != NO_NODE:
         hand_over(run, node)
         check_source(run, node)
     remove(run, state.is_old, state.old_id)
@@ -155,7 +162,7 @@ def remove_old(run: Run, state: ExchangeState) -> str:
 
 def add_new(run: Run, state: ExchangeState) -> str:
     """Add the new member's peer URLs. A URL can be added only once, so repeating the step adds nothing."""
-    check_source(run, run.runbook.node or 0)
+    check_source(run, run.runbook.node or NO_NODE)
     client = run.session.etcd
 
     def is_added(observed: Observation) -> bool:
@@ -167,16 +174,22 @@ def add_new(run: Run, state: ExchangeState) -> str:
     reach(run, is_added, add, f"the addition of {state.name} is not confirmed", within_s=_SETTLED_S, passing=_TRANSIENT)
     members = client.listed_members()
     member = members[number_of(run, state.has_url)]
+    _check_is_unused(run, state, member)
+    state.new_id = f"{member.id:x}"
+    state.initial_cluster = initial_cluster_of(members.values(), {member.id: state.name})
+    return f"its new id is {state.new_id}"
+
+
+def _check_is_unused(run: Run, state: ExchangeState, member: Member) -> None:
+    """Raise `needs_attention` if the id of the added member belongs to data that is gone."""
     has_started = bool(member.name)  # a member publishes its name when it starts
     if has_started and "wipe" in run.progress.done:
+        # Only a rejoin has the step `wipe`. It starts the member after the step `add`, so the start was not its own.
         message = f"{member.name} was started as {member.id:x} outside this run, and then this run emptied its directory"
         raise CtlError("needs_attention", message, hint=Command("member remove", member.name, yes=True))
     if state.is_old(member):
         message = f"etcd gave the new member the old id {state.old_id}"
         raise CtlError("needs_attention", message, hint="remove that member, then resume the run")
-    state.new_id = f"{member.id:x}"
-    state.initial_cluster = initial_cluster_of(members.values(), {member.id: state.name})
-    return f"its new id is {state.new_id}"
 
 
 def await_listed(run: Run, state: ExchangeState, timeout_s: float) -> None:
@@ -211,23 +224,24 @@ def _voters_without_new_id(run: Run, state: ExchangeState, observed: Observation
 def catch_up(run: Run, state: ExchangeState, limit: Limit) -> tuple[int, int | None]:
     """Return the number and the lag of the new member, once it has caught up and votes."""
 
-    def is_close(observed: Observation, role: Role) -> bool:
+    def has_caught_up_as(observed: Observation, role: Role) -> bool:
         node = number_of(run, state.is_new)
         lag = observed.lag(node)
         return lag is not None and lag <= CAUGHT_UP_LAG and observed.role(node) == role
 
-    def promote(observed: Observation) -> None:
-        if is_close(observed, Role.LEARNER):
+    def promote_if_caught_up(observed: Observation) -> None:
+        if has_caught_up_as(observed, Role.LEARNER):
             # On etcd, this promotes the named learner, and leaves the other voters as they are.
             run.client.set_voters([number_of(run, state.is_new)], retain=False, expect=None, wait_s=0.0)
 
-    def wait() -> Observation:
-        late = f"{state.name} has not caught up"
-        return reach(
-            run, lambda seen: is_close(seen, Role.VOTER), promote, late, within_s=limit.timeout_s, passing=_TRANSIENT
-        )
+    def is_caught_up_voter(observed: Observation) -> bool:
+        return has_caught_up_as(observed, Role.VOTER)
 
-    observed = while_progressing(run, state.new_id, limit, wait)
+    def wait_and_promote() -> Observation:
+        late = f"{state.name} has not caught up"
+        return reach(run, is_caught_up_voter, promote_if_caught_up, late, within_s=limit.timeout_s, passing=_TRANSIENT)
+
+    observed = while_progressing(run, state.new_id, limit, wait_and_promote)
     node = number_of(run, state.is_new)
     return node, observed.lag(node)
 

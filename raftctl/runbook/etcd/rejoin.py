@@ -9,6 +9,7 @@ Source: Raft paper 5.2 and 5.4 (a vote and an acknowledged entry are kept); diss
 
 from __future__ import annotations
 
+import enum
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -31,7 +32,7 @@ from raftctl.runbook.etcd import membership
 from raftctl.runbook.etcd.driver import KEPT_SNAPSHOT, MemberDriver
 from raftctl.runbook.etcd.machine import Machine, check_machines, drivers_work, locate, try_drivers
 from raftctl.runbook.etcd.machine_report import LOG_BYTES, Needs
-from raftctl.runbook.etcd.membership import ExchangeState, number_of, rules_to_remove
+from raftctl.runbook.etcd.membership import ExchangeState, rules_to_remove
 from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.journal import runs_path
 from raftctl.runbook.state import Facts, facts_of, state_of
@@ -43,6 +44,14 @@ from raftctl.text import human_bytes, printable
 _NEW_ID_S: Final = 1.2
 """etcd derives the id of a member from the member's URL and the time in seconds, so a new id needs a later second."""
 _COPY_S: Final = 3600.0
+
+
+class _AtStake(enum.Enum):
+    """What the member's directory may hold under its new id, and a wipe would therefore lose."""
+
+    NOTHING = enum.auto()
+    A_VOTE = enum.auto()
+    ENTRIES = enum.auto()
 
 
 class EtcdRejoinParams(msgspec.Struct, frozen=True, kw_only=True):
@@ -248,7 +257,7 @@ class EtcdRejoin(Runbook):
     def _prepare(self, run: Run) -> str:
         self._driver(run).try_typed()
         hand_over(run, self.node)
-        check_source(run, self.node)
+        check_source(run, self.node)  # sets `run.sources` to the members whose data is accepted
         observed = run.client.observe(full_timeout_for=ALL_NODES)
         sources = [one for one in observed.up_without(self.node) if one in run.sources]
         if not sources:
@@ -326,7 +335,7 @@ class EtcdRejoin(Runbook):
     def _stop_and_wipe_again(self, run: Run, driver: MemberDriver) -> None:
         """Stop the member after a failed start, and wipe it if that is safe."""
         driver.stop()
-        if self._may_wipe(run, driver):
+        if self._at_stake(run) is _AtStake.NOTHING:
             driver.act("wipe", request="")  # raftctl runs this driver itself, so nobody is asked
         self.state.start_failed = False
         run.save()
@@ -337,26 +346,26 @@ class EtcdRejoin(Runbook):
         driver.try_typed()
         state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
         run.save()
-        if self._may_wipe(run, driver):
+        at_stake = self._at_stake(run)
+        # If the member has voted, the person has typed this wipe before, and a second wipe with the same name does
+        # nothing. But after a failed start, the wipe has a new name.
+        wipe_spares_vote = not state.start_failed
+        if at_stake is _AtStake.NOTHING or (at_stake is _AtStake.A_VOTE and wipe_spares_vote):
             request = f"go to {driver.machine}: stop it, empty its directory, and start it"
             driver.act("stop wipe", request, retired=state.retired)
         else:
             driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
 
-    def _may_wipe(self, run: Run, driver: MemberDriver) -> bool:
-        """Return whether a wipe loses nothing that the member has received or promised under its new id."""
-        state = self.state
-        has_leader = run.client.observe(full_timeout_for=ALL_NODES).leader is not None
-        # A member publishes its name when it first reaches a quorum, so a nameless member has received nothing.
-        is_listed_without_name = number_of(run, lambda member: state.is_new(member) and not member.name) != 0
+    def _at_stake(self, run: Run) -> _AtStake:
+        """Poll the cluster, and return what a wipe could lose now."""
+        observed = run.client.observe(full_timeout_for=ALL_NODES)
+        members = run.session.etcd.listed_members().values()
+        is_listed_without_name = any(self.state.is_new(member) and not member.name for member in members)
         if not is_listed_without_name:
-            return False
-        if has_leader:
-            return True
-        # Without a leader, even a nameless member may have started and voted, and a second wipe would erase that vote.
-        # A typed wipe cannot do that: if the person has run it before, `state.retired` exists, and it does nothing.
-        # A failed start ends this protection, because the next wipe gets a new name.
-        return driver.machine.has_typed_commands and not state.start_failed
+            return _AtStake.ENTRIES
+        if observed.leader is None:
+            return _AtStake.A_VOTE  # the member may have started and voted, but needs a leader to publish its name
+        return _AtStake.NOTHING
 
     def _catch_up(self, run: Run) -> str:
         _node, lag = membership.catch_up(run, self.state, self.params)
@@ -408,7 +417,7 @@ def _puts_wipe_in_doubt(error: CtlError, machine: Machine) -> bool:
 
 def _renewing(run: Run, pieces: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the pieces of a snapshot, and renew the lock while they are copied."""
-    again = run.poll(_COPY_S, every_s=0.0)
+    keep_lock = run.poll(_COPY_S, every_s=0.0)
     for piece in pieces:
-        again()
+        keep_lock()
         yield piece

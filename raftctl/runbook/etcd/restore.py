@@ -79,12 +79,8 @@ _ELECTS_S: Final = 10.0
 """The time within which a running majority of the members elects a leader."""
 _SERVES: Final = "the restored cluster may have accepted writes"
 
-
-class _Phase(NamedTuple):
-    """Some members, and what an undo does with each of them."""
-
-    nodes: Sequence[int]
-    act: Callable[[int], object]
+_Answers = Mapping[int, str]
+"""For each member that answers a poll, the id of the cluster for which it answers."""
 
 
 class _ChangedByHand(NamedTuple):
@@ -176,7 +172,7 @@ class EtcdRestore(Runbook):
     def _check_old_cluster_stopped(self, run: Run) -> None:
         """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep."""
         if self._successor(run) is None:  # otherwise the rule `latest-restore` refuses the step
-            self._check_members(run)
+            self._act_on_answers(run, self._ask_cluster_ids(run))
 
     def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
@@ -358,7 +354,9 @@ class EtcdRestore(Runbook):
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
         if self.state.serves:
-            waiting = self._not_in_new_cluster(self._check_members(run))
+            answers = self._ask_cluster_ids(run)
+            self._act_on_answers(run, answers)
+            waiting = self._not_in_new_cluster(answers)
         else:
             waiting = self._nodes
         driven = self._driven(run)
@@ -385,7 +383,9 @@ class EtcdRestore(Runbook):
 
         A resumed run loads its driven members again first, because anything may have happened to them meanwhile.
         """
-        waiting = self._not_in_new_cluster(self._check_members(run))
+        answers = self._ask_cluster_ids(run)
+        self._act_on_answers(run, answers)
+        waiting = self._not_in_new_cluster(answers)
         driven = self._driven(run)
         self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
         to_start = [node for node in waiting if node in driven]
@@ -399,7 +399,9 @@ class EtcdRestore(Runbook):
             self._act(run, node, "stop load start", "stop it, load its data, and start it")
 
         def still_waiting() -> list[int]:
-            return self._not_in_new_cluster(self._check_members(run, started=to_start))
+            latest = self._ask_cluster_ids(run)
+            self._act_on_answers(run, latest, started=to_start)
+            return self._not_in_new_cluster(latest)
 
         self._await(run, "running with the new data", waiting, still_waiting)
         return f"all members belong to the new cluster {self._new_cluster_id}"
@@ -453,11 +455,11 @@ class EtcdRestore(Runbook):
             return None
         again = run.poll(_ELECTS_S, every_s=0.5)
         while True:
-            clusters = self._ask_cluster_ids(run)
-            self._note_serving(run, clusters)
+            answers = self._ask_cluster_ids(run)
+            self._note_serving(run, answers)
             if self.state.serves:
                 return _SERVES
-            if not self._may_elect(answering=clusters) or not again():
+            if not self._may_elect(answering=answers) or not again():
                 break
         # A member whose login does not finish seems silent, although it may serve. `check_login` raises in that case.
         call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
@@ -476,23 +478,23 @@ class EtcdRestore(Runbook):
         """
         state = self.state
         driven = self._driven(run)
-        answering = self._ask_cluster_ids(run)
+        answers = self._ask_cluster_ids(run)
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
-        self._has_begun_to_put_back = True
-        plan = self._undo_plan(run, driven, answering)
-        failed = self._undo_in_phases(run, self._phases_of(run, plan))
+        self._has_begun_to_put_back = True  # from here on, `_rules_to_put_back` asks the members
+        plan = self._undo_plan(run, driven, answers)
+        failed = self._carry_out_undo(run, plan)
         state.back = [*state.back, *(node for node in plan.driven_stopped if node not in failed)]
         run.save()
         self._report_put_back(run, failed, left_to_person=plan.left_to_person)
 
-    def _undo_plan(self, run: Run, driven: Sequence[int], answering: Mapping[int, str]) -> _UndoPlan:
-        """Sort the members for an undo. `answering` has the cluster id of each member that answers now."""
+    def _undo_plan(self, run: Run, driven: Sequence[int], answers: _Answers) -> _UndoPlan:
+        """Sort the members for an undo."""
         state = self.state
-        should_run = {*state.running, *self._returned(run, answering)}
+        should_run = {*state.running, *self._returned(run, answers)}
         driven_stopped = [node for node in driven if node in state.stopping and node not in state.back]
-        by_hand = self._changed_by_hand(run, answering)
+        by_hand = self._changed_by_hand(run, answering=answers)
         by_hand_to_start = [node for node in by_hand.stopped if node in should_run]
         driven_to_start = [node for node in driven_stopped if node in should_run]
         return _UndoPlan(
@@ -502,17 +504,6 @@ class EtcdRestore(Runbook):
             to_start=[*driven_to_start, *by_hand_to_start],
             left_to_person={*by_hand.loaded, *by_hand_to_start},
         )
-
-    def _phases_of(self, run: Run, plan: _UndoPlan) -> list[_Phase]:
-        old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
-        request = "stop it, and put its old data back"
-        return [
-            # The run may have started these members again, with the new data.
-            _Phase(plan.driven_to_restore, lambda node: self._driver(run, node).stop()),
-            _Phase(plan.driven_to_restore, lambda node: self._act(run, node, "restore")),
-            _Phase(plan.by_hand_to_restore, lambda node: self._act(run, node, "stop restore", request)),
-            _Phase(plan.to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster)),
-        ]
 
     def _changed_by_hand(self, run: Run, answering: Collection[int]) -> _ChangedByHand:
         """Infer what a person may have done, which no journal records.
@@ -526,24 +517,32 @@ class EtcdRestore(Runbook):
         not_listening = [node for node in silent if not self._driver(run, node).machine.listens()]
         return _ChangedByHand(loaded=[], stopped=not_listening)
 
-    def _undo_in_phases(self, run: Run, phases: Sequence[_Phase]) -> dict[int, CtlError]:
-        """Carry out the phases in order, and return the members that failed. Later phases skip these members.
+    def _carry_out_undo(self, run: Run, plan: _UndoPlan) -> dict[int, CtlError]:
+        """Stop, restore and start the members, and return those that failed. A member is left alone once it fails.
 
         Raises:
             CtlError: `point_of_no_return` if the restored cluster has formed meanwhile.
         """
+        old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
+        request = "stop it, and put its old data back"
         failed: dict[int, CtlError] = {}
-        for nodes, act in phases:
+
+        def for_each(nodes: Sequence[int], act: Callable[[int], object]) -> None:
             for node in nodes:
                 if node in failed:
                     continue
                 try:
                     act(node)
                 except CtlError as error:
-                    if "not-serving" in error.rule_ids:  # the driver has checked `_rules_to_put_back`
+                    if "not-serving" in error.rule_ids:  # a driver checks `_rules_to_put_back` before it stops or restores
                         self._note_serving(run, self._ask_cluster_ids(run))
                         raise point_of_no_return(_SERVES) from error
                     failed[node] = error
+
+        for_each(plan.driven_to_restore, lambda node: self._driver(run, node).stop())  # they may run with the new data
+        for_each(plan.driven_to_restore, lambda node: self._act(run, node, "restore"))
+        for_each(plan.by_hand_to_restore, lambda node: self._act(run, node, "stop restore", request))
+        for_each(plan.to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster))
         return failed
 
     def _report_put_back(self, run: Run, failed: Mapping[int, CtlError], *, left_to_person: Collection[int]) -> None:
@@ -606,27 +605,25 @@ class EtcdRestore(Runbook):
         limit = human_seconds(self.params.timeout_s)
         resume = Command("runs resume", run.run_id)
 
-        def waits_for_person(pending: list[int]) -> bool:
-            return not driven.issuperset(pending)
-
         pending = nodes  # until the first poll, which Ctrl-C may interrupt
         try:
-            if waits_for_person(pending):
+            if not driven.issuperset(nodes):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
-            while pending := missing():
-                if not again():
-                    break
+            pending = missing()
+            while pending and again():
+                pending = missing()
         except KeyboardInterrupt:
-            if not waits_for_person(pending):
+            if driven.issuperset(pending):
                 raise
+            raise _left_to_operator(pending, goal) from None
         if not pending:
             return
-        message = f"{node_list(pending, 'is', 'are')} not {goal}"
-        if waits_for_person(pending):
-            raise CtlError(AWAITS_OPERATOR, f"{message} yet", hint=TYPE_THEM)
-        raise CtlError("not_observed", f"{message} after {limit}", hint=READ_THE_LOG)
+        if driven.issuperset(pending):
+            message = f"{node_list(pending, 'is', 'are')} not {goal} after {limit}"
+            raise CtlError("not_observed", message, hint=READ_THE_LOG)
+        raise _left_to_operator(pending, goal)
 
-    def _ask_cluster_ids(self, run: Run, members: Mapping[int, Member] | None = None) -> dict[int, str]:
+    def _ask_cluster_ids(self, run: Run, members: Mapping[int, Member] | None = None) -> _Answers:
         """Return the id of the cluster for which each member answers. By default, the restored members are asked.
 
         Raises:
@@ -637,13 +634,13 @@ class EtcdRestore(Runbook):
             cluster_ids = call_all(run.session.etcd.cluster_at, [member.client_urls[0] for member in members.values()])
         return {node: cluster for node, cluster in zip(members, cluster_ids, strict=True) if cluster is not None}
 
-    def _returned(self, run: Run, clusters: Mapping[int, str]) -> list[int]:
+    def _returned(self, run: Run, answers: _Answers) -> list[int]:
         """Return the members that answer for a cluster other than the new cluster, or have done so since the stop."""
         if "stop" not in run.progress.done:
             return []
-        clusters_of_given_up = self._ask_cluster_ids(run, self.params.given_up)
-        answers = [*clusters.items(), *clusters_of_given_up.items(), *self._sighted(run)]
-        in_other_cluster = {node for node, cluster in answers if cluster != self._new_cluster_id}
+        answers_of_given_up = self._ask_cluster_ids(run, self.params.given_up)
+        evidence = [*answers.items(), *answers_of_given_up.items(), *self._sighted(run)]
+        in_other_cluster = {node for node, cluster in evidence if cluster != self._new_cluster_id}
         return sorted(in_other_cluster.union(self.state.returned))
 
     def _sighted(self, run: Run) -> set[tuple[int, str]]:
@@ -654,18 +651,16 @@ class EtcdRestore(Runbook):
         seen = sightings.seen(run.run_id)
         return {(node, cluster) for cluster, url in seen for node, member in members if url in member.client_urls}
 
-    def _note_serving(self, run: Run, clusters: Mapping[int, str]) -> None:
-        """Record that the new cluster serves, and switch the context to it, once any member has answered for it."""
-        answered = {*clusters.values(), *(cluster for _node, cluster in self._sighted(run))}
+    def _note_serving(self, run: Run, answers: _Answers) -> None:
+        """Set `state.serves`, and switch the context to the new cluster, once any member has answered for it."""
+        answered = {*answers.values(), *(cluster for _node, cluster in self._sighted(run))}
         if self._new_cluster_id in answered and not self.state.serves:
             self.state.serves = True
             run.save()
             self._switch_to_new_cluster(run)
 
-    def _check_members(self, run: Run, started: Sequence[int] = ()) -> dict[int, str]:
-        """Check that no member answers for the old cluster, and return the id of the cluster for which each answers.
-
-        The first answer for the new cluster is recorded, and switches the context to that cluster.
+    def _act_on_answers(self, run: Run, answers: _Answers, started: Sequence[int] = ()) -> None:
+        """Switch to the new cluster if a member answers for it, and halt the run if a member answers for another cluster.
 
         Args:
             started: The members that this process has started with the new data.
@@ -674,26 +669,24 @@ class EtcdRestore(Runbook):
             CtlError: `needs_operator` if the old cluster is back; `needs_attention` if a member in `started`
                 belongs to the old cluster.
         """
-        clusters = self._ask_cluster_ids(run)
-        self._note_serving(run, clusters)
-        self._check_started_members(run, clusters, started)
-        self._refuse_if_old_cluster_is_back(run, clusters)
-        return clusters
+        self._note_serving(run, answers)
+        self._check_started_members(run, answers, started)
+        self._refuse_if_old_cluster_is_back(run, answers)
 
-    def _check_started_members(self, run: Run, clusters: Mapping[int, str], started: Sequence[int]) -> None:
+    def _check_started_members(self, run: Run, answers: _Answers, started: Sequence[int]) -> None:
         """Fail if a started member has exited. Stop a member that answers for another cluster, and fail too."""
         for node in started:
             driver = self._driver(run, node)
             driver.check_still_running()
-            if node in clusters and clusters[node] != self._new_cluster_id:
-                driver.stop_stranger(f"for the cluster {clusters[node]}, so its data was not replaced")
+            if node in answers and answers[node] != self._new_cluster_id:
+                driver.stop_stranger(f"for the cluster {answers[node]}, so its data was not replaced")
 
-    def _not_in_new_cluster(self, clusters: Mapping[int, str]) -> list[int]:
-        return [node for node in self._nodes if clusters.get(node) != self._new_cluster_id]
+    def _not_in_new_cluster(self, answers: _Answers) -> list[int]:
+        return [node for node in self._nodes if answers.get(node) != self._new_cluster_id]
 
-    def _refuse_if_old_cluster_is_back(self, run: Run, clusters: Mapping[int, str]) -> None:
+    def _refuse_if_old_cluster_is_back(self, run: Run, answers: _Answers) -> None:
         """Record the members that have returned. If there are any, stop for the operator, unless the rule is overridden."""
-        self.state.returned = self._returned(run, clusters)
+        self.state.returned = self._returned(run, answers)
         run.save()
         rule = old_cluster_stopped(self.state.returned, run.run_id, can_undo=not self.state.serves)
         if rule.verdict.refuses and rule.rule not in run.overrides:
@@ -733,6 +726,10 @@ class EtcdRestore(Runbook):
             lines.append(f"  warning:   {never_start(data['left_out'])}")
         lines.append(Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))))
         return lines
+
+
+def _left_to_operator(pending: list[int], goal: str) -> CtlError:
+    return CtlError(AWAITS_OPERATOR, f"{node_list(pending, 'is', 'are')} not {goal} yet", hint=TYPE_THEM)
 
 
 def _not_serving(*, has_formed: bool) -> Finding:

@@ -169,10 +169,10 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     earlier = restores(cluster)
     needed_here = _bytes_needed_here(_database_bytes(params, observed), len(params.members))
     state = _first_state(params, session, observed, running, earlier)
-    machines = [
-        locate(session, state, node, params.drivers[node], Place.of(member))
-        for node, member in sorted(params.members.items())
-    ]
+    machines = []
+    for node, member in sorted(params.members.items()):
+        machine = locate(session, state, node, params.drivers[node], Place.of(member))  # adds its pod or process to `state`
+        machines.append(machine)
     findings = [
         *_source_rules(params, observed),
         members_known(observed, running, moved=params.given_up),
