@@ -169,22 +169,19 @@ def export(
     journal.check_intact()
     data = journal.path.read_bytes()[: journal.whole_bytes]
     path = None if to is None or str(to) == STANDARD_INPUT else path_of(str(to), "--to", code="usage")
-    if path is not None:
-        _write_export(path, data, dry_run=session.flags.dry_run)
     if session.flags.dry_run:
+        if path is not None:
+            with os_errors_as("config", f"{path} cannot be written"):
+                check_writable(path)
         _show_export_plan(session, journal, len(data), path)
-    elif path is None and session.output.for_people:
+    elif path is not None:
+        with os_errors_as("config", f"{path} cannot be written"):
+            write_durably(path, data)
+        _show_export(session, journal, data, path)
+    elif session.output.for_people:
         session.output.raw(data)
     else:
-        _show_export(session, journal, data, path)
-
-
-def _write_export(path: Path, data: bytes, *, dry_run: bool) -> None:
-    with os_errors_as("config", f"{path} cannot be written"):
-        if dry_run:
-            check_writable(path)
-        else:
-            write_durably(path, data)
+        _show_export(session, journal, data, to=None)
 
 
 def _show_export(session: Session, journal: RunFile, data: bytes, to: Path | None) -> None:
@@ -216,7 +213,7 @@ def _show_export_plan(session: Session, journal: RunFile, size: int, to: Path | 
 
 def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
-        journal = _journal_to_continue(session, run)
+        journal = _find_or_import_journal(session, run)
     run_session = _session_of_run(session, journal)
     # Only a session that was opened for this run is closed here.
     with nullcontext() if run_session is session else closing(run_session):
@@ -229,7 +226,7 @@ def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
         session.exit_code = run_session.exit_code
 
 
-def _journal_to_continue(session: Session, run: str) -> RunFile:
+def _find_or_import_journal(session: Session, run: str) -> RunFile:
     """Return the journal that `RUN|FILE` names. A file is imported after confirmation, but only read in a dry run."""
     is_file = "/" in run or run.endswith(".jsonl")
     if not is_file:

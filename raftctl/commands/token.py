@@ -83,28 +83,27 @@ def create(
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory, may_be_absent=True)
-    # The token's line is added to the tokens file, unless the directory is neither named nor in use.
-    adds_line = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
+    is_folder_in_use = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
     is_piped = str(to) == "-"
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
     # The token and its line are written together, or not at all. In a dry run, `folder` only makes its checks.
-    with folder.together() if adds_line else nullcontext():
+    with folder.together() if is_folder_in_use else nullcontext():
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
-        if adds_line:
+        if is_folder_in_use:
             folder.change_tokens(add=[created.line])
     if session.flags.dry_run:
-        _show_plan_of_token(session, path, folder.tokens_file if adds_line else None)
+        _show_plan_of_token(session, path, folder.tokens_file if is_folder_in_use else None)
         return
     if is_piped:
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
         _show_token(session, created.line, path)
-    _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=adds_line)
+    _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=is_folder_in_use)
 
 
 def _show_plan_of_token(session: Session, path: Path, tokens_file: Path | None) -> None:
@@ -137,7 +136,7 @@ def _show_token(session: Session, line: TokenLine, path: Path) -> None:
     session.output.note(f"The token is in {path}, and its id is {line.id}.")
 
 
-class _Row(NamedTuple):
+class _Credential(NamedTuple):
     """One credential in the list.
 
     Attributes:
@@ -151,9 +150,9 @@ class _Row(NamedTuple):
     certificate: str | None
 
 
-def _row(line: TokenLine) -> _Row:
+def _credential_of(line: TokenLine) -> _Credential:
     is_id_known = bool(line.digest or line.host)
-    return _Row(line.id if is_id_known else None, line.name, line.role, line.host or None)
+    return _Credential(line.id if is_id_known else None, line.name, line.role, line.host or None)
 
 
 def list_tokens(session: Session, directory: CertDirOption = None) -> None:
@@ -181,7 +180,7 @@ def _list_from_nodes(session: Session) -> None:
 
 def _list_from_file(session: Session, folder: CertificateFolder) -> None:
     lines, expiries = _local_copy(folder)
-    _show_tokens(session, [(_row(line), []) for line in lines], expiries, with_nodes=False)
+    _show_tokens(session, [(_credential_of(line), []) for line in lines], expiries, with_nodes=False)
     session.output.note(
         Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
     )
@@ -202,9 +201,13 @@ def _local_copy(folder: CertificateFolder) -> tuple[list[TokenLine], dict[str | 
 
 
 def _show_tokens(
-    session: Session, credentials: Sequence[tuple[_Row, list[int]]], expiries: Mapping[str | None, str], *, with_nodes: bool
+    session: Session,
+    credentials: Sequence[tuple[_Credential, list[int]]],
+    expiries: Mapping[str | None, str],
+    *,
+    with_nodes: bool,
 ) -> None:
-    """Show the credentials, each with the nodes that admit it. `expiries` has the dates by `_Row.certificate`."""
+    """Show the credentials, each with the nodes that admit it. `expiries` has the dates by `_Credential.certificate`."""
     columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL")]
     if with_nodes:
         columns.append(Column("NODES"))
@@ -212,11 +215,11 @@ def _show_tokens(
     rows = []
     for one, nodes in credentials:
         item = {**one._asdict(), "nodes": nodes if with_nodes else None}
-        credential = _kind_of(one)
+        description = _kind_of(one)
         if expiry := expiries.get(one.certificate):
             item["not_after"] = expiry
-            credential += f" until {expiry[:10]}"
-        row = [one.name, one.role, one.id or "-", credential]
+            description += f" until {expiry[:10]}"
+        row = [one.name, one.role, one.id or "-", description]
         if with_nodes:
             row.append(", ".join(map(str, nodes)))
         items.append(item)
@@ -226,7 +229,7 @@ def _show_tokens(
     session.output.show_items("tokens", items, view, names=owners)
 
 
-def _kind_of(credential: _Row) -> str:
+def _kind_of(credential: _Credential) -> str:
     if not credential.certificate:
         return "token"
     owner = owner_of(credential.certificate)
@@ -236,37 +239,43 @@ def _kind_of(credential: _Row) -> str:
 def _ask_nodes_for_lines(session: Session, local_lines: Sequence[TokenLine]) -> dict[int, Sequence[TokenLine]]:
     """Return the lines of each node's tokens file. A node that does not tell them causes a warning and exit code 10.
 
-    Nodes do not report the ids of tokens. So raftctl also sends each node a hash of the local tokens file, which the
-    node accepts only if it has the same lines. For such a node the result is `local_lines`, which have ids.
+    Nodes do not report the ids of tokens. So `local_lines`, which have ids, stand for a node that has the same lines.
     """
     nodes = [node.node_id for node in session.observe().nodes if node.node_id and not node.is_misplaced]
     answers = session.client.settings(nodes)
-    answers_to_hash = session.client.settings(nodes, tag_of(local_lines)) if local_lines else {}
+    nodes_with_local_lines = _nodes_with_lines(session, nodes, local_lines)
     lines_by_node: dict[int, Sequence[TokenLine]] = {}
     for node, answer in answers.items():
         if not isinstance(answer, NodeSettings):
             session.output.warn(f"the tokens of node {node} are unknown: {answer.message}")
             session.exit_code = ExitCode.DEGRADED
-            continue
-        has_local_lines = isinstance(answers_to_hash.get(node), NodeSettings)
-        reported = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
-        lines_by_node[node] = local_lines if has_local_lines else reported
+        elif node in nodes_with_local_lines:
+            lines_by_node[node] = local_lines
+        else:
+            lines_by_node[node] = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
     return lines_by_node
 
 
-def _credentials_with_nodes(lines_by_node: Mapping[int, Sequence[TokenLine]]) -> list[tuple[_Row, list[int]]]:
+def _nodes_with_lines(session: Session, nodes: list[int], lines: Sequence[TokenLine]) -> set[int]:
+    """Return the nodes whose tokens file has these lines. Only they accept a request that carries the lines' hash."""
+    if not lines:
+        return set()
+    answers = session.client.settings(nodes, tag_of(lines))
+    return {node for node, answer in answers.items() if isinstance(answer, NodeSettings)}
+
+
+def _credentials_with_nodes(lines_by_node: Mapping[int, Sequence[TokenLine]]) -> list[tuple[_Credential, list[int]]]:
     """Return each credential with the nodes that admit it.
 
-    Without their ids, two tokens of one owner have equal rows. So equal rows are numbered, and the n-th of one node
-    counts as the same credential as the n-th of the other nodes. For example, if node 1 has two equal rows and node 2
-    has one, the result is `[(row, [1, 2]), (row, [1])]`.
+    Without their ids, two tokens of one owner look equal, so they are counted. If node 1 has two such tokens and
+    node 2 has one, the result is `[(token, [1, 2]), (token, [1])]`.
     """
-    nodes_by_numbered_row: dict[tuple[_Row, int], list[int]] = {}
+    nodes_by_occurrence: dict[tuple[_Credential, int], list[int]] = {}
     for node, lines in lines_by_node.items():
-        for row, count in Counter(map(_row, lines)).items():
-            for number in range(count):
-                nodes_by_numbered_row.setdefault((row, number), []).append(node)
-    return [(row, nodes) for (row, _number), nodes in nodes_by_numbered_row.items()]
+        for credential, count in Counter(map(_credential_of, lines)).items():
+            for occurrence in range(count):
+                nodes_by_occurrence.setdefault((credential, occurrence), []).append(node)
+    return [(credential, nodes) for (credential, _occurrence), nodes in nodes_by_occurrence.items()]
 
 
 @timeout_means(None)
@@ -288,7 +297,7 @@ def revoke(
     folder = folder_at(session, directory)
     with folder.together():
         lines = folder.tokens(must_exist=True)
-        names = [_without_secret(name, lines) for name in names]
+        names = [_with_secret_hidden(name, lines) for name in names]
         revoked = _named_lines(folder, lines, names)
         remaining = [line for line in lines if line not in revoked]
         rules = _rules_to_revoke(folder, names, revoked, remaining)
@@ -330,10 +339,10 @@ def _named_lines(folder: CertificateFolder, lines: Sequence[TokenLine], names: S
     Raises:
         CtlError: `not_found_here` if a word is neither.
     """
-    # `owner_name` only converts to lower case, so it suits a typed id too.
+    in_lower_case = {name: owner_name(name) for name in names}
     owners = {owner_name(line.name) for line in lines}
     ids = {line.id for line in lines}
-    if missing := [name for name in names if owner_name(name) not in owners | ids]:
+    if missing := [name for name in names if in_lower_case[name] not in owners | ids]:
         message = f"{folder.tokens_file} has no token of {printable(listed(missing))}"
         hint = Advice("see", folder.command(Command("token list")))
         if folder.machines:
@@ -341,9 +350,9 @@ def _named_lines(folder: CertificateFolder, lines: Sequence[TokenLine], names: S
                 hint, "for credentials that only the machines have, see", to_apply(folder).with_options(dry_run=True)
             )
         raise CtlError("not_found_here", message, unchanged=True, hint=hint)
-    wanted = set(map(owner_name, names))
-    wanted_ids = wanted - owners
-    return [line for line in lines if owner_name(line.name) in wanted or line.id in wanted_ids]
+    named_owners = {word for word in in_lower_case.values() if word in owners}
+    named_ids = {word for word in in_lower_case.values() if word not in owners}
+    return [line for line in lines if owner_name(line.name) in named_owners or line.id in named_ids]
 
 
 def _has_own_credential(settings: Settings, lines: Sequence[TokenLine]) -> bool:
@@ -394,7 +403,7 @@ def _admin_left(revoked: list[TokenLine], remaining: list[TokenLine], hint: Advi
     return finding("admin-left", not revokes_last_admin, measured, required, hint=hint, overridable=True)
 
 
-def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
+def _with_secret_hidden(name: str, lines: Sequence[TokenLine]) -> str:
     """Return the id of the token, if `name` is a token or the file of one, so that no output shows the secret.
 
     An owner's name or an id stays as it is. An unknown word that looks like a token is shortened.
@@ -404,11 +413,17 @@ def _without_secret(name: str, lines: Sequence[TokenLine]) -> str:
     is_owner_or_id = any(owner_name(name) in {owner_name(line.name), line.id} for line in lines)
     if is_owner_or_id:
         return name
-    secret = name
-    with suppress(CtlError, OSError):
-        secret = read_text(name).strip() if Path(name).is_file() else name
+    secret = _file_content_or_word(name)
     for line in lines:
         if line.digest == digest_of(secret):
             return line.id
     looks_like_token = re.fullmatch(r"[\w-]{43}", name) is not None  # 32 bytes in URL-safe base64
     return f"{name[:4]}…" if looks_like_token else name
+
+
+def _file_content_or_word(word: str) -> str:
+    """Return the text of the file that `word` names, or the word itself if it names no readable file."""
+    with suppress(CtlError, OSError):
+        if Path(word).is_file():
+            return read_text(word).strip()
+    return word

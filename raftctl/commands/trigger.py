@@ -49,22 +49,24 @@ def elect(
     if session.settings.engine is Engine.ETCD:
         _elect_on_etcd(session, node, force=force, campaigns_at_once=pre_vote is False)
     else:
-        _elect_on_raft(session, node, force=force, pre_vote=pre_vote)
+        _elect_on_raft(session, node, force=force, campaigns_at_once=pre_vote is False, insists_on_pre_vote=pre_vote is True)
 
 
-def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
-    """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was given."""
+def _elect_on_raft(
+    session: Session, node: int | None, *, force: bool, campaigns_at_once: bool, insists_on_pre_vote: bool
+) -> None:
+    """Carry out `elect` on raft_engine."""
     observed = session.observe(full_timeout_for=[node] if node else ())
     # Without --force, a person who can decline the plan is offered to replace a working leader. An explicit --pre-vote
     # asks for an election that deposes no working leader, so it rules out that offer.
-    offers_to_replace = pre_vote is not True and observed.leader is not None and is_interactive(session.settings)
+    offers_to_replace = not insists_on_pre_vote and observed.leader is not None and is_interactive(session.settings)
     replaces = force or offers_to_replace
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
-    if pre_vote is False:  # campaign at once
+    if campaigns_at_once:
         plan = partial(election.elect, session, node=chosen, pre_vote=False, hands_over=False)
     elif replaces:  # try a handover, and campaign if that fails
         plan = partial(election.elect, session, node=chosen, pre_vote=False, hands_over=True)
@@ -149,14 +151,17 @@ def purge_log(
     out the word --upto before the index.
     """
     example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
-    index, node = _index_and_node(session, index_or_node=word, upto=upto, node=node, example=example)
+    if upto is None:  # as in `purge-log 1200`
+        upto = _word_as_upto(session, word, example)
+    elif word is not None:  # as in `purge-log 3 --upto 1200`
+        node = _word_as_node(session, word, node_of_option=node)
+    index = None if upto == "snapshot" else int(upto)
     offers_snapshot = is_interactive(session.settings)
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
     plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot)
     actions = [plan(session, observed, one, index) for one in chosen]
     if everywhere:
-        typed_upto = "snapshot" if index is None else str(index)
-        for_skipped_node = Command("purge-log", upto=typed_upto, strict=strict, snapshot=snapshots, yes=True)
+        for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
         _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
     else:
         perform(session, actions)
@@ -164,31 +169,16 @@ def purge_log(
         _note_kept_space(session, observed, actions, is_default_node=node is None and not everywhere)
 
 
-def _index_and_node(
-    session: Session, *, index_or_node: str | None, upto: str | None, node: int | None, example: Command
-) -> tuple[int | None, int | None]:
-    """Return the last index to delete, or None for `snapshot`, and the node that was named, if any.
-
-    `index_or_node` is the command's bare argument. It is the index in `purge-log 1200`, but the node in
-    `purge-log 3 --upto 1200`. `example` is the command to suggest if the index is missing or invalid.
-    """
-    if upto is None:
-        return _index_in(_word_as_limit(session, index_or_node, example)), node
-    if index_or_node is None:
-        return _index_in(upto), node
-    named = session.node_id(index_or_node)
-    if node not in {None, named}:
+def _word_as_node(session: Session, word: str, *, node_of_option: int | None) -> int:
+    """Return the node that the bare argument of `purge-log` names, which must agree with any `--node`."""
+    node = session.node_id(word)
+    if node_of_option not in {None, node}:
         raise usage("the node is named twice", "give it either as NODE or with --node")
-    return _index_in(upto), named
+    return node
 
 
-def _index_in(upto: str) -> int | None:
-    """Return the index in a value that `_upto` has checked, or None for `snapshot`."""
-    return None if upto == "snapshot" else int(upto)
-
-
-def _word_as_limit(session: Session, word: str | None, example: Command) -> str:
-    """Return the limit of a purge without `--upto`.
+def _word_as_upto(session: Session, word: str | None, example: Command) -> str:
+    """Return the bare argument of `purge-log` as a value of `--upto`. `example` is the command for the error's hint.
 
     Raises:
         CtlError: `usage` if the word is missing or no limit; `not_supported` on etcd, where no limit would help.
@@ -245,28 +235,29 @@ def _perform_on_all(
 ) -> None:
     """Carry out the actions on the nodes that are fit for them, and report the other members as skipped.
 
-    If a rule refuses the action of a node, the result depends on the node:
-
-    - A node that is not up is skipped, unless `strict` is set or no node would be left.
-    - Otherwise the action stays in the list, so that the whole command is refused. For a node that is up, the operator
-      can follow the rule's hint at once.
-
     `later` is the command to suggest for a skipped node.
     """
     later = _with_dry_run(session, later)
     nodes_with_action = {one.node for one in actions}
-    left_out = [one for one in triggers.left_out(observed, later) if one.node not in nodes_with_action]
-    why_refused = _refusals_of_absent(observed, actions)
-    skips_refused = not strict and len(why_refused) < len(actions)
-    if skips_refused:
-        actions = [one for one in actions if one.node not in why_refused]
-        refused_members = [node for node in observed.membership.members if node in why_refused]
-        left_out += [LeftOut(node, why_refused[node], later.with_options(node=node)) for node in refused_members]
-    perform_on_fit(session, actions, left_out, later, strict=strict)
+    without_action = [one for one in triggers.left_out(observed, later) if one.node not in nodes_with_action]
+    why_skipped = _skippable_refusals(observed, actions, strict=strict)
+    skipped = [
+        LeftOut(node, why_skipped[node], later.with_options(node=node))
+        for node in observed.membership.members
+        if node in why_skipped
+    ]
+    remaining_actions = [one for one in actions if one.node not in why_skipped]
+    perform_on_fit(session, remaining_actions, without_action + skipped, later, strict=strict)
 
 
-def _refusals_of_absent(observed: Observation, actions: Sequence[Action]) -> dict[int, str]:
-    """Return why the action of a node is refused, for the nodes that are not up."""
+def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, strict: bool) -> dict[int, str]:
+    """Return the nodes to skip because a rule refuses their action, each with the reason.
+
+    A refusal that is not skipped stops the whole command. A node that is up is never skipped here, because the
+    operator can follow the rule's hint at once.
+    """
+    if strict:
+        return {}
     refused = {}
     for action in actions:
         if action.node is None or observed.is_up(action.node):
@@ -274,7 +265,8 @@ def _refusals_of_absent(observed: Observation, actions: Sequence[Action]) -> dic
         for found in action.findings:
             if found.verdict.refuses:
                 refused[action.node] = found.measured
-    return refused
+    is_any_action_left = len(refused) < len(actions)
+    return refused if is_any_action_left else {}
 
 
 def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
