@@ -101,9 +101,9 @@ def _save_context(path: Path, text: str, config: ConfigFile, name: str, entry: C
     contexts: Any = document.setdefault("contexts", tomlkit.table(is_super_table=True))
     wanted = _without_unset(msgspec.to_builtins(entry, str_keys=True))
     if name in contexts:
-        _change(contexts[name], wanted)
+        _update_table(contexts[name], wanted)
     else:
-        contexts[name] = _table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
+        contexts[name] = _new_table(wanted, inline=isinstance(contexts, _WITHOUT_HEADERS))
     _set_current(document, current)
     _check_and_write(path, tomlkit.dumps(document), ConfigFile(current, {**config.contexts, name: entry}), dry_run=dry_run)
     return current == name
@@ -147,7 +147,7 @@ def _set_current(document: MutableMapping[str, Any], name: str | None) -> None:
         document[key] = name
 
 
-def _change(table: MutableMapping[str, Any], wanted: Mapping[str, Any]) -> None:
+def _update_table(table: MutableMapping[str, Any], wanted: Mapping[str, Any]) -> None:
     """Make a table equal to `wanted`, and change only the keys that differ. The file may spell `-` as `_` in a key."""
     unwanted_keys = [key for key in table if key.replace("_", "-") not in wanted]
     for key in unwanted_keys:
@@ -155,7 +155,7 @@ def _change(table: MutableMapping[str, Any], wanted: Mapping[str, Any]) -> None:
     for key, value in wanted.items():
         spelled = _as_spelled(table, key)
         if table.get(spelled) != value:
-            table[spelled] = _table(value, inline=False) if isinstance(value, dict) else value
+            table[spelled] = _new_table(value, inline=False) if isinstance(value, dict) else value
 
 
 def _as_spelled(table: Mapping[str, Any], key: str) -> str:
@@ -163,17 +163,17 @@ def _as_spelled(table: Mapping[str, Any], key: str) -> str:
     return next((present for present in table if present.replace("_", "-") == key), key)
 
 
-def _table(values: Mapping[str, Any], *, inline: bool) -> Any:
+def _new_table(values: Mapping[str, Any], *, inline: bool) -> Any:
     table: Any = tomlkit.inline_table() if inline else tomlkit.table()
     for key, value in values.items():
-        table[key] = _table(value, inline=inline) if isinstance(value, dict) else value
+        table[key] = _new_table(value, inline=inline) if isinstance(value, dict) else value
     return table
 
 
-def _comments_after_context(text: str, name: str) -> tuple[str, str]:
+def _comments_after_context(text: str, name: str) -> tuple[str | None, str]:
     """Return the header that follows the last table of a context, and the comments before that header.
 
-    If no table follows, the header is empty, and the comments are those at the end of the file. For example:
+    If no table follows, the header is None, and the comments are those at the end of the file. For example:
 
         [contexts.NAME]
         # A key follows this comment, so it is not returned.
@@ -182,22 +182,30 @@ def _comments_after_context(text: str, name: str) -> tuple[str, str]:
         # This comment is returned, with the header below it.
         [contexts.other]
     """
-    is_in_context = False
-    comments = ""  # the comments since the last header or key
-    for line in text.splitlines(keepends=True):
-        if header := _TABLE_HEADER.fullmatch(line.rstrip("\n")):
-            was_in_context = is_in_context
-            is_in_context = _is_table_of_context(header[1], name)
-            if was_in_context and not is_in_context:
-                return line, comments
-            comments = ""
-        elif line.lstrip().startswith("#"):
-            comments += line
+    lines = text.splitlines(keepends=True)
+    has_context_begun = False
+    for at, line in enumerate(lines):
+        header = _TABLE_HEADER.fullmatch(line.rstrip("\n"))
+        if header is None:
+            continue
+        if _is_table_of_context(header[1], name):
+            has_context_begun = True
+        elif has_context_begun:
+            return line, _comments_at_end(lines[:at])
+    if not has_context_begun:  # the context is written without a header
+        return None, ""
+    return None, _comments_at_end(lines)
+
+
+def _comments_at_end(lines: list[str]) -> str:
+    """Return the comments after the last header or key, without blank lines."""
+    comments = ""
+    for line in reversed(lines):
+        if line.lstrip().startswith("#"):
+            comments = line + comments
         elif line.strip():
-            comments = ""
-    if is_in_context:  # the context is the last table of the file
-        return "", comments
-    return "", ""
+            break
+    return comments
 
 
 def _is_table_of_context(dotted_name: str, context: str) -> bool:
@@ -206,7 +214,7 @@ def _is_table_of_context(dotted_name: str, context: str) -> bool:
     return parts[:2] == ["contexts", context]
 
 
-def _insert_comments(text: str, header: str, comments: str) -> str:
+def _insert_comments(text: str, header: str | None, comments: str) -> str:
     """Return `text` with comments before the line `header`, or at the end."""
     if not comments:
         return text

@@ -72,6 +72,12 @@ class _Edit(NamedTuple):
     text: str
 
 
+def _edited(source: str, edits: Sequence[_Edit]) -> str:
+    for edit in sorted(edits, reverse=True):  # from the end, so that the other offsets stay valid
+        source = source[: edit.start] + edit.text + source[edit.end :]
+    return source
+
+
 class Manifest:
     """The container of etcd in a static pod.
 
@@ -90,27 +96,27 @@ class Manifest:
 
         self.where = where
         try:
-            self._text = data.decode("utf-8-sig")
-            self._spec = _field(next(yaml.compose_all(self._text, yaml.SafeLoader), None), "spec")
+            self._source = data.decode("utf-8-sig")
+            self._spec = _field(next(yaml.compose_all(self._source, yaml.SafeLoader), None), "spec")
         except (yaml.YAMLError, UnicodeDecodeError, RecursionError) as error:
             mark = getattr(error, "problem_mark", None)
             place = f" at line {mark.line + 1}" if mark is not None else ""
             raise usage(f"{where} is not valid YAML{place}", "name the static pod of etcd, or correct it") from error
         self._container = _container_of_etcd(self._spec)
         command_line = _items(self._container, "command") + _items(self._container, "args")
-        self._words = [node for node in command_line if _is(node, "scalar")]
+        self._word_nodes = [node for node in command_line if _is(node, "scalar")]
         self._settings = [*self._variables(), *self._flags()]
         # If an option is set more than once, the last setting counts, so a flag overrides a variable.
         self.options = {setting.name: setting.value for setting in self._settings}
 
     def _flags(self) -> Iterator[_Setting]:
-        for name, value, at in options_of([node.value for node in self._words]):
-            yield _Setting(name, value, self._words[at])
+        for name, value, at in options_of([node.value for node in self._word_nodes]):
+            yield _Setting(name, value, self._word_nodes[at])
 
     def _variables(self) -> Iterator[_Setting]:
         for variable in _items(self._container, "env"):
-            name = _text(variable, "name")
-            value = _text(variable, "value")
+            name = _string(variable, "name")
+            value = _string(variable, "value")
             if name.startswith("ETCD_") and value:
                 yield _Setting(name.removeprefix("ETCD_").lower().replace("_", "-"), value, _field(variable, "value"))
 
@@ -122,11 +128,11 @@ class Manifest:
         mount = _innermost_mount(self._container, path)
         if mount is None:
             return None
-        host_path = _host_path_of(self._spec, _text(mount, "name"))
+        host_path = _host_path_of(self._spec, _string(mount, "name"))
         if host_path is None:
             return None
-        below_mount = path.relative_to(_text(mount, "mountPath"))
-        return str(PurePosixPath(host_path, _text(mount, "subPath"), below_mount))
+        below_mount = path.relative_to(_string(mount, "mountPath"))
+        return str(PurePosixPath(host_path, _string(mount, "subPath"), below_mount))
 
     def joining(self, initial_cluster: str) -> bytes:
         """Return the manifest with which an empty member joins these members.
@@ -138,48 +144,45 @@ class Manifest:
             if self.options.get(option):
                 raise self._refusal(f"it has --{option}, which replaces --initial-cluster")
         wanted = {"initial-cluster": initial_cluster, "initial-cluster-state": "existing"}
-        data = self._text_with_options(wanted).encode()
+        data = self._source_with_options(wanted).encode()
         edited = or_error(Manifest, data, self.where)
         if isinstance(edited, CtlError) or edited.options != self.options | wanted:
             raise self._refusal("--initial-cluster cannot be set in it")
         return data
 
-    def _text_with_options(self, wanted: Mapping[str, str]) -> str:
+    def _source_with_options(self, wanted: Mapping[str, str]) -> str:
         """Return the text with these options. An existing option is replaced, and a new option is added
         before another option.
         """
         edits = [self._replacement(one, wanted[one.name]) for one in self._settings if one.name in wanted]
         new_options = [f"--{name}={value}" for name, value in wanted.items() if name not in self.options]
-        first_of_etcd = next((node for node in self._words if _ETCD_OPTION.match(node.value)), None)
+        first_of_etcd = next((node for node in self._word_nodes if _ETCD_OPTION.match(node.value)), None)
         if first_of_etcd is not None:  # otherwise nothing is added, which the caller notices when it reads the result back
             edits.append(self._insertion(new_options, first_of_etcd.start_mark.index))
-        text = self._text
-        for edit in sorted(edits, reverse=True):  # from the end, so that the other positions stay valid
-            text = text[: edit.start] + edit.text + text[edit.end :]
-        return text
+        return _edited(self._source, edits)
 
     def _replacement(self, setting: _Setting, value: str) -> _Edit:
         """Return the edit that gives a setting a new value, and keeps a `--name=` that stands in the same scalar."""
         start = setting.node.start_mark.index
         name_part = setting.node.value.removesuffix(setting.value)  # `--name=`, or "" if the scalar is only the value
         is_block_item = self._item_prefix(start) is not None
-        return _Edit(start, setting.node.end_mark.index, _scalar(name_part + value, plain=is_block_item))
+        return _Edit(start, setting.node.end_mark.index, _as_yaml(name_part + value, in_block=is_block_item))
 
-    def _insertion(self, words: Sequence[str], index: int) -> _Edit:
-        """Return the edit that adds items to a sequence, before the item at `index` and in the same style."""
-        prefix = self._item_prefix(index)
+    def _insertion(self, words: Sequence[str], offset: int) -> _Edit:
+        """Return the edit that adds items to a sequence, before the item at `offset` and in the same style."""
+        prefix = self._item_prefix(offset)
         if prefix is None:  # a flow sequence, such as [a, b]
-            items = [_scalar(word, plain=False) + ", " for word in words]
+            items = [_as_yaml(word, in_block=False) + ", " for word in words]
         else:  # a block sequence, with one item on each line
-            # `index` is behind a dash. A new item takes that dash, and ends with a new one for the item that follows.
-            newline = "\r\n" if "\r\n" in self._text else "\n"
-            items = [_scalar(word, plain=True) + newline + prefix for word in words]
-        return _Edit(index, index, "".join(items))
+            # Inserting `new`, a line break and `- ` before `old` turns the line `- old` into `- new` and `- old`.
+            newline = "\r\n" if "\r\n" in self._source else "\n"
+            items = [_as_yaml(word, in_block=True) + newline + prefix for word in words]
+        return _Edit(offset, offset, "".join(items))
 
-    def _item_prefix(self, index: int) -> str | None:
+    def _item_prefix(self, offset: int) -> str | None:
         """Return the indentation and the dash before an item of a block sequence; None for any other scalar."""
-        line_start = self._text.rfind("\n", 0, index) + 1
-        before = self._text[line_start:index]
+        line_start = self._source.rfind("\n", 0, offset) + 1
+        before = self._source[line_start:offset]
         return before if before.strip() == "-" else None
 
     def _refusal(self, why: str) -> CtlError:
@@ -202,29 +205,29 @@ def _container_of_etcd(spec: Any) -> Any:
     """Return the container named etcd, or else the first container. Return None if there is no container."""
     containers = _items(spec, "containers")
     for container in containers:
-        if _text(container, "name") == "etcd":
+        if _string(container, "name") == "etcd":
             return container
     return containers[0] if containers else None
 
 
 def _innermost_mount(container: Any, path: PurePosixPath) -> Any:
     """Return the volume mount with the longest path that contains `path`, or None if no mount contains it."""
-    mounts = [mount for mount in _items(container, "volumeMounts") if path.is_relative_to(_text(mount, "mountPath"))]
-    return max(mounts, key=lambda mount: len(_text(mount, "mountPath")), default=None)
+    mounts = [mount for mount in _items(container, "volumeMounts") if path.is_relative_to(_string(mount, "mountPath"))]
+    return max(mounts, key=lambda mount: len(_string(mount, "mountPath")), default=None)
 
 
 def _host_path_of(spec: Any, volume_name: str) -> str | None:
     """Return the host's directory of a volume, or None if the pod has no hostPath volume of that name."""
     for volume in _items(spec, "volumes"):
-        host_path = _text(_field(volume, "hostPath"), "path")
-        if host_path and _text(volume, "name") == volume_name:
+        host_path = _string(_field(volume, "hostPath"), "path")
+        if host_path and _string(volume, "name") == volume_name:
             return host_path
     return None
 
 
-def _scalar(word: str, *, plain: bool) -> str:
-    """Return a word as YAML. It is quoted, unless `plain` is set and the word is an option that needs no quotes."""
-    return word if plain and _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
+def _as_yaml(word: str, *, in_block: bool) -> str:
+    """Return a word as YAML. It is quoted, unless it is a plain option in a block sequence."""
+    return word if in_block and _PLAIN.fullmatch(word) else json.dumps(word, ensure_ascii=False)
 
 
 def _is(node: Any, kind: str) -> bool:
@@ -242,6 +245,6 @@ def _items(node: Any, key: str) -> list[Any]:
     return found.value if _is(found, "sequence") else []
 
 
-def _text(node: Any, key: str) -> str:
+def _string(node: Any, key: str) -> str:
     found = _field(node, key)
     return found.value if _is(found, "scalar") else ""

@@ -131,6 +131,14 @@ class _WrittenEndpoints(NamedTuple):
     texts: Sequence[str] = ()
     where: str = ""
 
+    @property
+    def are_default_of_etcdctl(self) -> bool:
+        return self.where == _DEFAULT_OF_ETCDCTL
+
+    @property
+    def are_from_variable_of_etcdctl(self) -> bool:
+        return self.where == _VARIABLE_OF_ETCDCTL
+
 
 class _Login(NamedTuple):
     """The name of an etcd user, and the password that was written after it, if any."""
@@ -184,6 +192,8 @@ class Settings:
         if self.flags.timeout is not None:
             parse_duration(self.flags.timeout, "--timeout", may_be_zero=True)  # 0: try once, do not wait
 
+    # -- the context -------------------------------------------------------------------------------
+
     @functools.cached_property
     def context_name(self) -> str | None:
         """The name of the context, or None if endpoints were given or there is no current context.
@@ -231,15 +241,68 @@ class Settings:
             _one_of(OutputFormat, Written(entry.output, self._where_in_file("output")))
 
     @functools.cached_property
-    def endpoints(self) -> tuple[str, ...]:
-        texts, where = self._chosen_endpoints()
-        if not texts:
-            raise _no_cluster(self.engine)
-        scheme = "https" if self._defaults_to_tls else "http"
-        urls = [endpoint_url(self._with_port(text), where, scheme) for text in texts]
-        if self.always_tls:
-            return tuple(_with_scheme(url, "https") for url in urls)
-        return tuple(urls)
+    def context_if_readable(self) -> ContextEntry | None:
+        """The context, or None if the context cannot be read. Errors about the configuration must be printable too."""
+        try:
+            return self.context
+        except CtlError:
+            return None
+
+    @functools.cached_property
+    def engine(self) -> Engine:
+        """The software that the cluster runs. The environment variable applies only if there is no context."""
+        if self.flags.engine is not None:
+            return self.flags.engine
+        if self.context is not None:
+            return _one_of(Engine, Written(self.context.engine or Engine.RAFT, self._where_in_file("engine")))
+        return _one_of(Engine, Written(variable("ENGINE") or Engine.RAFT, "RAFTCTL_ENGINE"))
+
+    def node(self, node_id: int) -> NodeEntry:
+        """Return how runbooks stop, wipe and start this node, with the driver that is in effect."""
+        context = self.context or ContextEntry(())
+        return msgspec.structs.replace(context.nodes.get(node_id, NodeEntry()), driver=driver_of(context, node_id))
+
+    # -- the sources of a setting ------------------------------------------------------------------
+
+    def where(self, name: str) -> str | None:
+        """Return the option, variable or key that holds a setting, or None if the setting is not set."""
+        written = self._written(name)
+        return None if written is None else written.where
+
+    def _written(self, name: str) -> Written | None:
+        """Return a setting from its option, else its variable, else the context.
+
+        One name serves for all three: `token_file` means `--token-file`, RAFTCTL_TOKEN_FILE and the key `token-file`.
+        """
+        given = getattr(self.flags, name, None)
+        if given is not None:
+            return Written(str(given), f"--{name.replace('_', '-')}")
+        from_env = variable(name.upper())
+        if from_env is not None:
+            return Written(from_env, f"RAFTCTL_{name.upper()}")
+        if name in _TLS_FILES and (written := self._written_for_etcdctl(name)) is not None:
+            return written
+        entry: str | None = getattr(self.context, name, None) if self.context else None
+        return None if entry is None else Written(entry, self._where_in_file(name))
+
+    def _written_for_etcdctl(self, name: str) -> Written | None:
+        """Return a setting from etcdctl's environment variable, if that applies."""
+        text = etcdctl_variable(name.upper())
+        if text is None or not self.follows_etcdctl:
+            return None
+        return Written(text, f"ETCDCTL_{name.upper()}")
+
+    def _where_in_file(self, name: str) -> str:
+        """Return where a setting of the context stands in the configuration file, for messages."""
+        return f"{config_path()}: contexts.{self.context_name}.{name.replace('_', '-')}"
+
+    def path(self, name: str) -> Path | None:
+        """Return the file that a setting names, or None if the setting is not set."""
+        written = self._written(name)
+        if written is None:
+            return None
+        is_of_context = written.where == self._where_in_file(name)
+        return path_of(written.text, written.where, config_path().parent if is_of_context else None, code=written.code)
 
     @property
     def follows_etcdctl(self) -> bool:
@@ -249,10 +312,23 @@ class Settings:
         """
         return self.context is None and self.engine is Engine.ETCD
 
+    # -- endpoints ---------------------------------------------------------------------------------
+
+    @functools.cached_property
+    def endpoints(self) -> tuple[str, ...]:
+        texts, where = self._written_endpoints()
+        if not texts:
+            raise _no_cluster(self.engine)
+        scheme = "https" if self._defaults_to_tls else "http"
+        urls = [endpoint_url(self._with_port(text), where, scheme) for text in texts]
+        if self.always_tls:
+            return tuple(_with_scheme(url, "https") for url in urls)
+        return tuple(urls)
+
     @property
     def has_default_endpoint(self) -> bool:
         """Whether nothing names an endpoint, so that etcdctl's default is used."""
-        return self._chosen_endpoints().where == _DEFAULT_OF_ETCDCTL
+        return self._written_endpoints().are_default_of_etcdctl
 
     def _with_port(self, text: str) -> str:
         """Give a bare host the management port of raft_engine. An endpoint of etcd stays as it is."""
@@ -268,28 +344,28 @@ class Settings:
         """The endpoints that were written without a scheme and a port, by URL: `{"http://n1:9101": "n1"}`."""
         if self.engine is Engine.ETCD:
             return {}
-        written = self._chosen_endpoints().texts
+        written = self._written_endpoints().texts
         return {url: text for text, url in zip(written, self.endpoints_if_any, strict=False) if is_bare_host(text)}
 
     @property
     def endpoints_if_any(self) -> tuple[str, ...]:
         """The endpoints, or an empty tuple if none is chosen, for a command that also works without endpoints."""
-        return self.endpoints if self._chosen_endpoints().texts else ()
+        return self.endpoints if self._written_endpoints().texts else ()
 
     @property
     def endpoints_are_of_context(self) -> bool:
         """Whether the endpoints come from the context, and not from an option or a variable."""
-        return self.context is not None and self._chosen_endpoints().texts == _endpoints_in(self.context)
+        return self.context is not None and self._written_endpoints().texts == _endpoints_in(self.context)
 
-    def _chosen_endpoints(self) -> _WrittenEndpoints:
+    def _written_endpoints(self) -> _WrittenEndpoints:
         """Return the endpoints of the first source that applies: option, variable, context, or etcdctl's settings."""
         if self.flags.endpoint:
             urls: list[str] = []
             for given in self.flags.endpoint:
-                urls += _parts(given) or [given]  # a value without any URL is kept, so that it is reported as invalid
+                urls += _split_list(given) or [given]  # a value without any URL is kept, so that it is reported as invalid
             return _WrittenEndpoints(urls, "--endpoint")
         from_env = None if self.flags.context else variable("ENDPOINT")
-        if from_env and (named := _parts(from_env)):
+        if from_env and (named := _split_list(from_env)):
             return _WrittenEndpoints(named, "RAFTCTL_ENDPOINT")
         if self.context is not None:
             return _WrittenEndpoints(_endpoints_in(self.context), self._where_in_file("endpoints"))
@@ -308,7 +384,7 @@ class Settings:
     @functools.cached_property
     def always_tls(self) -> bool:
         """Whether every node is asked over TLS, however its URL is written."""
-        has_https_endpoint = any(url.lower().startswith("https:") for url in self._chosen_endpoints().texts)
+        has_https_endpoint = any(url.lower().startswith("https:") for url in self._written_endpoints().texts)
         return has_https_endpoint or self._has_certificates_in_option_or_context
 
     @property
@@ -336,7 +412,7 @@ class Settings:
         """
         if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
             return False
-        are_all_http = all(url.lower().startswith("http://") for url in self._chosen_endpoints().texts)
+        are_all_http = all(url.lower().startswith("http://") for url in self._written_endpoints().texts)
         return are_all_http and self.always_tls and len(self.endpoints_if_any) > 0
 
     def use_plaintext(self) -> None:
@@ -349,37 +425,7 @@ class Settings:
         self.always_tls = False
         self.token = None
 
-    def where(self, name: str) -> str | None:
-        """Return the option, variable or key that holds a setting, or None if the setting is not set."""
-        written = self._written(name)
-        return None if written is None else written.where
-
-    def _written(self, name: str) -> Written | None:
-        """Return a setting from its option, else its variable, else the context.
-
-        One name serves for all three: `token_file` means `--token-file`, RAFTCTL_TOKEN_FILE and the key `token-file`.
-        """
-        given = getattr(self.flags, name, None)
-        if given is not None:
-            return Written(str(given), f"--{name.replace('_', '-')}")
-        from_env = variable(name.upper())
-        if from_env is not None:
-            return Written(from_env, f"RAFTCTL_{name.upper()}")
-        if name in _TLS_FILES and (written := self._of_etcdctl(name)) is not None:
-            return written
-        entry: str | None = getattr(self.context, name, None) if self.context else None
-        return None if entry is None else Written(entry, self._where_in_file(name))
-
-    def _of_etcdctl(self, name: str) -> Written | None:
-        """Return a setting from etcdctl's environment variable, if that applies."""
-        text = etcdctl_variable(name.upper())
-        if text is None or not self.follows_etcdctl:
-            return None
-        return Written(text, f"ETCDCTL_{name.upper()}")
-
-    def _where_in_file(self, name: str) -> str:
-        """Return where a setting of the context stands in the configuration file, for messages."""
-        return f"{config_path()}: contexts.{self.context_name}.{name.replace('_', '-')}"
+    # -- output ------------------------------------------------------------------------------------
 
     @functools.cached_property
     def output(self) -> OutputFormat:
@@ -400,12 +446,24 @@ class Settings:
             return OutputFormat.TABLE
 
     @functools.cached_property
-    def context_if_readable(self) -> ContextEntry | None:
-        """The context, or None if the context cannot be read. Errors about the configuration must be printable too."""
+    def color(self) -> ColorChoice:
+        if self.flags.color is not None:
+            return self.flags.color
+        return _one_of(ColorChoice, Written(variable("COLOR") or ColorChoice.AUTO, "RAFTCTL_COLOR"))
+
+    @property
+    def color_of_errors(self) -> ColorChoice:
+        """The colour choice for errors: `color`, or automatic if the colour setting itself is invalid."""
         try:
-            return self.context
+            return self.color
         except CtlError:
-            return None
+            return ColorChoice.AUTO
+
+    @property
+    def may_ask(self) -> bool:
+        return not self.flags.no_input and not is_on("NO_INPUT")
+
+    # -- durations ---------------------------------------------------------------------------------
 
     @functools.cached_property
     def request_timeout_s(self) -> float:
@@ -442,33 +500,13 @@ class Settings:
             return default_s
         return parse_duration(written.text, written.where, may_be_zero=may_be_zero, code=written.code)
 
-    @property
-    def token_file(self) -> Path | None:
-        return self.path("token_file")
+    # -- the login to etcd -------------------------------------------------------------------------
 
-    @functools.cached_property
-    def token(self) -> str | None:
-        """The bearer token, without white space around it."""
-        from_env = variable("TOKEN")
-        if self.flags.token_file is None and from_env is not None:
-            return _one_token(from_env, "RAFTCTL_TOKEN")
-        path = self.token_file
-        return None if path is None else _one_token(_secret_in(path, "token"), f"the token file {path}")
-
-    @functools.cached_property
-    def engine(self) -> Engine:
-        """The software that the cluster runs. The environment variable applies only if there is no context."""
-        if self.flags.engine is not None:
-            return self.flags.engine
-        if self.context is not None:
-            return _one_of(Engine, Written(self.context.engine or Engine.RAFT, self._where_in_file("engine")))
-        return _one_of(Engine, Written(variable("ENGINE") or Engine.RAFT, "RAFTCTL_ENGINE"))
-
-    # The login to etcd. The first source that applies is used.
+    # The first source that applies is used.
     #
-    #   `user`:      1. --user, RAFTCTL_USER or the context (`_own_login`)
+    #   `user`:      1. --user, RAFTCTL_USER or the context (`_login_of_raftctl`)
     #                2. ETCDCTL_USER (`user_of_etcdctl`)
-    #   `password`:  1. the text after the colon in NAME:PASSWORD (`_own_login`)
+    #   `password`:  1. the text after the colon in NAME:PASSWORD (`_login_of_raftctl`)
     #                2. RAFTCTL_PASSWORD or a password file (`_separate_password`)
     #                3. etcdctl's variables (`password_of_etcdctl`)
     #
@@ -477,7 +515,7 @@ class Settings:
     @property
     def user(self) -> str | None:
         """The name of the etcd user. etcdctl's user counts only if there is a password."""
-        if (login := self._own_login) is not None:
+        if (login := self._login_of_raftctl) is not None:
             return login.name
         name = self.user_of_etcdctl
         if name is None:
@@ -492,7 +530,7 @@ class Settings:
         Raises:
             CtlError: `config` if no password is configured.
         """
-        login = self._own_login
+        login = self._login_of_raftctl
         if login is not None and login.password is not None:
             return login.password
         if self._separate_password is not None:
@@ -505,38 +543,35 @@ class Settings:
         raise CtlError("config", f"the user {self.user} needs a password", hint=hint)
 
     @property
-    def _own_login(self) -> _Login | None:
-        """The user from raftctl's own option, variable or context, or None.
-
-        A colon may begin a password, or be part of the name. That depends on whether there is also a *separate*
-        password, from RAFTCTL_PASSWORD or a password file:
-
-            a:b, no separate password    user a, password b
-            a:b, separate password b     user a, password b
-            a:b, separate password c     user a:b, password c (as in etcdctl)
-        """
+    def _login_of_raftctl(self) -> _Login | None:
+        """The user from raftctl's own option, variable or context, or None."""
         written = self._written("user")
         if written is None:
             return None
-        name, colon, after_colon = written.text.partition(":")
-        if not colon:
-            return _Login(name, None)
-        separate = self._separate_password_for(written.text)
-        is_colon_part_of_name = separate is not None and separate != after_colon
-        if is_colon_part_of_name:
-            return _Login(written.text, None)
-        return _Login(name, after_colon)
+        if not self._includes_password(written.text):
+            return _Login(written.text, password=None)
+        name, _, password = written.text.partition(":")
+        return _Login(name, password)
 
-    def _separate_password_for(self, written_user: str) -> str | None:
-        """Return the separate password, or None if there is none or it is meant for another user.
+    def _includes_password(self, written_user: str) -> bool:
+        """Return whether a user is written as NAME:PASSWORD.
 
-        A password from an option or a variable is meant for any user, but the context's password file only for the
-        context's user. So `--user a:b` is the user `a`, even if the context has the password of somebody else.
+        As in etcdctl, a name may itself contain a colon. So `a:b` is just a name if it comes with a separate password
+        other than `b`.
         """
+        _, colon, after_colon = written_user.partition(":")
+        if not colon:
+            return False
+        if not self._is_separate_password_for(written_user):
+            return True
+        return self._separate_password is None or self._separate_password == after_colon
+
+    def _is_separate_password_for(self, written_user: str) -> bool:
+        """Return whether `_separate_password`, if there is one, is meant for this user."""
         if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
-            return self._separate_password
-        is_user_of_context = self.context is not None and self.context.user == written_user
-        return self._separate_password if is_user_of_context else None
+            return True
+        # The context's password file belongs to the context's user.
+        return self.context is not None and self.context.user == written_user
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
@@ -563,8 +598,7 @@ class Settings:
             return any(map(etcdctl.connects_to, self.endpoints))
         if self.follows_etcdctl and _etcdctl_names_no_cluster():
             return True  # as in etcdctl, the login is then meant for the endpoints on the command line
-        are_endpoints_from_etcdctl = self._chosen_endpoints().where == _VARIABLE_OF_ETCDCTL
-        if are_endpoints_from_etcdctl:
+        if self._written_endpoints().are_from_variable_of_etcdctl:
             # etcdctl prefers the endpoints in DNS to that variable, and they may belong to another cluster.
             return not etcdctl.uses_discovery()
         # Nothing shows that these endpoints belong to one cluster, so each of them must match.
@@ -576,6 +610,21 @@ class Settings:
         login = etcdctl.login()
         is_for_user = login.user is None or login.user == self.user
         return login.password if is_for_user and self.may_use_login_of_etcdctl else None
+
+    # -- the token and the certificates ------------------------------------------------------------
+
+    @property
+    def token_file(self) -> Path | None:
+        return self.path("token_file")
+
+    @functools.cached_property
+    def token(self) -> str | None:
+        """The bearer token, without white space around it."""
+        from_env = variable("TOKEN")
+        if self.flags.token_file is None and from_env is not None:
+            return _one_token(from_env, "RAFTCTL_TOKEN")
+        path = self.token_file
+        return None if path is None else _one_token(_secret_in(path, "token"), f"the token file {path}")
 
     @property
     def secret_files(self) -> list[Path]:
@@ -603,37 +652,6 @@ class Settings:
             return named
         beside = f"{os.path.splitext(cert)[0]}.key"  # noqa: PTH122 (raises no error, whatever was written)
         return type(cert)(beside) if os.path.exists(beside) else None  # noqa: PTH110
-
-    def path(self, name: str) -> Path | None:
-        """Return the file that a setting names, or None if the setting is not set."""
-        written = self._written(name)
-        if written is None:
-            return None
-        is_of_context = written.where == self._where_in_file(name)
-        return path_of(written.text, written.where, config_path().parent if is_of_context else None, code=written.code)
-
-    @functools.cached_property
-    def color(self) -> ColorChoice:
-        if self.flags.color is not None:
-            return self.flags.color
-        return _one_of(ColorChoice, Written(variable("COLOR") or ColorChoice.AUTO, "RAFTCTL_COLOR"))
-
-    @property
-    def color_of_errors(self) -> ColorChoice:
-        """The colour choice for errors: `color`, or automatic if the colour setting itself is invalid."""
-        try:
-            return self.color
-        except CtlError:
-            return ColorChoice.AUTO
-
-    @property
-    def may_ask(self) -> bool:
-        return not self.flags.no_input and not is_on("NO_INPUT")
-
-    def node(self, node_id: int) -> NodeEntry:
-        """Return how runbooks stop, wipe and start this node, with the driver that is in effect."""
-        context = self.context or ContextEntry(())
-        return msgspec.structs.replace(context.nodes.get(node_id, NodeEntry()), driver=driver_of(context, node_id))
 
 
 def _has_undecodable_bytes(argument: str) -> bool:
@@ -708,15 +726,15 @@ def _with_scheme(url: str, scheme: str) -> str:
 
 def urls_in(written: str) -> list[str]:
     """Return the URLs in one item of a context's endpoints, to compare their hosts and ports."""
-    return [endpoint_url(with_port(text), "endpoints") for text in _parts(written)]
+    return [endpoint_url(with_port(text), "endpoints") for text in _split_list(written)]
 
 
 def _endpoints_in(context: ContextEntry) -> list[str]:
     """Return the endpoints of a context as they are written. One item may list several."""
-    return _parts(" ".join(context.endpoints))
+    return _split_list(" ".join(context.endpoints))
 
 
-def _parts(text: str) -> list[str]:
+def _split_list(text: str) -> list[str]:
     """Return the parts of a list that is separated by commas, semicolons or spaces."""
     return text.replace(",", " ").replace(";", " ").split()
 
