@@ -192,7 +192,7 @@ class CertificateFolder:
     def domain(self) -> str:
         """The domain of the CA."""
         path = self.certificate(_AUTHORITY)
-        certificates = read_certificates(self._content(path)) if self._is_pending(path) else certificates_in(path)
+        certificates = read_certificates(self._pending_or_stored(path)) if self._is_pending(path) else certificates_in(path)
         about = certificates[0]
         if not about.is_authority or len(about.hosts) != 1:
             hint = "issue the certificates with that program, or choose another --dir"
@@ -209,21 +209,140 @@ class CertificateFolder:
         hint = self._hint_if_existing(wanted)
         if not renew:
             check_absent(paths, hint)
+        signed = [self._signed(authority, one, domain) for one in wanted]
         files: list[NewFile] = []
-        made: list[Made] = []
-        with_role: list[tuple[Wanted, Certificate]] = []
-        for one in wanted:
-            key = self.key(one.stem)
-            pair = self._signed(authority, one, domain)
-            about = read_certificates(pair.certificate)[0]
-            files += [NewFile(key, pair.key), NewFile(self.certificate(one.stem), pair.certificate, PUBLIC)]
-            certificate_beside_key = key.with_suffix(".crt")  # the machine's copy, if the node has a machine's directory
-            made.append(Made(certificate_beside_key, key, about))
-            if one.role:
-                with_role.append((one, about))
+        for one, pair in zip(wanted, signed, strict=True):
+            files.append(NewFile(self.key(one.stem), pair.key))
+            files.append(NewFile(self.certificate(one.stem), pair.certificate, PUBLIC))
+        made = [self._describe(one.stem, pair) for one, pair in zip(wanted, signed, strict=True)]
         self.write(files, replaces=renew, hint=hint)
-        self._admit(with_role)
+        self._admit([(one, result.about) for one, result in zip(wanted, made, strict=True) if one.role])
         return made
+
+    def _describe(self, stem: str, pair: Pair) -> Made:
+        """Return the paths and the content of a new certificate. A node's paths are in its machine's directory, if any."""
+        key = self.key(stem)
+        return Made(key.with_suffix(".crt"), key, read_certificates(pair.certificate)[0])
+
+    def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
+        """Return a new certificate and its key. After `STEM.DOMAIN`, it names a node's hosts or a client's id."""
+        owner = f"{wanted.stem}.{domain}"
+        names = [owner]
+        if wanted.is_node:
+            names += [name for name in self._hosts_to_certify(wanted, domain) if name != owner]
+        else:
+            names.append(self._name_with_id(wanted, owner))
+        try:
+            return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days or self._default_days(wanted))
+        except UnusableError as error:
+            raise CtlError(
+                "config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_for_unusable_authority(error)
+            ) from error
+
+    def _default_days(self, wanted: Wanted) -> int:
+        """Return the lifetime in days of the certificate that is renewed.
+
+        Return the default if there is no such certificate, or if the expiry of its CA shortened the lifetime.
+        """
+        with suppress(CtlError):
+            present = certificates_in(self.certificate(wanted.stem))[0]
+            authority_expiries = {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}
+            was_shortened = present.not_after in authority_expiries  # no certificate outlives its CA
+            if not was_shortened:
+                return max(1, round((present.not_after - present.not_before) / 86400))
+        return NODE_DAYS if wanted.is_node else CLIENT_DAYS
+
+    def _hint_if_existing(self, wanted: Sequence[Wanted]) -> Advice:
+        """Return the hint that is shown if `issue` is refused because a file exists.
+
+        It is about the first certificate that has a file. If none has, a file may still appear before the write, so
+        the hint is about the first that is wanted.
+        """
+        for one in wanted:
+            if self.certificate(one.stem).exists() or self.key(one.stem).exists():
+                return self._how_to_renew(one)
+        return self._how_to_renew(wanted[0])
+
+    def _how_to_renew(self, wanted: Wanted) -> Advice:
+        """Return what to do about a certificate that exists already."""
+        if wanted.is_node and wanted.hosts:
+            node = f"{wanted.stem.removeprefix('node-')}={','.join(wanted.hosts)}"
+            move = self.command(Command("cert node", node, renew=True))
+            if_moved = f"if its machine is at {wanted.hosts[0]} now"
+            return Advice(if_moved, move, "to renew it with its present hosts", self.renewing(wanted.stem))
+        if wanted.is_node or not wanted.role:
+            return Advice("to renew it", self.renewing(wanted.stem))
+        again = self.command(Command("cert client", wanted.stem.removeprefix("client-")))
+        return Advice(
+            "to renew it with this role",
+            again.with_options(renew=True, role=wanted.role),
+            "for a second certificate, so that the first can be revoked",
+            again.with_options(new_id=True, role=wanted.role),
+        )
+
+    def _name_with_id(self, wanted: Wanted, owner: str) -> str:
+        """Return the second DNS name of a client's certificate, which is its owner's name with an id."""
+        name = self._reusable_name(wanted, owner) or with_new_id(owner)
+        if not is_domain(name):
+            raise usage(f"the DNS name {owner} is too long for a client certificate", "choose a shorter name")
+        return name
+
+    def _reusable_name(self, wanted: Wanted, owner: str) -> str | None:
+        """Return the name with an id that a renewal keeps, or None if the certificate needs a new id.
+
+        Keeping the id spares the nodes a new tokens file. But a line with that id admits the old certificate too, so
+        an id that may have been revoked is never kept.
+        """
+        present_name = self._present_name_with_id(wanted.stem)
+        if wanted.role:  # `issue` is about to write a line with the id, which is safe only if the id still has one
+            may_be_revoked = all(line.host != present_name for line in self.tokens())
+        else:  # `issue` writes no line, so only a recorded revocation counts
+            may_be_revoked = self.is_revoked(wanted.stem)
+        if present_name is None or may_be_revoked or wanted.has_new_id:
+            return None
+        has_domain_changed = owner_of(present_name) != owner
+        return None if has_domain_changed else present_name
+
+    def _present_name_with_id(self, stem: str) -> str | None:
+        """Return the DNS name with an id in a client's present certificate, or None if there is none."""
+        present = self.certificate(stem)
+        if not present.exists():
+            return None
+        return next(filter(has_id, certificates_in(present)[0].hosts), None)
+
+    def _hint_for_unusable_authority(self, error: UnusableError) -> Hint:
+        if isinstance(error, EncryptedKeyError):
+            key = for_shell(str(self.key(_AUTHORITY)))
+            return f"write it without a passphrase: openssl pkey -in {key} -out NEW"
+        if isinstance(error, ExpiredError):
+            return self.renewing(_AUTHORITY)
+        return "use the ca.crt and ca.key that were created together"
+
+    def _hosts_to_certify(self, wanted: Wanted, domain: str) -> list[str]:
+        """Return the hosts of a node, together with the loopback names that every machine has."""
+        hosts = list(wanted.hosts)
+        present = self.certificate(wanted.stem)
+        if not hosts and present.exists():
+            hosts = list(certificates_in(present)[0].names[1:])  # the first name is that of the node
+        if not hosts:
+            node_id = wanted.stem.removeprefix("node-")
+            example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
+            raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
+        _check_no_other_certificate_name(hosts, wanted.stem, domain)
+        return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
+
+    def _authority(self) -> Pair:
+        certificate = self.certificate(_AUTHORITY)
+        key = self.key(_AUTHORITY)
+        if self._is_pending(key) or key.exists():
+            return Pair(self._pending_or_stored(certificate), self._pending_or_stored(key))
+        if not certificate.exists():
+            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
+            raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
+        hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
+        raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
+
+    # -- the directories of machines ---------------------------------------------------------------
 
     def put_machine(self, cluster: str, machine: Machine, days: int | None) -> Path:
         """Create the directory of a machine, or give an existing directory new addresses. Return the directory.
@@ -243,8 +362,8 @@ class CertificateFolder:
         settings = self._machine_settings(cluster, machine, directory)
         files = [
             NewFile(directory / SETTINGS_FILE, settings.encode(), PUBLIC),
-            NewFile(directory / authority.name, self._content(authority), PUBLIC),
-            NewFile(directory / TOKENS_FILE, self._content(self.tokens_file)),
+            NewFile(directory / authority.name, self._pending_or_stored(authority), PUBLIC),
+            NewFile(directory / TOKENS_FILE, self._pending_or_stored(self.tokens_file)),
         ]
         self.write(files, replaces=True)
         return directory
@@ -314,131 +433,6 @@ class CertificateFolder:
         """Return the path of a machine's directory, such as `orders-1` for the stem `node-1`."""
         return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
 
-    def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
-        """Return a new certificate and its key. After `STEM.DOMAIN`, it names a node's hosts or a client's id."""
-        owner = f"{wanted.stem}.{domain}"
-        names = [owner]
-        if wanted.is_node:
-            names += [name for name in self._hosts(wanted, domain) if name != owner]
-        else:
-            names.append(self._name_with_id(wanted, owner))
-        try:
-            return new_certificate(authority, names, serves=wanted.is_node, days=wanted.days or self._days(wanted))
-        except UnusableError as error:
-            raise CtlError("config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_of(error)) from error
-
-    def _days(self, wanted: Wanted) -> int:
-        """Return the lifetime in days of the certificate that is renewed.
-
-        Return the default if there is no such certificate, or if the expiry of its CA shortened the lifetime.
-        """
-        with suppress(CtlError):
-            present = certificates_in(self.certificate(wanted.stem))[0]
-            authority_expiries = {one.not_after for one in certificates_in(self.certificate(_AUTHORITY))}
-            was_shortened = present.not_after in authority_expiries  # no certificate outlives its CA
-            if not was_shortened:
-                return max(1, round((present.not_after - present.not_before) / 86400))
-        return NODE_DAYS if wanted.is_node else CLIENT_DAYS
-
-    def _hint_if_existing(self, wanted: Sequence[Wanted]) -> Advice:
-        """Return the hint that is shown if `issue` is refused because a file exists.
-
-        It is about the first certificate that has a file. If none has, a file may still appear before the write, so
-        the hint is about the first that is wanted.
-        """
-        for one in wanted:
-            if self.certificate(one.stem).exists() or self.key(one.stem).exists():
-                return self._instead_of(one)
-        return self._instead_of(wanted[0])
-
-    def _instead_of(self, wanted: Wanted) -> Advice:
-        """Return what to do about a certificate that exists already."""
-        if wanted.is_node and wanted.hosts:
-            node = f"{wanted.stem.removeprefix('node-')}={','.join(wanted.hosts)}"
-            move = self.command(Command("cert node", node, renew=True))
-            if_moved = f"if its machine is at {wanted.hosts[0]} now"
-            return Advice(if_moved, move, "to renew it with its present hosts", self.renewing(wanted.stem))
-        if wanted.is_node or not wanted.role:
-            return Advice("to renew it", self.renewing(wanted.stem))
-        again = self.command(Command("cert client", wanted.stem.removeprefix("client-")))
-        return Advice(
-            "to renew it with this role",
-            again.with_options(renew=True, role=wanted.role),
-            "for a second certificate, so that the first can be revoked",
-            again.with_options(new_id=True, role=wanted.role),
-        )
-
-    def _name_with_id(self, wanted: Wanted, owner: str) -> str:
-        """Return the second DNS name of a client's certificate, which is its owner's name with an id."""
-        name = self._reusable_name(wanted, owner) or with_new_id(owner)
-        if not is_domain(name):
-            raise usage(f"the DNS name {owner} is too long for a client certificate", "choose a shorter name")
-        return name
-
-    def _reusable_name(self, wanted: Wanted, owner: str) -> str | None:
-        """Return the name with an id that a renewal keeps, or None if the certificate needs a new id.
-
-        A renewal keeps the id if it may, so that the nodes need no new tokens file.
-        """
-        present_name = self._present_name_with_id(wanted.stem)
-        if self._could_undo_revocation(wanted, present_name):
-            return None
-        if wanted.has_new_id or not present_name:
-            return None
-        has_domain_changed = owner_of(present_name) != owner
-        return None if has_domain_changed else present_name
-
-    def _could_undo_revocation(self, wanted: Wanted, present_name: str) -> bool:
-        """Return whether keeping the id could bring a revoked certificate back.
-
-        The old and the new certificate would share the id, so a line that admits the new one admits the old one too.
-        """
-        if wanted.role:
-            # `issue` is about to write such a line. If the id has none at present, it may have been revoked.
-            has_line = any(line.host == present_name for line in self.tokens())
-            return not has_line
-        # Without a role, `issue` writes no line, but the operator may add one later.
-        return self.is_revoked(wanted.stem)
-
-    def _present_name_with_id(self, stem: str) -> str:
-        """Return the DNS name with an id in a client's present certificate, or an empty string if there is none."""
-        present = self.certificate(stem)
-        if not present.exists():
-            return ""
-        return next(filter(has_id, certificates_in(present)[0].hosts), "")
-
-    def _hint_of(self, error: UnusableError) -> Hint:
-        if isinstance(error, EncryptedKeyError):
-            key = for_shell(str(self.key(_AUTHORITY)))
-            return f"write it without a passphrase: openssl pkey -in {key} -out NEW"
-        if isinstance(error, ExpiredError):
-            return self.renewing(_AUTHORITY)
-        return "use the ca.crt and ca.key that were created together"
-
-    def _hosts(self, wanted: Wanted, domain: str) -> list[str]:
-        """Return the hosts of a node, together with the loopback names that every machine has."""
-        hosts = list(wanted.hosts)
-        present = self.certificate(wanted.stem)
-        if not hosts and present.exists():
-            hosts = list(certificates_in(present)[0].names[1:])  # the first name is that of the node
-        if not hosts:
-            node_id = wanted.stem.removeprefix("node-")
-            example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
-            raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
-        _check_no_other_certificate_name(hosts, wanted.stem, domain)
-        return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
-
-    def _authority(self) -> Pair:
-        certificate = self.certificate(_AUTHORITY)
-        key = self.key(_AUTHORITY)
-        if self._is_pending(key) or key.exists():
-            return Pair(self._content(certificate), self._content(key))
-        if not certificate.exists():
-            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
-            raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
-        hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
-        raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
-
     # -- tokens ------------------------------------------------------------------------------------
 
     def tokens(self, *, must_exist: bool = False) -> list[TokenLine]:
@@ -501,7 +495,7 @@ class CertificateFolder:
         """Write the files of the block atomically when the block ends. Other commands wait meanwhile.
 
         Inside the block, `write` only collects the files. They are *pending*, and only `domain`, `_authority` and
-        `_content` see them. All other methods, such as `tokens` and `is_revoked`, read the files on disk.
+        `_pending_or_stored` see them. All other methods, such as `tokens` and `is_revoked`, read the files on disk.
 
         Yields:
             A list to which the block may add functions. They are called, also in a dry run, before any file gets
@@ -558,7 +552,7 @@ class CertificateFolder:
         """Return whether the running `together` block is going to write a file."""
         return self._pending is not None and path in self._pending
 
-    def _content(self, path: Path) -> bytes:
+    def _pending_or_stored(self, path: Path) -> bytes:
         """Return the content that a file is going to have if it is pending, and otherwise its content on disk."""
         pending = (self._pending or {}).get(path)
         return _read(path) if pending is None else pending.contents
