@@ -126,8 +126,7 @@ class Sandbox:
         except (OSError, msgspec.MsgspecError) as error:
             raise CtlError("config", f"{path} cannot be read: {error}", hint=f"remove {directory} by hand") from error
         for number in sandbox.state.nodes:
-            if not sandbox.running(number):
-                sandbox._adopt_process(number)
+            sandbox._find_or_adopt_process(number)
         return sandbox
 
     @classmethod
@@ -211,41 +210,50 @@ class Sandbox:
         The process keeps running when raftctl exits.
         """
         with self._editing(number):
-            if self.running(number) or self._adopt_process(number):
+            if self._find_or_adopt_process(number):
                 return False
             self.check_ports([number])
             self._write_missing_files(number)
-            with self.log_path(number).open("ab") as log:
-                process = subprocess.Popen(  # noqa: S603 (this very Python, our own module)
-                    [sys.executable, "-m", "raft_engine", "serve", "--config", str(self._config(number))],
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    start_new_session=True,
-                    env=without_secrets(),
-                )
-            node = self.state.nodes[number]  # looked up anew, because `_adopt_process` may have reloaded the state
-            node.pid = process.pid
-            node.began = _began(process.pid) or 0
+            process = self._spawn(number)
+            self._note_process(number, process.pid)
         return True
 
-    def _adopt_process(self, number: int) -> bool:
-        """Find a node's process whose pid was not saved, and save the pid. Return whether there is such a process.
+    def _spawn(self, number: int) -> subprocess.Popen[bytes]:
+        with self.log_path(number).open("ab") as log:
+            return subprocess.Popen(  # noqa: S603 (this very Python, our own module)
+                [sys.executable, "-m", "raft_engine", "serve", "--config", str(self._config(number))],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+                env=without_secrets(),
+            )
 
-        The pid is missing if raftctl died right after starting the process. The node's lock file has the pid
-        too. The process is ours if its arguments contain our configuration file.
-        """
+    def _note_process(self, number: int, pid: int) -> None:
+        """Enter a node's process into the state, which the caller is editing."""
+        node = self.state.nodes[number]
+        node.pid = pid
+        node.began = _began(pid) or 0
+
+    def _find_or_adopt_process(self, number: int) -> bool:
+        """Adopt a node's process if its pid was not saved, and return whether the node is running."""
+        if self.running(number):
+            return True
+        pid = self._pid_in_lock_file(number)
+        if pid is None:
+            return False
+        with self._editing(number):
+            self._note_process(number, pid)
+        return self.running(number)
+
+    def _pid_in_lock_file(self, number: int) -> int | None:
+        """Return the pid that a node wrote into its data directory, if that process runs with our configuration file."""
         try:
             pid = int((self.data_path(number) / "lock").read_text("ascii").split()[0])
             arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except (OSError, ValueError, IndexError):
-            return False
-        if os.fsencode(self._config(number)) not in arguments:
-            return False
-        with self._editing(number) as node:  # `start` is editing too, which is fine because the lock is reentrant
-            node.pid = pid
-            node.began = _began(pid) or 0
-        return self.running(number)
+            return None
+        return pid if os.fsencode(self._config(number)) in arguments else None
 
     def stop(self, number: int) -> bool:
         """Stop the process of a node with SIGTERM, and with SIGKILL if it is still running after a while.
@@ -253,11 +261,13 @@ class Sandbox:
         Returns:
             Whether it ended without SIGKILL. The process is gone in either case.
         """
-        if not self.running(number):
-            self._adopt_process(number)
+        self._find_or_adopt_process(number)
         signalled_pid = self.state.nodes[number].pid
-        self._signal_and_await_exit(number, signal.SIGTERM)
-        needed_kill = self._signal_and_await_exit(number, signal.SIGKILL)  # sends nothing if SIGTERM was enough
+        if self.running(number):
+            self._signal_and_await_exit(number, signal.SIGTERM)
+        needed_kill = self.running(number)
+        if needed_kill:
+            self._signal_and_await_exit(number, signal.SIGKILL)
         if self.running(number):
             raise CtlError("not_observed", f"process {signalled_pid} of node {number} cannot be stopped")
         with self._editing(number) as saved:
@@ -265,18 +275,15 @@ class Sandbox:
                 saved.pid = saved.began = 0
         return not needed_kill
 
-    def _signal_and_await_exit(self, number: int, how: signal.Signals) -> bool:
-        """Signal a node's process if it is running, and wait a limited time for its exit. Return whether it was running."""
+    def _signal_and_await_exit(self, number: int, how: signal.Signals) -> None:
+        """Signal a node's process, which must be running, and wait a limited time for its exit."""
         wait_a_moment = poll(_STOP_S, every_s=0.05)
-        was_running = self.running(number)
-        if was_running:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(self.state.nodes[number].pid, how)
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(self.state.nodes[number].pid, how)
         while self.running(number):
             has_time_left = wait_a_moment()
             if not has_time_left:
                 break
-        return was_running
 
     def wipe(self, number: int, recover_until: LogId, reason: str, expect_boot: int | None = None) -> str:
         """Wipe a stopped node, keeping its vote; return where the old data is kept.
@@ -315,7 +322,7 @@ class Sandbox:
         if numbers is None:
             numbers = self.state.nodes
         for number in numbers:
-            if self.running(number) or self._adopt_process(number):
+            if self._find_or_adopt_process(number):
                 continue
             log = self.log_path(number)
             last_line = log.read_text("utf-8", "replace").strip().rpartition("\n")[2]
@@ -405,7 +412,7 @@ class Sandbox:
     def _editing(self, number: int) -> Iterator[NodeProcess]:
         """Reload `self.state` from the state file, yield a node's entry, and save the state afterwards.
 
-        The file is locked meanwhile, so other commands wait.
+        The file is locked meanwhile, so other commands wait. The lock is reentrant.
         """
         path = self.directory / _STATE_FILE
         with exclusive(path):
