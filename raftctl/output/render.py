@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, TextIO
 
 from raft_engine.common.deployment import SHIPPED
@@ -48,6 +48,8 @@ _QUOTED: Final = ("| ", "$ ")
 """The prefixes of a line that a runbook's command printed, and of a line that shows such a command."""
 _ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
 """The options that give access to a cluster. Recommended commands repeat them."""
+_UNKNOWN_CONFIG_PATH: Final = "node.toml"
+"""The `--config` of a recommended `raft-engine` command whose node is down, or too old to report its real paths."""
 _STAND_IN_ITEM: Final = "the items"
 """Stands in for the items of a list, so that the text of a document can be split around them."""
 _UNFOLDED: Final = 100_000
@@ -70,7 +72,7 @@ class Output:
         """
         self.reports_change = False
         """Whether the command may change something, so that its documents have `data.changed`."""
-        self._lost_by: streams.OutputLostError | None = None
+        self._stdout_error: streams.OutputLostError | None = None
         self.status_line = StatusLine()
 
     # -- data --------------------------------------------------------------------------------------
@@ -139,34 +141,29 @@ class Output:
             case OutputFormat.JSON:
                 self._write_pages_as_document(kind, pages, ending)
             case OutputFormat.JSONL:
-                self._write_pages_as_lines(kind, pages)
+                for page in self._until_stdout_is_lost(pages):
+                    self._write_documents(kind, page.items)
             case OutputFormat.NAME:
-                self._write_pages_as_names(pages)
+                for page in self._until_stdout_is_lost(pages):
+                    self._write("\n".join([*cell_texts(page.names), ""]))
             case OutputFormat.TABLE | OutputFormat.WIDE:
                 self._write_pages_as_table(columns, pages)
 
-    def _write_pages_as_lines(self, kind: str, pages: Iterable[Page]) -> None:
+    def _until_stdout_is_lost(self, pages: Iterable[Page]) -> Iterator[Page]:
+        """Yield the pages, but fetch no further page once one could not be written."""
         for page in pages:
-            self._write_documents(kind, page.items)
-            if self.is_stdout_lost:
-                return
-
-    def _write_pages_as_names(self, pages: Iterable[Page]) -> None:
-        for page in pages:
-            self._write("\n".join([*cell_texts(page.names), ""]))
+            yield page
             if self.is_stdout_lost:
                 return
 
     def _write_pages_as_table(self, columns: Sequence[Column], pages: Iterable[Page]) -> None:
-        for number, page in enumerate(pages):
+        for number, page in enumerate(self._until_stdout_is_lost(pages)):
             table = Table(columns, page.rows)
             text = self._drawn(table, sys.stdout) + "\n"
             if number > 0:  # only the first page has the titles
                 text = text.partition("\n")[2]
             self._write(text)
             columns = widened(table)
-            if self.is_stdout_lost:
-                return
 
     def _write_pages_as_document(self, kind: str, pages: Iterable[Page], ending: Callable[[], dict[str, object]]) -> None:
         """Write one JSON document in pieces: its opening, the items of each page, and its closing.
@@ -178,10 +175,9 @@ class Output:
         for number, page in enumerate(pages):
             if number == 0:
                 self._write(self._frame_of_items(kind, {}).opening)
-            texts = [_ITEM_INDENT + document.as_text(item, indent=2).replace("\n", _ITEM_INDENT) for item in page.items]
-            if texts:
+            if page.items:
                 separator = "," if has_items else ""
-                self._write(separator + ",".join(texts))
+                self._write(separator + _as_list_items(page.items))
                 has_items = True
             if self.is_stdout_lost:
                 return
@@ -211,8 +207,8 @@ class Output:
                 self._write(f"{printable(name)}\n")
             case OutputFormat.TABLE | OutputFormat.WIDE:
                 self._write(f"{_fitted(line, sys.stdout)}\n")
-        if self._lost_by is not None:
-            raise self._lost_by
+        if self._stdout_error is not None:
+            raise self._stdout_error
 
     def _write_documents(self, kind: str, items: Iterable[object], indent: int | None = None) -> None:
         """Write a document for each item; without an indent, on one line."""
@@ -236,16 +232,10 @@ class Output:
         return Advice(hint).with_commands(self._aim_command)
 
     def _aim_command(self, command: Command) -> Command:
-        # A command of `raft-engine` has this placeholder if its node is down, or too old to report its real paths.
-        has_placeholder = command.options.get("config") == "node.toml"
-        return self._with_shipped_paths(command) if has_placeholder else self._with_cluster_options(command)
-
-    def _with_shipped_paths(self, command: Command) -> Command:
-        """Assume the paths of the service that `cluster apply` installs, if the context's driver is `ssh`."""
-        context = self._settings.context_if_readable
-        return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
-
-    def _with_cluster_options(self, command: Command) -> Command:
+        if command.options.get("config") == _UNKNOWN_CONFIG_PATH:
+            # With the driver `ssh`, assume the paths of the service that `cluster apply` installs.
+            context = self._settings.context_if_readable
+            return Site(SHIPPED).fit(command) if context and context.driver == "ssh" else command
         is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
         if not is_raftctl or "help" in command.options:
             return command
@@ -262,7 +252,7 @@ class Output:
             flags = flags.but(user=Placeholder("NAME" if flags.password_file else "NAME:PASSWORD"))
         return {"c": flags.context, "e": endpoints} | {name: getattr(flags, name) for name in _ACCESS}
 
-    def _steps(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
+    def _drawn_advice(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""
         width = terminal_columns(stream) if stream.isatty() else _UNFOLDED
         indent = " " * len(label)
@@ -281,9 +271,9 @@ class Output:
         if isinstance(part, Cell):
             return paint(_fitted(printable(part.text), stream, "  "), part.tone, color=self._colors(stream))
         if isinstance(part, Labelled):
-            return self._steps(part.label, part.hint, stream)
+            return self._drawn_advice(part.label, part.hint, stream)
         if isinstance(part, Advice | Command):
-            return self._steps("", part, stream)
+            return self._drawn_advice("", part, stream)
         if isinstance(part, str):
             return _fitted(part, stream)
         return self._drawn_table(part, stream)
@@ -324,7 +314,7 @@ class Output:
 
     def _handle_lost_output(self, lost: streams.OutputLostError) -> None:
         """Remember that stdout cannot be written. Unless a pipe was closed, fail, or warn if a change was sent."""
-        self._lost_by = lost
+        self._stdout_error = lost
         if lost.is_broken_pipe:
             return
         if not self.acted:
@@ -334,7 +324,7 @@ class Output:
     @property
     def is_stdout_lost(self) -> bool:
         """Whether standard output can no longer be written."""
-        return self._lost_by is not None
+        return self._stdout_error is not None
 
     @property
     def wide(self) -> bool:
@@ -392,7 +382,7 @@ class Output:
         """Print a warning, and keep it for the JSON document. `parts` are those of an `Advice`."""
         self.warnings.append(printable(str(self.aim(Advice(*parts)))))
         if self.for_people and not self._settings.flags.quiet:
-            self._write_stderr(self._steps("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
+            self._write_stderr(self._drawn_advice("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
 
     def tone(self, text: str, tone: Tone) -> str:
         """Return `text` coloured for stderr."""
@@ -434,7 +424,7 @@ class Output:
         for reason in listed_reasons:
             self._write_stderr(_fitted(f"  {printable(reason)}", sys.stderr, "    "))
         if hint:
-            self._write_stderr(self._steps("hint: ", hint, sys.stderr, Tone.STRONG))
+            self._write_stderr(self._drawn_advice("hint: ", hint, sys.stderr, Tone.STRONG))
 
     @property
     def colors_stdout(self) -> bool:
@@ -445,6 +435,12 @@ class Output:
         if color is not ColorChoice.AUTO:
             return color is ColorChoice.ALWAYS
         return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
+
+
+def _as_list_items(items: Sequence[object]) -> str:
+    """Return items as JSON, separated by commas and indented for their place in the list of a document."""
+    texts = [_ITEM_INDENT + document.as_text(item, indent=2).replace("\n", _ITEM_INDENT) for item in items]
+    return ",".join(texts)
 
 
 def _fitted(text: str, stream: TextIO, indent: str | None = None) -> str:

@@ -119,15 +119,14 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     3. Long cells are folded within their columns.
     4. The grid is given up (`_as_list` or `_as_records`).
     """
-    if _fits(table, width):
-        return _unfolded(table, width, color=color)
+    fits = _fits(table, width)
+    can_lose_columns = any(column.below or column.spare for column in table.columns)
+    if fits or not can_lose_columns:
+        return _with_every_column(table, width, fits=fits, color=color)
     below = [at for at, column in enumerate(table.columns) if column.below]
-    spare = [at for at, column in enumerate(table.columns) if column.spare and not column.below]
-    if not below and not spare:
-        return _fitted(table, width, color=color)
-    left_out = _columns_to_leave_out(table, width, spare, below)
+    left_out = _columns_to_leave_out(table, width, below)
     rest = _without(table, below + left_out)
-    lines = [_unfolded(rest, width, color=color) if _fits(rest, width) else _fitted(rest, width, color=color)]
+    lines = [_with_every_column(rest, width, fits=_fits(rest, width), color=color)]
     if left_out:
         titles = listed([table.columns[at].title for at in sorted(left_out)])
         lines.append(folded(f"(columns left out: {titles}; to see them, widen the terminal or pipe to cat)", width))
@@ -135,16 +134,24 @@ def drawn(table: Table, width: int, *, color: bool) -> str:
     return "\n".join(lines)
 
 
-def _unfolded(table: Table, width: int, *, color: bool) -> str:
-    """Return a table that fits the width as it is."""
-    return plain(table) if len(table.rows) > _RICH_ROWS_MAX else _fitted(table, width, color=color)
+def _with_every_column(table: Table, width: int, *, fits: bool, color: bool) -> str:
+    """Return the table in the best form that the width allows. `fits` says whether it fits without folding."""
+    if fits and len(table.rows) > _RICH_ROWS_MAX:
+        return plain(table)
+    widths = _folded_widths(table, width)
+    if widths is not None:
+        return _by_rich(table, widths, color=color)
+    if len(table.columns) > _LIST_COLUMNS_MAX:
+        return _as_records(table, width)
+    return _as_list(table, width)
 
 
-def _columns_to_leave_out(table: Table, width: int, spare: list[int], below: list[int]) -> list[int]:
-    """Return as many of the `spare` columns as must go, besides those `below`, for the table to fit.
+def _columns_to_leave_out(table: Table, width: int, below: list[int]) -> list[int]:
+    """Return as many of the spare columns as must go, besides those `below`, for the table to fit.
 
     Columns are given by their positions. If the table never fits, all spare columns are returned.
     """
+    spare = [at for at, column in enumerate(table.columns) if column.spare and not column.below]
     left_out: list[int] = []
     for at in sorted(spare, key=lambda at: -table.columns[at].spare):
         if _fits(_without(table, below + left_out), width):
@@ -184,7 +191,7 @@ def _width_range(column: Column, cells: Sequence[str]) -> _WidthRange:
     return _WidthRange(narrowest=max(column.least, len(column.title), *piece_widths), unfolded=max(map(len, texts)))
 
 
-def _widths(table: Table, width: int) -> list[int] | None:
+def _folded_widths(table: Table, width: int) -> list[int] | None:
     """Return the width of each column, after narrowing the widest columns. Return None if the words do not fit.
 
     All columns share one limit, which is lowered until the table fits. No column gets less than its `narrowest`.
@@ -233,7 +240,7 @@ def _lines_of_row(row: Sequence[str], columns: Sequence[Column], leading_widths:
     """Yield the lines of one row of `_as_list`. `leading_widths` has the widths of all columns but the last."""
     line = ""
     indent = ""  # reaches to where the next column begins
-    for column, column_width, text in zip(columns, leading_widths, row, strict=False):
+    for column, column_width, text in zip(columns[:-1], leading_widths, row, strict=False):
         aligned = text.rjust(column_width) if column.right else text.ljust(column_width)
         line += aligned + "  "
         indent += " " * (column_width + 2)
@@ -241,16 +248,6 @@ def _lines_of_row(row: Sequence[str], columns: Sequence[Column], leading_widths:
             yield folded(line.rstrip(), width, "  ")
             line = indent
     yield folded((line + row[-1]).rstrip(), width, indent)
-
-
-def _fitted(table: Table, width: int, *, color: bool) -> str:
-    """Return the table with its cells folded to fit. If the words do not fit, use a form without a grid."""
-    widths = _widths(table, width)
-    if widths is not None:
-        return _by_rich(table, widths, color=color)
-    if len(table.columns) > _LIST_COLUMNS_MAX:
-        return _as_records(table, width)
-    return _as_list(table, width)
 
 
 def _by_rich(table: Table, widths: Sequence[int], *, color: bool) -> str:
