@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -41,12 +41,15 @@ from raftctl.runbook.framework import Plan
 from raftctl.session import Session
 from raftctl.text import listed, node_list, printable
 
+NOWHERE: Final = 0
+"""The node of a timer that is removed."""
+
 
 class ApplyParams(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of `cluster apply`.
 
     Attributes:
-        timers: The node for each timer that was named, or 0 to remove it.
+        timers: The node for each timer that was named, or `NOWHERE` to remove it.
         keep: The ids of credentials that only the machines have, to be added to the directory.
         revoke: The ids of such credentials that are to be revoked.
     """
@@ -130,7 +133,7 @@ class Survey:
     """The results of a dry run on every machine, from which plans are made.
 
     Attributes:
-        asked: The draft of the run's state, from which the requests of the dry run were made. A plan narrows it to
+        draft: The state from which the requests of the dry run were made. A plan narrows it to
             the machines that have answered, and to the work that they need.
         reports: The answer of each machine on which the dry run succeeded, by node.
         errors: The failure of each other machine, by node.
@@ -138,7 +141,7 @@ class Survey:
 
     params: ApplyParams
     folder: CertificateFolder
-    asked: ApplyState
+    draft: ApplyState
     reports: Mapping[int, Report]
     errors: Mapping[int, CtlError]
     lost_tokens: LostTokens = field(default_factory=LostTokens)
@@ -156,35 +159,24 @@ class Survey:
         return Strays(decided.kept, revoked, undecided)
 
     @property
-    def _tokens_with_kept_strays(self) -> list[TokenLine]:
-        return [*self.folder.tokens(), *self.strays.kept]
-
-    @property
     def _is_urgent(self) -> bool:
-        if self.strays.kept or self.strays.revoked or self.asked.removals.changes:
+        if self.strays.kept or self.strays.revoked or self.draft.removals.changes:
             return True
         return any(one.changes_credentials or one.starts for one in self.reports.values())
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        reports = self.reports
-        state = self._planned_state()
-        findings = self._findings(observed, state)
-        before_restarts = self._sentences_before_restarts(state)
-        restarts = self._decide_restarts(session, observed, lock_holder, state)
-        state.order = restarts.order
-        state.stops_writes = len(observed.membership.voters) < 3
-
-        # `Report.at_restart` has the changes that wait for a restart. The run makes them only on the nodes of `order`.
-        at_restart = {node: reports[node].at_restart for node in sorted(state.order) if reports[node].at_restart}
-        postponed = {node: one.at_restart for node, one in reports.items() if node not in state.order}
-        for node, changes_at_restart in at_restart.items():
-            state.changes[node] = [*reports[node].changes, *changes_at_restart]
-
+        without_restarts = self._state_without_restarts()
+        findings = self._findings(observed, without_restarts)
+        first_sentences = self._sentences_before_restarts(without_restarts)
+        restarts = self._decide_restarts(session, observed, lock_holder, without_restarts)
+        state = self._with_restarts(without_restarts, restarts.order, observed)
+        at_restart = self._changes_at_restart(sorted(restarts.order))
+        postponed = self._changes_at_restart([node for node in self.reports if node not in restarts.order])
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
             findings=[*findings, *restarts.rules],
             steps=[
-                *before_restarts,
+                *first_sentences,
                 *_grouped("one at a time, at the restart of", at_restart),
                 *restarts.sentences,
                 "check that each node uses its version, settings, certificate and tokens",
@@ -196,29 +188,22 @@ class Survey:
             state=state,
         )
 
-    def _findings(self, observed: Observation, state: ApplyState) -> list[Finding]:
-        """Return the rules of the plan, apart from those of the restarts."""
-        return [
-            self._machines_ready(observed, forms=state.forms),
-            self._stays_revoked(),
-            *self._credentials_known(),
-            *backups_copied(self.reports, self.params.timers.get("backups")),
-            *settings_known(self.reports),
-            *no_downgrade(self.reports, state.cluster),
-        ]
-
     def _changes_without_restart(self) -> dict[int, list[str]]:
         """Return for each machine the changes that need no restart."""
         return {node: one.changes for node, one in self.reports.items() if one.changes}
 
-    def _planned_state(self) -> ApplyState:
+    def _changes_at_restart(self, nodes: Sequence[int]) -> dict[int, list[str]]:
+        """Return for each of these nodes the changes that wait for its restart, if it has any."""
+        return {node: self.reports[node].at_restart for node in nodes if self.reports[node].at_restart}
+
+    def _state_without_restarts(self) -> ApplyState:
         """Return the state with which a run would begin, without the restarts."""
         reports = self.reports
         return msgspec.structs.replace(
-            self.asked,
-            urls={node: self.asked.urls[node] for node in reports},
+            self.draft,
+            urls={node: self.draft.urls[node] for node in reports},
             starts=[node for node, one in reports.items() if one.starts],
-            forms=self.asked.forms and not any(one.has_data for one in reports.values()),
+            forms=self.draft.forms and not any(one.has_data for one in reports.values()),
             new_tokens=[name for name in self.params.timers if self._must_change_token(name)],
             kept=[one.id for one in self.strays.kept],
             revoked=[one.id for one in self.strays.revoked],
@@ -229,6 +214,14 @@ class Survey:
             left={node: error.message for node, error in self.errors.items()},
         )
 
+    def _with_restarts(self, state: ApplyState, order: list[int], observed: Observation) -> ApplyState:
+        """Return the state with the restarts of `order`, and with the changes that are made at those restarts."""
+        changes = dict(state.changes)
+        for node, at_restart in self._changes_at_restart(sorted(order)).items():
+            changes[node] = [*self.reports[node].changes, *at_restart]
+        stops_writes = len(observed.membership.voters) < 3
+        return msgspec.structs.replace(state, order=order, changes=changes, stops_writes=stops_writes)
+
     def _sentences_before_restarts(self, state: ApplyState) -> list[Hint]:
         steps: list[Hint] = [f"here and on every node: keep {printable(label_of(one))}" for one in self.strays.kept]
         steps += [f"here and on every node: revoke {printable(label_of(one))}" for one in self.strays.revoked]
@@ -236,8 +229,29 @@ class Survey:
         steps += _grouped("on", self._changes_without_restart())
         steps += state.removals.sentences()
         if state.forms:
-            steps.append(f"form the cluster with {node_list([*self.asked.urls])}")
+            steps.append(f"form the cluster with {node_list([*self.draft.urls])}")
         return steps
+
+    def _notes(self) -> list[Advice]:
+        kept_edits = {node: report.kept for node, report in self.reports.items()}
+        notes = _grouped("edits that stay on", kept_edits)
+        notes += [
+            Advice(f"removed node {node} cannot be disabled: {why}") for node, why in self.draft.removals.failed.items()
+        ]
+        return [*notes, *self.missing_timers()]
+
+    # -- the rules ---------------------------------------------------------------------------------
+
+    def _findings(self, observed: Observation, state: ApplyState) -> list[Finding]:
+        """Return the rules of the plan, apart from those of the restarts."""
+        return [
+            self._machines_ready(observed, forms=state.forms),
+            self._stays_revoked(),
+            *self._credentials_known(),
+            *backups_copied(self.reports, self.params.timers.get("backups")),
+            *settings_known(self.reports),
+            *no_downgrade(self.reports, state.cluster),
+        ]
 
     def _machines_ready(self, observed: Observation, *, forms: bool) -> Finding:
         """Return the rule `machines-ready`. It only warns if the run can do without the machines that failed."""
@@ -256,49 +270,37 @@ class Survey:
         if any(node in self.errors for node in self.params.timers.values()):
             return True  # a timer should go to a machine that has failed
         is_upgrade = bool(self.params.package)
-        return is_upgrade and not self._upgrade_may_skip_failed(observed)
-
-    def _upgrade_may_skip_failed(self, observed: Observation) -> bool:
-        """Return whether an upgrade may go on without the machines that have failed."""
-        if self._have_only_optional_machines_failed():
-            return True
-        failed_nodes_are_down = all(observed.status(node) is None for node in self.errors)
-        return self._is_urgent and failed_nodes_are_down
+        if not is_upgrade or self._have_only_optional_machines_failed():
+            return False
+        if any(observed.status(node) is not None for node in self.errors):
+            return True  # the upgrade would miss a running node
+        return not self._is_urgent  # urgent work does not wait for nodes that are down
 
     def _have_only_optional_machines_failed(self) -> bool:
         """Return whether some machines have failed, all of them are `optional`, and no other reports a problem."""
         if not self.errors or any(report.problems for report in self.reports.values()):
             return False
-        return all(node in self.asked.optional for node in self.errors)
+        return all(node in self.draft.optional for node in self.errors)
 
     def _stays_revoked(self) -> Finding:
-        """Return the rule that the directory grants no access again that the machines have recorded as revoked."""
+        """Return the rule that no credential is *returning*: removed by a machine before, and brought back by this run."""
         returning = sorted({name for report in self.reports.values() for name in report.returning})
-        measured, hint = self._describe_returning(returning)
+        if revoked_tokens := self._recorded_as_revoked(returning):
+            measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
+            revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
+            hint = Advice("to record that in this copy", revoke, "then repeat the command")
+        else:
+            measured = printable(f"the {listed(returning)} may have been revoked") if returning else "none returns"
+            hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
         return finding(
             "stays-revoked", not returning, measured, "no removed credential returns", hint=hint, overridable=True
         )
 
-    def _describe_returning(self, returning: list[str]) -> tuple[str, Advice]:
-        """Return the measurement and the hint of `stays-revoked`.
-
-        `returning` names the credentials that a machine has removed before, and that the run would bring back.
-        If some of them are tokens whose revocation is recorded, the hint is to revoke them in this directory too.
-        """
-
-        def would_return(token: TokenLine) -> bool:
-            names_of_token = credentials_in(str(token))
-            return not names_of_token.isdisjoint(returning)
-
+    def _recorded_as_revoked(self, credentials: list[str]) -> list[TokenLine]:
+        """Return the directory's lines that grant one of these credentials, although their revocation is recorded."""
         revoked_ids = revocations(self.folder, self.reports.values())
-        revoked_tokens = [token for token in self.folder.tokens() if token.id in revoked_ids and would_return(token)]
-        if revoked_tokens:
-            measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
-            revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
-            return measured, Advice("to record that in this copy", revoke, "then repeat the command")
-        measured = printable(f"the {listed(returning)} may have been revoked") if returning else "none returns"
-        hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
-        return measured, hint
+        revoked_lines = [line for line in self.folder.tokens() if line.id in revoked_ids]
+        return [line for line in revoked_lines if any(name in credentials for name in credentials_in(str(line)))]
 
     def _credentials_known(self) -> list[Finding]:
         if not (undecided := self.strays.undecided):
@@ -306,6 +308,8 @@ class Survey:
         measured = printable(f"only the machines have {listed(map(label_of, undecided))}; that access stays")
         hint = how_to_decide(self.folder, [one.id for one in undecided])
         return [finding("credentials-known", False, measured, "--keep ID or --revoke ID", hint=hint).as_warning()]
+
+    # -- the restarts ------------------------------------------------------------------------------
 
     def _decide_restarts(
         self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
@@ -321,8 +325,8 @@ class Survey:
 
         rolling_restart = msgspec.structs.replace(state, order=order).rolling_restart(self.params.timeout_s)
         plan = rolling_restart.plan(session, observed, lock_holder)
-        covered = self._covered_rules(observed, state)
-        rules = [one for one in plan.findings if one.rule not in covered]
+        needless = self._needless_restart_rules(observed, state)
+        rules = [one for one in plan.findings if one.rule not in needless]
         if self._is_urgent and _would_refuse(session, rules):
             return _Restarts(order=[], rules=[one.as_warning() for one in rules], sentences=[])
         sentences = [
@@ -330,14 +334,20 @@ class Survey:
         ]
         return _Restarts(order, rules, sentences)
 
-    def _covered_rules(self, observed: Observation, state: ApplyState) -> set[str]:
+    def _needless_restart_rules(self, observed: Observation, state: ApplyState) -> set[str]:
         """Return the rules of `rolling-restart` that this plan does not need."""
-        covered = {"settings-valid"}  # the survey has checked the new settings
+        needless = {"settings-valid"}  # the survey has checked the new settings
         started_with_data = {node for node in state.starts if self.reports[node].has_data}
         if started_with_data and started_with_data.issuperset(observed.down):
             # The run itself starts every node that is down, and each restart waits for a healthy cluster.
-            covered.add("all-healthy")
-        return covered
+            needless.add("all-healthy")
+        return needless
+
+    # -- the timers --------------------------------------------------------------------------------
+
+    @property
+    def _tokens_with_kept_strays(self) -> list[TokenLine]:
+        return [*self.folder.tokens(), *self.strays.kept]
 
     def _has_working_timer(self, timer: str, node: int) -> bool:
         """Return whether a node has the timer, with a valid token."""
@@ -353,7 +363,7 @@ class Survey:
     def _must_change_token(self, timer: str) -> bool:
         """Return whether the token of a timer that the command line names must be added, replaced or removed."""
         node = self.params.timers[timer]
-        if not node:  # the timer is removed
+        if node == NOWHERE:
             return self._has_token(timer)
         return not self._has_working_timer(timer, node)
 
@@ -363,17 +373,9 @@ class Survey:
         parts = []
         if self._has_token(name):
             parts.append(f"remove the token of {timer.owner}")
-        if node:
+        if node != NOWHERE:
             parts.append(f"add a new {timer.role} token of {timer.owner}, whose secret only node {node} gets")
         return f"here and on every node: {'; '.join(parts)}"
-
-    def _notes(self) -> list[Advice]:
-        kept_edits = {node: report.kept for node, report in self.reports.items()}
-        notes = _grouped("edits that stay on", kept_edits)
-        notes += [
-            Advice(f"removed node {node} cannot be disabled: {why}") for node, why in self.asked.removals.failed.items()
-        ]
-        return [*notes, *self.missing_timers()]
 
     def missing_timers(self) -> list[Advice]:
         """Return a note for each timer that works on no node, although a token or a machine shows that it was set up.

@@ -14,11 +14,11 @@ tokens file is the timer's `owner`. `ApplyState` in `planning.py` describes the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -45,7 +45,7 @@ from raftctl.runbook.apply import removals
 from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of, files_of, host_in, read_package, urls_of
 from raftctl.runbook.apply.evidence import why_not_applied
 from raftctl.runbook.apply.gaps import explain_errors, warn_of_gaps
-from raftctl.runbook.apply.planning import ApplyParams, ApplyState, Survey, troubles
+from raftctl.runbook.apply.planning import NOWHERE, ApplyParams, ApplyState, Survey, troubles
 from raftctl.runbook.apply.replaced import add_unused, copy_id, sender_of
 from raftctl.runbook.apply.restart import Restart, takes_part
 from raftctl.runbook.apply.strays import how_to_decide, strays_in
@@ -59,8 +59,16 @@ from raftctl.text import listed, node_list, printable
 
 _LOADED_S: Final = 30.0
 """The time limit for the nodes to load their files."""
-_NO_NODE: Final = 0
-"""The node of a timer that is removed."""
+_NO_DIGEST: Final = ""
+"""A digest that matches no files, so that the rule `same-files` refuses the run."""
+
+
+class _OtherRun(NamedTuple):
+    """What the cluster's unfinished run, if there is one, means for this run."""
+
+    reserved_nodes: Collection[int] = ()
+    """The nodes that this run must not start, because the other run may have stopped them on purpose."""
+    is_of_other_runbook: bool = False
 
 
 class Apply(Runbook):
@@ -115,12 +123,16 @@ class Apply(Runbook):
         tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in ignored_token_ids]
         return digest_of([self._package.environment, files, tokens])
 
-    def _digest_without_decided_tokens(self) -> str:
-        """Return the digest without the tokens that this run keeps or revokes, so that it is equal before and after."""
-        return self._digest(ignored_token_ids={*self.state.kept, *self.state.revoked})
+    def _digest_for_plan(self, survey: Survey, digest_before_survey: str) -> str:
+        """Return the digest that `_has_files_of_plan` expects."""
+        has_changed_during_survey = self._digest(ignored_token_ids=()) != digest_before_survey
+        if has_changed_during_survey:
+            return _NO_DIGEST
+        # The kept strays need not be ignored, because they are not in the directory yet.
+        return self._digest(ignored_token_ids={one.id for one in survey.strays.revoked})
 
     def _has_files_of_plan(self) -> bool:
-        return self._digest_without_decided_tokens() == self.state.digest
+        return self._digest(ignored_token_ids={*self.state.kept, *self.state.revoked}) == self.state.digest
 
     # -- the requests ------------------------------------------------------------------------------
 
@@ -173,38 +185,43 @@ class Apply(Runbook):
         return self._survey.plan(session, observed, lock_holder)
 
     def _make_survey(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
-        """Set `state` to what the run would ask of the machines, and make a dry run of that."""
+        """Make a dry run on the machines. Requests are made from `state`, so it holds a draft until there is a plan."""
         inventory = take_inventory(session, self._folder, observed)
         warn_of_gaps(session, self._folder, inventory)
         urls = urls_of(inventory)
         self._check_timer_nodes(urls)
 
-        members = observed.membership.members
         has_existed = self._has_existed(session, observed, urls)
-        unfinished = current_run(session, observed)
-        # The id of a run contains the name of its runbook.
-        is_of_other_runbook = unfinished is not None and self.name not in unfinished.id
-        is_locked = lock_holder is not None and "no-lock" not in session.flags.override
-        # This run replaces an abandoned `cluster apply`. Any other unfinished run may have stopped its nodes on
-        # purpose, so this run does not start them.
-        must_leave_alone = is_locked or is_of_other_runbook
-        nodes_of_other_run = unfinished.nodes if unfinished is not None and must_leave_alone else ()
-
-        endpoint_nodes = members or urls  # before the cluster is formed, every machine is an endpoint
+        other_run = self._other_run(session, observed, lock_holder)
+        endpoint_nodes = observed.membership.members or urls  # before the cluster is formed, every machine is an endpoint
         self.state = ApplyState(
             cluster=session.cluster_name(observed) or self._folder.domain,
             optional=_optional_machines(session, observed, inventory),
             urls=urls,
             endpoints=[urls[node] for node in endpoint_nodes],
             environment=self._package.environment,
-            starts=[node for node in urls if node not in nodes_of_other_run],
+            starts=[node for node in urls if node not in other_run.reserved_nodes],
             forms=self.params.may_init and not has_existed,
         )
-        return self._examine(session, observed, inventory, is_busy=is_of_other_runbook)
+
+        digest_before_survey = self._digest(ignored_token_ids=())
+        survey = self._examine(session, observed, inventory, is_busy=other_run.is_of_other_runbook)
+        survey.draft.digest = self._digest_for_plan(survey, digest_before_survey)
+        return survey
+
+    def _other_run(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> _OtherRun:
+        unfinished = current_run(session, observed)
+        if unfinished is None:
+            return _OtherRun()
+        if self.name not in unfinished.id:  # the id of a run contains the name of its runbook
+            return _OtherRun(reserved_nodes=unfinished.nodes, is_of_other_runbook=True)
+        if lock_holder is not None and "no-lock" not in session.flags.override:
+            return _OtherRun(reserved_nodes=unfinished.nodes)
+        return _OtherRun()  # an abandoned `cluster apply`, which this run replaces
 
     def _check_timer_nodes(self, urls: Mapping[int, str]) -> None:
         """Refuse a timer for a node that is not among `urls`."""
-        timer_nodes = {node for node in self.params.timers.values() if node != _NO_NODE}
+        timer_nodes = {node for node in self.params.timers.values() if node != NOWHERE}
         if unknown := sorted(timer_nodes - urls.keys()):
             raise usage(f"there is no {node_list(unknown)} for a timer", f"choose one of {node_list([*urls])}")
 
@@ -223,33 +240,20 @@ class Apply(Runbook):
             is_busy: Whether a run of another runbook is unfinished.
         """
         urls = self.state.urls
-        digest_before = self._digest(ignored_token_ids=())
         settings_in_use = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
         requests = {node: self._survey_request(node, observed) for node in urls}
         with session.deadline.paused():
             reports, errors = deliver(urls, requests)
-            self.state.removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
+            planned_removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
         explain_errors(self._folder, inventory, observed, errors)
         # A machine may have all its files, while its running node does not use them yet, and so needs a restart.
         for node, report in reports.items():
             status = observed.status(node)
             if status is not None and node in settings_in_use and not report.problems:
                 add_unused(report, status.version, settings_in_use[node])
-        survey = Survey(self.params, self._folder, self.state, reports, errors, lost_tokens)
-        self._record_digest(survey, digest_before)
-        return survey
-
-    def _record_digest(self, survey: Survey, digest_before: str) -> None:
-        """Enter the digest for the rule `same-files` into `state`, which the survey shares and makes its plan from.
-
-        If the files have changed during the survey, the digest stays empty, so that the rule refuses the run.
-        """
-        if self._digest(ignored_token_ids=()) != digest_before:
-            return
-        # The digest must leave out the tokens that the run revokes. The strays that it keeps are not in the directory yet.
-        self.state.revoked = [one.id for one in survey.strays.revoked]
-        self.state.digest = self._digest_without_decided_tokens()
+        draft = msgspec.structs.replace(self.state, removals=planned_removals)
+        return Survey(self.params, self._folder, draft, reports, errors, lost_tokens)
 
     # -- the steps ---------------------------------------------------------------------------------
 
@@ -329,7 +333,7 @@ class Apply(Runbook):
         names = self.state.new_tokens
         if not names:
             return {}
-        placed = [name for name in names if self.params.timers[name] != _NO_NODE]
+        placed = [name for name in names if self.params.timers[name] != NOWHERE]
         tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in placed}
         owners = {TIMERS[name].owner for name in names}
         with self._folder.together():
@@ -376,9 +380,15 @@ class Apply(Runbook):
     def _finish(self, run: Run) -> str:
         """Set the timers, which need a cluster, and record what the run has achieved and what is left to do."""
         state = self.state
-        reports = self._send_last_requests(run)
+        if state.has_work or self._survey is None:
+            reports = self._set_timers(run)
+        else:  # the run has changed nothing since its survey
+            reports = self._survey.reports
+            self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
         _default_to_ssh_driver(run.session)
-        self._record_unapplied_nodes(run, reports)
+        for node, problems in self._wait_for_nodes(run, reports):
+            if problems:
+                state.left.setdefault(node, f"node {node}: {'; '.join(problems)}")
 
         observed = run.client.observe()
         removals.record(self._folder, state.removals, observed, reports, self.params.timers)
@@ -388,47 +398,27 @@ class Apply(Runbook):
             run.session.exit_code = ExitCode.DEGRADED
         return ""
 
-    def _send_last_requests(self, run: Run) -> Mapping[int, Report]:
-        """Set the timers, and return the machines' reports.
-
-        A run without work has no timers to set, and reuses the reports of its survey. It only tells the machines that
-        this copy of the directory has their settings, where they do not know that yet.
-        """
-        if self._survey is not None and not self.state.has_work:
-            reports = self._survey.reports
-            self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
-            return reports
+    def _set_timers(self, run: Run) -> Mapping[int, Report]:
+        """Set the timers, and return the machines' reports."""
         observed = run.client.observe()
         return self._deliver_or_fail(run, {node: self._timers_request(node, observed) for node in self.state.urls})
 
-    def _record_unapplied_nodes(self, run: Run, reports: Mapping[int, Report]) -> None:
-        """Enter into `state.left` every node that is not as intended, with the reasons."""
-        again = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)
+    def _wait_for_nodes(self, run: Run, reports: Mapping[int, Report]) -> Iterator[tuple[int, list[str]]]:
+        """Wait for each node to load its files, and yield the node with the problems that it still has."""
+        wait_if_time_left = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)  # one limit for all nodes
         for node, report in reports.items():
-            if reasons := self._problems_of(run.session, node, report, again):
-                self.state.left.setdefault(node, f"node {node}: {'; '.join(reasons)}")
+            while not_applied := why_not_applied(run.session, self._folder, node, self.state.urls[node], report):
+                if not wait_if_time_left():
+                    break
+            yield node, self._problems_of(node, report, not_applied)
 
-    def _problems_of(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> list[str]:
-        """Return all that is wrong with a node, once it has had time to load its files.
-
-        `again` waits a moment, and returns whether time is left. All nodes share that time.
-        """
-        not_applied = self._wait_until_applied(session, node, report, again)
+    def _problems_of(self, node: int, report: Report, not_applied: str) -> list[str]:
+        """Return all that is wrong with a node. `not_applied` says how it differs from what was installed, if it does."""
         reasons = [*report.problems, not_applied]
         if report.needs_restart:
             reasons.append("needs a restart, which waits until it is a member of a healthy cluster")
         reasons.append(self._changes_since_plan(node, report))
         return [reason for reason in reasons if reason]
-
-    def _wait_until_applied(self, session: Session, node: int, report: Report, again: Callable[[], bool]) -> str:
-        """Ask a node until it uses what was installed, since it may still be loading its files.
-
-        Return "" as soon as it does. If `again` returns False first, return how the node still differs.
-        """
-        while difference := why_not_applied(session, self._folder, node, self.state.urls[node], report):
-            if not again():
-                return difference
-        return ""
 
     def _introduce_copy(self, nodes: list[int]) -> None:
         """Record on these machines that this copy of the directory has the same settings as they do.
