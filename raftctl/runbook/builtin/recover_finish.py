@@ -79,12 +79,12 @@ class FinishRecovery(Runbook):
         """The named nodes, without the first node, which holds the state."""
         return sorted(self.params.members.keys() - {self.params.first})
 
-    def _voters(self, observed: Observation) -> list[int]:
+    def _voters_after_run(self, observed: Observation) -> list[int]:
         """Return the voters after the run: the present voters and the named nodes."""
         return sorted({self.params.first, *self.params.members, *observed.membership.voters})
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        voters = self._voters(observed)
+        voters = self._voters_after_run(observed)
         new_voters = [node for node in self.others if node not in observed.membership.voters]
         return Plan(
             what=f"bring cluster {observed.cluster} to {len(voters)} voters: {node_list(voters)}",
@@ -121,13 +121,13 @@ class FinishRecovery(Runbook):
     def steps(self) -> Sequence[Step]:
         others = self.others
         return [
-            preflight(lambda run, observed: self._rules(run.session, observed), self._preflight),
+            preflight(lambda run, observed: self._rules(run.session, observed), self._pin_context),
             Step(name="add", title=f"Add {node_list(others, 'as a learner', 'as learners')}", do=self._add, nodes=others),
             Step(name="catch-up", title="Wait until the new nodes have received all data", do=self._catch_up, nodes=others),
             Step(
                 name="promote",
                 title="Make the new nodes voters",
-                rules=lambda _run, observed: [voters_have_quorum(observed, self._voters(observed))],
+                rules=lambda _run, observed: [voters_have_quorum(observed, self._voters_after_run(observed))],
                 do=self._promote,
             ),
             Step(name="prove", title="Compare the data with the leader", do=self._prove),
@@ -136,7 +136,7 @@ class FinishRecovery(Runbook):
     def _rules(self, session: Session, observed: Observation) -> list[Finding]:
         """Check that no named node is in another cluster, that each one answers, and that no member lost its data."""
         nodes = sorted({self.params.first, *self.params.members})
-        statuses = {node: observed.status(node) for node in nodes} | self._at_new_addresses(session, observed)
+        statuses = {node: observed.status(node) for node in nodes} | self._ask_new_addresses(session, observed)
         answers = {node: status for node, status in statuses.items() if status is not None}
         strangers = self._strangers(observed, nodes, answers)
         silent = [node for node in nodes if node not in answers and node not in strangers]
@@ -173,7 +173,7 @@ class FinishRecovery(Runbook):
         return finding("all-prepared", not strangers, measured, wanted, hint=remedy)
 
     def _warnings(self, observed: Observation) -> Iterator[Finding]:
-        count = len(self._voters(observed))
+        count = len(self._voters_after_run(observed))
         if count % 2 == 0:
             measured = f"{count} voters tolerate no more failures than {count - 1}"
             yield warning("odd-voters", measured, "an odd number of voters")
@@ -183,7 +183,7 @@ class FinishRecovery(Runbook):
                 measured = printable(f"node {node} is already a member at {member.raft}, so {named.raft} is ignored")
                 yield warning("addresses", measured, "an unused id for each new node")
 
-    def _at_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
+    def _ask_new_addresses(self, session: Session, observed: Observation) -> dict[int, NodeStatus]:
         """Return the status of nodes that are neither endpoints nor members yet."""
         urls = {node: address.management for node, address in self.params.members.items() if observed.report(node) is None}
         answers = session.engine.statuses_at(list(urls.values()))
@@ -194,7 +194,7 @@ class FinishRecovery(Runbook):
                 statuses[node] = answer
         return statuses
 
-    def _preflight(self, run: Run) -> str:
+    def _pin_context(self, run: Run) -> str:
         """Pin the context to the new cluster, and return the step's summary. The step has checked its rules already."""
         run.session.pin_context(run.session.observe())
         return "all checks passed"
@@ -218,16 +218,16 @@ class FinishRecovery(Runbook):
 
     def _promote(self, run: Run) -> str:
         def are_voters(observed: Observation) -> bool:
-            return is_settled(observed) and self._voters(observed) == sorted(observed.membership.voters)
+            return is_settled(observed) and self._voters_after_run(observed) == sorted(observed.membership.voters)
 
         def promote(observed: Observation) -> None:
             expect = expect_same_members(observed)
             if is_settled(observed):
                 run.guard()
-                run.client.set_voters(self._voters(observed), retain=True, expect=expect, wait_s=BARRIER_WAIT_S)
+                run.client.set_voters(self._voters_after_run(observed), retain=True, expect=expect, wait_s=BARRIER_WAIT_S)
 
         observed = reach(run, are_voters, promote, f"not all of {node_list(self.others)} are voters")
-        self.state.voters = self._voters(observed)
+        self.state.voters = self._voters_after_run(observed)
         return are("voter", self.state.voters)
 
     def _prove(self, run: Run) -> str:
