@@ -28,7 +28,7 @@ import heapq
 from bisect import bisect_right
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal, NamedTuple, TypeVar
 
 T = TypeVar("T")
 Action = Literal["put", "get", "delete", "cas"]
@@ -129,171 +129,124 @@ def check(operations: Iterable[Operation], work_max: int = WORK_MAX) -> Verdict:
     for operation in operations:
         keys.setdefault(operation.key, []).append(operation)
     for key, of_key in keys.items():
-        search = _Search(of_key, work_max)
-        if not search.run():
-            return Verdict(False, search.undecided, key, search.explain(key))
+        verdict = _Search(key, of_key).run(work_max)
+        if not verdict.ok:
+            return verdict
     return Verdict(True)
 
 
 # -- one key ---------------------------------------------------------------------------------------
 
 
-@dataclass(slots=True)
-class _Choice:
-    """One step of the search's current path.
+_IMPOSSIBLE: Final = object()
+"""The register's value after an operation that cannot take effect."""
+
+
+class _Level(NamedTuple):
+    """A point that the search has reached by putting some operations in order.
 
     Attributes:
-        number: The operation that was placed.
-        before: The register's value before that operation.
-        others: The candidates that remain to be tried in its place.
+        placed_bits: Bit n is set if operation number n is in the order.
+        value: What the register holds after these operations.
+        untried: The numbers of the operations that are still to be tried as the next one.
     """
 
-    number: int
-    before: Hashable
-    others: Iterator[int]
+    placed_bits: int
+    value: Hashable
+    untried: Iterator[int]
+
+
+class _DeadEnd(NamedTuple):
+    """An `order` that leaves `value` in the register, and that none of its answered `candidates` can continue."""
+
+    order: list[int]
+    value: Hashable
+    candidates: list[int]
 
 
 class _Search:
     """Searches, depth first, for an order in which the operations of one key can have taken effect.
 
     To *place* an operation is to append it to that order. The search succeeds when all answered operations
-    are placed, and backtracks where no operation fits. An operation's *number* is its position in `all`,
+    are placed, and backtracks where no operation fits. An operation's *number* is its position in `_all`,
     so the answered operations have the lowest numbers.
 
     An operation can be placed next if it fits in two ways:
     - In time: no unplaced operation had returned before it was called. Such operations are the *candidates*.
-    - In value: its answer agrees with what the register holds (`_step`).
-
-    So the state of the search is `placed` and `state`. `placed_bits`, `answered_placed`, `first_unplaced`
-    and `returns` only save scans of `placed`. The last two are lazy: they skip the placed operations when
-    they are read, and `_take_back` makes an operation visible in them again.
+    - In value: its answer agrees with what the register holds (`_value_after`).
     """
 
-    def __init__(self, operations: Sequence[Operation], work_max: int) -> None:
+    def __init__(self, key: Hashable, operations: Sequence[Operation]) -> None:
         answered = [item for item in operations if item.returned is not None]
-        self.answered = sorted(answered, key=lambda item: item.called)
-        self.unanswered = sorted(_relevant_unanswered(operations, answered), key=lambda item: item.called)
-        self.all = [*self.answered, *self.unanswered]
-        self.expected_by_unanswered_cas = {item.expected for item in self.unanswered if item.action == "cas"}
-        """The values that an unanswered cas expects."""
-        self.call_times = [item.called for item in self.answered]
-        self.work_max = work_max
-        self.work = 0
-        self.undecided = False
-        self.placed = bytearray(len(self.all))
-        """For each number, 1 if that operation is placed."""
-        self.placed_bits = 0
-        """The same as `placed`, as an integer that can be kept in a set."""
-        self.answered_placed = 0
-        self.first_unplaced = 0
-        """Every answered operation before this position is placed."""
-        self.returns = [(_return_time(item), number) for number, item in enumerate(self.answered)]
-        """A heap of (return time, number). Placed operations are removed only when they reach its top."""
-        heapq.heapify(self.returns)
-        self.best: list[int] = []
-        """The longest order that has ended in a dead end, for `explain`."""
-        self.stuck: list[Operation] = []
-        """The answered operations that could have followed `best` in time, but do not fit."""
-        self.state: Hashable = ABSENT
-        """The register's value after the placed operations."""
-        self.explored: set[tuple[int, Hashable]] = set()
-        """Each (`placed_bits`, `state`) that the search has reached. What can follow depends only on these two,
+        self._key = key
+        self._answered = sorted(answered, key=lambda item: item.called)
+        self._unanswered = sorted(_relevant_unanswered(operations, answered), key=lambda item: item.called)
+        self._all = [*self._answered, *self._unanswered]
+        self._expected_by_unanswered_cas = {item.expected for item in self._unanswered if item.action == "cas"}
+        self._remaining = _Remaining(self._answered)
+        self._order: list[int] = []
+        self._levels = [_Level(0, ABSENT, iter(self._candidates(placed_bits=0)))]
+        """One level for the empty order, and one for each placed operation. Python's own stack would be too small."""
+        self._explored: set[tuple[int, Hashable]] = set()
+        """The `placed_bits` and `value` of each level so far. What can follow depends only on these two,
         so another order that leads to the same pair need not be tried.
         """
 
-    def run(self) -> bool:
-        """Search, and return whether an order was found.
-
-        This is a recursion with `path` as its stack, because a history may be too long for Python's stack.
-        `candidates` has the operations that are still to be tried after `path`. Each turn tries one of them,
-        and goes a level deeper if it fits. If none is left, the search continues one level up.
-        """
-        path: list[_Choice] = []
-        candidates = iter(self._candidates())
-        while self.answered_placed < len(self.answered):
-            self.work += 1
-            if self.work > self.work_max:
-                self.undecided = True
-                return False
-            number = next(candidates, None)
-            if number is None:
-                self._note_dead_end(path)
-                if not path:
-                    return False
-                last_choice = path.pop()
-                self._take_back(last_choice)
-                candidates = last_choice.others
+    def run(self, work_max: int) -> Verdict:
+        """Search for at most `work_max` steps. Each step tries one candidate, or backtracks if none is left."""
+        longest = _DeadEnd([], ABSENT, [])
+        steps = 0
+        while self._remaining.count > 0:
+            steps += 1
+            if steps > work_max:
+                return self._undecided(work_max)
+            level = self._levels[-1]
+            number = next(level.untried, None)
+            if number is not None:
+                self._try_to_place(number, level)
                 continue
-            state_before = self.state
-            if self._try_to_place(number):
-                path.append(_Choice(number, state_before, candidates))
-                candidates = iter(self._candidates())
-        return True
+            if len(self._order) >= len(longest.order):
+                longest = _DeadEnd(self._order.copy(), level.value, self._remaining.candidates())
+            if not self._order:
+                return self._not_linearizable(longest)
+            self._backtrack()
+        return Verdict(True)
 
-    def _note_dead_end(self, path: Sequence[_Choice]) -> None:
-        """Keep `path` for `explain`, unless an earlier dead end was longer."""
-        if len(path) >= len(self.best):
-            self.best = [choice.number for choice in path]
-            self.stuck = [self.answered[number] for number in self._answered_candidates()]
+    def _try_to_place(self, number: int, level: _Level) -> None:
+        """Place an operation and go one level deeper, if it fits the register's value and leads somewhere new."""
+        value = _value_after(level.value, self._all[number])
+        if value is _IMPOSSIBLE:
+            return
+        placed_bits = level.placed_bits | (1 << number)
+        if (placed_bits, value) in self._explored:
+            return
+        self._explored.add((placed_bits, value))
+        self._order.append(number)
+        if self._is_answered(number):
+            self._remaining.remove(number)
+        self._levels.append(_Level(placed_bits, value, iter(self._candidates(placed_bits))))
 
-    def _try_to_place(self, number: int) -> bool:
-        """Place an operation if it fits the register's value and leads somewhere new. Return whether it was placed."""
-        state_after = _step(self.state, self.all[number])
-        if state_after is _IMPOSSIBLE:
-            return False
-        bits_after = self.placed_bits | (1 << number)
-        if (bits_after, state_after) in self.explored:
-            return False
-        self.explored.add((bits_after, state_after))
-        self.state = state_after
-        self.placed[number] = 1
-        self.placed_bits = bits_after
-        if number < len(self.answered):
-            self.answered_placed += 1
-        return True
-
-    def _take_back(self, choice: _Choice) -> None:
+    def _backtrack(self) -> None:
         """Undo the placement of the last operation."""
-        number = choice.number
-        self.state = choice.before
-        self.placed[number] = 0
-        self.placed_bits &= ~(1 << number)
-        if number < len(self.answered):
-            self.answered_placed -= 1
-            self.first_unplaced = min(self.first_unplaced, number)
-            # The heap may still have this item. That is harmless, because only its earliest time is used.
-            heapq.heappush(self.returns, (_return_time(self.answered[number]), number))
+        self._levels.pop()
+        number = self._order.pop()
+        if self._is_answered(number):
+            self._remaining.put_back(number)
 
-    def _first_return(self) -> float:
-        """Return the earliest time at which an unplaced operation returned.
+    def _is_answered(self, number: int) -> bool:
+        return number < len(self._answered)
 
-        An operation that was called after that time must follow the one that returned, so it cannot come next.
-        """
-        while self.returns and self.placed[self.returns[0][1]]:
-            heapq.heappop(self.returns)
-        return_time, _number = self.returns[0]
-        return return_time
-
-    def _answered_candidates(self) -> list[int]:
-        """Return the unplaced answered operations that were called no later than `_first_return`."""
-        while self.first_unplaced < len(self.answered) and self.placed[self.first_unplaced]:
-            self.first_unplaced += 1
-        end = bisect_right(self.call_times, self._first_return())
-        return [number for number in range(self.first_unplaced, end) if not self.placed[number]]
-
-    def _candidates(self) -> list[int]:
-        """Return the operations that may come next: first the answered operations, then the
-        unanswered operations that an answered operation could observe.
-        """
-        if self.answered_placed == len(self.answered):
+    def _candidates(self, placed_bits: int) -> list[int]:
+        """Return the operations that may come next, the answered ones first."""
+        if self._remaining.count == 0:
             return []
-        candidates = self._answered_candidates()
-        if not self.unanswered:
-            return candidates
-        observers = [self.answered[number] for number in candidates]
-        return candidates + self._unanswered_candidates(observers)
+        answered = self._remaining.candidates()
+        if not self._unanswered:
+            return answered
+        observers = [self._all[number] for number in answered]
+        return answered + self._unanswered_candidates(observers, placed_bits)
 
-    def _unanswered_candidates(self, observers: Sequence[Operation]) -> list[int]:
+    def _unanswered_candidates(self, observers: Sequence[Operation], placed_bits: int) -> list[int]:
         """Return the unplaced unanswered writes that fit in time, and that the next operation could observe.
 
         A write that nothing observes before the next write need not have happened, so it is not tried.
@@ -302,42 +255,77 @@ class _Search:
         - An answered cas, or a delete that reports whether the key existed, may observe any write.
         - An unanswered cas observes a write of the value that it expects.
         """
-        first_return = self._first_return()
+        first_return = self._remaining.first_return()
         values_read = {item.result for item in observers if item.action == "get"}
         any_write_matters = any(map(_reads_and_writes, observers))
         candidates: list[int] = []
-        for number, write in enumerate(self.unanswered, start=len(self.answered)):
+        for number, write in enumerate(self._unanswered, start=len(self._answered)):
             if write.called > first_return:
                 break
             value = _written_by(write)
-            may_be_observed = any_write_matters or value in values_read or value in self.expected_by_unanswered_cas
-            if may_be_observed and not self.placed[number]:
+            may_be_observed = any_write_matters or value in values_read or value in self._expected_by_unanswered_cas
+            if not may_be_observed:
+                continue
+            is_placed = (placed_bits >> number) & 1
+            if not is_placed:
                 candidates.append(number)
         return candidates
 
-    def explain(self, key: Hashable) -> str:
-        """Return why `run` found no order: it ran out of steps, or even its longest order came to a dead end."""
-        answered_count = len(self.answered)
-        if self.undecided:
-            counts = f"{answered_count} operations answered, {len(self.unanswered)} open"
-            return f"key {key!r}: undecided after {self.work_max} steps ({counts})"
-        state: Hashable = ABSENT
-        for number in self.best:
-            state = _step(state, self.all[number])
-        ordered = sum(number < answered_count for number in self.best)
-        lines = [
-            f"key {key!r} is not linearizable: at most {ordered} of {answered_count} answered operations can be ordered"
-        ]
-        if self.best:
+    def _undecided(self, work_max: int) -> Verdict:
+        counts = f"{len(self._answered)} operations answered, {len(self._unanswered)} open"
+        why = f"key {self._key!r}: undecided after {work_max} steps ({counts})"
+        return Verdict(False, undecided=True, key=self._key, why=why)
+
+    def _not_linearizable(self, longest: _DeadEnd) -> Verdict:
+        ordered = sum(map(self._is_answered, longest.order))
+        total = len(self._answered)
+        lines = [f"key {self._key!r} is not linearizable: at most {ordered} of {total} answered operations can be ordered"]
+        if longest.order:
             lines.append("the last of them:")
-            lines += [f"  {self.all[number]}" for number in self.best[-5:]]
-        lines.append(f"then the register holds {state!r}, and one of these would have to be next:")
-        lines += [f"  {operation}" for operation in self.stuck[:8]]
-        return "\n".join(lines)
+            lines += [f"  {self._all[number]}" for number in longest.order[-5:]]
+        lines.append(f"then the register holds {longest.value!r}, and one of these would have to be next:")
+        lines += [f"  {self._all[number]}" for number in longest.candidates[:8]]
+        return Verdict(False, key=self._key, why="\n".join(lines))
 
 
-_IMPOSSIBLE: Final = object()
-"""The state after an operation that cannot take effect."""
+class _Remaining:
+    """The set of the answered operations that are not placed yet, by number. Numbers are in the order of the calls."""
+
+    def __init__(self, answered: Sequence[Operation]) -> None:
+        self.count = len(answered)
+        self._remains = [True] * len(answered)
+        self._lowest_number = 0
+        self._call_times = [item.called for item in answered]
+        self._return_times = [_return_time(item) for item in answered]
+        self._returns = sorted((time, number) for number, time in enumerate(self._return_times))
+        """A heap whose top is a remaining operation. Below the top, it may have removed operations and duplicates."""
+
+    def first_return(self) -> float:
+        """Return the earliest time at which a remaining operation returned."""
+        time, _number = self._returns[0]
+        return time
+
+    def candidates(self) -> list[int]:
+        """Return the remaining operations that were called no later than `first_return`."""
+        end = bisect_right(self._call_times, self.first_return())
+        return [number for number in range(self._lowest_number, end) if self._remains[number]]
+
+    def remove(self, number: int) -> None:
+        self._remains[number] = False
+        self.count -= 1
+        while self._lowest_number < len(self._remains) and not self._remains[self._lowest_number]:
+            self._lowest_number += 1
+        while self._returns:
+            _time, top = self._returns[0]
+            if self._remains[top]:
+                break
+            heapq.heappop(self._returns)
+
+    def put_back(self, number: int) -> None:
+        self._remains[number] = True
+        self.count += 1
+        self._lowest_number = min(self._lowest_number, number)
+        heapq.heappush(self._returns, (self._return_times[number], number))
 
 
 def _return_time(operation: Operation) -> float:
@@ -345,26 +333,26 @@ def _return_time(operation: Operation) -> float:
     return operation.returned
 
 
-def _step(state: Hashable, operation: Operation) -> Hashable:
+def _value_after(value: Hashable, operation: Operation) -> Hashable:
     """Return what the register holds afterwards, or `_IMPOSSIBLE`."""
     action = operation.action
     is_answered = operation.returned is not None
     if action == "put":
         return operation.argument
     if action == "get":
-        return state if operation.result == state else _IMPOSSIBLE
+        return value if operation.result == value else _IMPOSSIBLE
     if action == "delete":
         reports_existence = is_answered and operation.result is not None
-        existed = state is not ABSENT
+        existed = value is not ABSENT
         return _IMPOSSIBLE if reports_existence and operation.result != existed else ABSENT
     # The operation is a cas.
-    does_write = state == operation.expected
+    does_write = value == operation.expected
     if not is_answered:
         # An unanswered cas that does not write has no effect, so placing it here would gain nothing.
         return operation.argument if does_write else _IMPOSSIBLE
     if does_write != operation.result:
         return _IMPOSSIBLE
-    return operation.argument if does_write else state
+    return operation.argument if does_write else value
 
 
 def _relevant_unanswered(operations: Sequence[Operation], answered: Sequence[Operation]) -> list[Operation]:
