@@ -49,10 +49,13 @@ TOGETHER_MS: Final = 2000.0
 SERIALS_EACH: Final = 1_000_000
 _FIRST_LINK_SLOT: Final = 1000
 _LINK_SLOTS_PER_SENDER: Final = 64
+# The names of streams are part of their seeds, so these values must stay although they differ from their faults.
+CONTEST_STREAM: Final = "combined"
+COUP_STREAM: Final = "ambush"
 _STREAMS: Final = (
     *(kind for kind in KINDS if kind not in {"clock_back", "reset"}),
-    "combined",  # `Faults.contests_per_s`
-    "ambush",  # `Faults.coups_per_s`
+    CONTEST_STREAM,
+    COUP_STREAM,
     "vote_ambush",  # `Faults.ambush`
     "reset",
     *COUNTED_ALONE,

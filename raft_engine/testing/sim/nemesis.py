@@ -15,7 +15,6 @@ node at a time only (see `sim/operators`), and with these rules:
 
 from __future__ import annotations
 
-import errno
 import random
 import re
 from collections.abc import Callable, Iterable
@@ -42,9 +41,18 @@ from raft_engine.testing.sim.clients import Users
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.copies import Action, Copies
 from raft_engine.testing.sim.disk import Tree
-from raft_engine.testing.sim.faults import slot_of
+from raft_engine.testing.sim.faults import CONTEST_STREAM, COUP_STREAM, slot_of
 from raft_engine.testing.sim.network import both_ways
-from raft_engine.testing.sim.node import DATA, SavedDisk, SimNode, Wiped
+from raft_engine.testing.sim.node import (
+    ALL_IO_FAILS,
+    DATA,
+    DISK_IS_FULL,
+    ONLY_SYNCS_FAIL,
+    DiskFault,
+    SavedDisk,
+    SimNode,
+    Wiped,
+)
 from raft_engine.testing.sim.operators import Operators
 from raft_engine.testing.sim.rejoin_tracking import OLDER_COPY, Returns
 from raft_engine.testing.sim.slowness import Slowness
@@ -58,6 +66,23 @@ WALL_JUMP_MS_MAX: Final = 3_600_000.0
 STARVATION_MS_MAX: Final = 2500.0
 TAKE_AGAIN_MS: Final = 20.0
 """How often a starved process loses the descriptors that have become free."""
+
+
+class _Partition:
+    """Links that are cut in several steps, and repaired together."""
+
+    def __init__(self, simulation: SimCluster) -> None:
+        self._simulation = simulation
+        self._repairs: list[Callable[[], None]] = []
+
+    def cut(self, pairs: Iterable[tuple[NodeId, NodeId]]) -> None:
+        self._repairs.append(self._simulation.network.close(pairs))
+
+    def repair(self) -> None:
+        """Repair the links that were cut so far. This may be called repeatedly."""
+        for repair in self._repairs:
+            repair()
+        self._simulation.reconnect_all()
 
 
 class Nemesis:
@@ -79,8 +104,7 @@ class Nemesis:
         self._copies = copies
         self._simulation = simulation
         self._any_node = simulation.any_node
-        self._vote_ambushes = simulation.chaos.stream("ambush")
-        """The random stream of the method `ambush`, which has nothing to do with the row "ambush" in `begin`."""
+        self._ambush_dice = simulation.chaos.stream("ambush")
 
     def begin(self) -> None:
         """Schedule each row of the plan: a name, a rate per second, and the action that causes the fault.
@@ -93,15 +117,18 @@ class Nemesis:
             ("crash", faults.crashes_per_s, self._crash),
             ("power_loss", faults.power_losses_per_s, self._power_loss),
             ("crash_at_disk_call", faults.disk_crashes_per_s, self._crash_at_disk_call),
-            # The label selects a fault of `SimNode.break_disk`. EBADF stands for a disk on which only syncs fail.
-            ("io_error", faults.disk_errors_per_s / 3, partial(self._break, kind="io_error", label=errno.EIO)),
-            ("no_space", faults.disk_errors_per_s / 3, partial(self._break, kind="no_space", label=errno.ENOSPC)),
-            ("sync_error", faults.disk_errors_per_s / 3, partial(self._break, kind="sync_error", label=errno.EBADF)),
+            ("io_error", faults.disk_errors_per_s / 3, partial(self._break_disk, kind="io_error", fault=ALL_IO_FAILS)),
+            ("no_space", faults.disk_errors_per_s / 3, partial(self._break_disk, kind="no_space", fault=DISK_IS_FULL)),
+            (
+                "sync_error",
+                faults.disk_errors_per_s / 3,
+                partial(self._break_disk, kind="sync_error", fault=ONLY_SYNCS_FAIL),
+            ),
             ("slow_disk", faults.slow_disks_per_s, self._slow_disk),
             ("bit_rot", faults.rot_per_s, self._rot),
             ("rollback", faults.rollbacks_per_s, self._rollback),
-            ("one_way_partition", faults.partitions_per_s * 0.35, self._one_way),
-            ("partial_partition", faults.partitions_per_s * 0.35, self._partial),
+            ("one_way_partition", faults.partitions_per_s * 0.35, self._one_way_partition),
+            ("partial_partition", faults.partitions_per_s * 0.35, self._partial_partition),
             ("isolation", faults.partitions_per_s * 0.3, self._isolate),
             ("reset", faults.resets_per_s, self._reset),
             ("delay", faults.slow_links_per_s, self._slow_links),
@@ -112,11 +139,10 @@ class Nemesis:
             ("transfer", faults.triggers_per_s * 0.3, self._transfer),
             ("snapshot_and_purge", faults.triggers_per_s * 0.4, self._snapshot_and_purge),
             ("rejoin_planned", faults.rejoins_per_s, self._rejoin),
-            ("rejoin_blank", faults.losses_per_s, self._lose),
-            ("membership_change", faults.changes_per_s, self._change),
-            # These two names differ from their actions. Renaming them would change the runs of existing seeds.
-            ("combined", faults.contests_per_s, self._contest),
-            ("ambush", faults.coups_per_s, self._coup),
+            ("rejoin_blank", faults.losses_per_s, self._lose_directory),
+            ("membership_change", faults.changes_per_s, self._change_membership),
+            (CONTEST_STREAM, faults.contests_per_s, self._contest),
+            (COUP_STREAM, faults.coups_per_s, self._coup),
             *self._copies.plan(self.may_be_put_back),
             ("no_descriptors", faults.starvations_per_s, self._starve),
             ("disk_hangs", faults.stalls_per_s, Stalls(self._simulation, self._clients).begin),
@@ -171,15 +197,14 @@ class Nemesis:
         node has noticed. This is called for every `SaveHardState`.
         """
         simulation = self._simulation
-        if (
-            simulation.chaos.is_over
-            or simulation.faults.ambush == 0
-            or self._vote_ambushes.random() >= simulation.faults.ambush
-        ):
+        dice = self._ambush_dice
+        if simulation.chaos.is_over or simulation.faults.ambush == 0:
             return
-        delay = self._vote_ambushes.random() * 10
-        down_ms = self._vote_ambushes.random() * 50
-        power = self._vote_ambushes.random() < 0.7
+        if dice.random() >= simulation.faults.ambush:
+            return
+        delay = dice.random() * 10
+        down_ms = dice.random() * 50
+        power = dice.random() < 0.7
         start_number = node.start_number
         serial = simulation.chaos.due(slot_of("vote_ambush"))
         if serial is None:
@@ -247,18 +272,18 @@ class Nemesis:
         node.slow_until = self._simulation.now + lasts
         self._simulation.note_fault(serial, "slow_disk", node.me, f" for {lasts:.0f} ms", lasts_ms=lasts)
 
-    def _break(self, serial: int, dice: random.Random, kind: str, label: int) -> None:
+    def _break_disk(self, serial: int, dice: random.Random, kind: str, fault: DiskFault) -> None:
         node = self._any_node(dice)
         if node.may_crash:
             self._simulation.note_fault(serial, kind, node.me)
-            node.break_disk(label)
+            node.break_disk(fault)
 
     def _rot(self, serial: int, dice: random.Random) -> None:
         """Flip one bit of a node's durable data, at a place where the damage must be detected."""
         node = self._any_node(dice)
         if not self._may_damage(node):
             return
-        spots = [spot for spot in _rottable(node.disk.durable) if node.disk.find(DATA / spot.name) is not None]
+        spots = [spot for spot in _detectable_spots(node.disk.durable) if node.disk.find(DATA / spot.name) is not None]
         if not spots:
             return
         spot = dice.choice(spots)
@@ -267,9 +292,9 @@ class Nemesis:
         node.disk.flip(DATA / spot.name, offset, 1 << dice.randrange(8))
         node.is_rotten = True
         self._simulation.note_fault(serial, "bit_rot", node.me, f" {spot.name} byte {offset}")
-        self._simulation.at(dice.random() * 2000, lambda: self._strike_rotten(node))
+        self._simulation.at(dice.random() * 2000, lambda: self._restart_rotten(node))
 
-    def _strike_rotten(self, node: SimNode) -> None:
+    def _restart_rotten(self, node: SimNode) -> None:
         """Restart a damaged node that has not read the damaged data yet, so that the start finds
         the damage.
         """
@@ -295,7 +320,7 @@ class Nemesis:
             return
         image = _Image(
             files=node.disk.durable.copy(),
-            durable=node.durable.copy(),
+            log=node.durable.copy(),
             unreported=tuple(node.unreported),
             me=node.me,
             membership_id=node.state.effective.log_id,
@@ -305,20 +330,16 @@ class Nemesis:
     def _restore_image(self, serial: int, node: SimNode, image: _Image) -> None:
         """Restart a node on an older image of its disk, if it loses entries by that and the limits allow it."""
         simulation = self._simulation
-        lost_entries = node.durable.last.index - image.durable.last.index
+        lost_entries = node.durable.last.index - image.log.last.index
         if not _has_same_vote_and_membership(node, image):
             return
         if lost_entries <= 0 or simulation.chaos.is_over or not self.may_be_put_back(node):
             return
         simulation.crash(node, power=True, how="stopped")
-        # Set back the files, and then (with `hold`) the checks' record of what the log must contain.
-        node.disk.visible = image.files.copy()
-        node.disk.durable = image.files
-        node.disk.pending.clear()
-        node.hold(SavedDisk(node.disk, image.durable, image.unreported, image.me))
+        _set_disk_back(node, image)
         simulation.note_fault(serial, "rollback", node.me, f" loses {lost_entries} entries")
         self._returns.begin(node, OLDER_COPY)
-        simulation.record(node, Wiped("rolled_back", image.durable.last), [])
+        simulation.record(node, Wiped("rolled_back", image.log.last), [])
         simulation.boot(node)
 
     def may_be_put_back(self, node: SimNode) -> bool:
@@ -335,7 +356,7 @@ class Nemesis:
 
     # -- links -------------------------------------------------------------------------------------
 
-    def _one_way(self, serial: int, dice: random.Random) -> None:
+    def _one_way_partition(self, serial: int, dice: random.Random) -> None:
         ids = sorted(self._simulation.nodes)
         one, other = dice.sample(ids, 2) if len(ids) > 1 else (ids[0], ids[0])
         pairs = {(one, other)}
@@ -343,7 +364,7 @@ class Nemesis:
             pairs = {(one, to) for to in ids if to != one}
         self._cut(serial, dice, "one_way_partition", pairs)
 
-    def _partial(self, serial: int, dice: random.Random) -> None:
+    def _partial_partition(self, serial: int, dice: random.Random) -> None:
         """Cut some pairs of nodes off from each other, while other nodes reach both."""
         ids = sorted(self._simulation.nodes)
         one = dice.choice(ids)
@@ -379,11 +400,6 @@ class Nemesis:
             simulation.reconnect_all()
 
         simulation.at(lasts, end)
-
-    def _repair_links(self, repairs: list[Callable[[], None]]) -> None:
-        for repair in repairs:
-            repair()
-        self._simulation.reconnect_all()
 
     def _reset(self, serial: int, dice: random.Random) -> None:
         """End all or some connections of a node. Both sides notice it, or only one."""
@@ -461,7 +477,7 @@ class Nemesis:
         if at_worst_moment:
             self._rejoin_at_worst_moment(node, leader, dice)
         else:
-            self._operators.rejoin(node, leader, lambda: None, dice)
+            self._operators.rejoin(node, leader, wiped=lambda: None, dice=dice)
 
     def _rejoin_at_worst_moment(self, node: SimNode, leader: SimNode, dice: random.Random) -> None:
         """Cut off a minority, so that new writes need the follower `node`, and kill the leader once that
@@ -474,23 +490,19 @@ class Nemesis:
         largest_minority = (len(simulation.nodes) - 1) // 2
         minority = dice.sample(bystanders, min(len(bystanders), largest_minority))
         pairs = {pair for node_id in minority for pair in both_ways(node_id, simulation.nodes)}
-        repairs: list[Callable[[], None]] = []
-        repair = partial(self._repair_links, repairs)  # has no link to repair until `cut_off` has run
-
-        def cut_off() -> None:
-            repairs.append(simulation.network.close(pairs))
+        partition = _Partition(simulation)
 
         def kill_leader() -> None:
             if leader.may_crash:
                 simulation.crash(leader, power=dice.random() < 0.5)
-                simulation.at(dice.random() * 100, repair)
+                simulation.at(dice.random() * 100, partition.repair)
                 simulation.at(1500.0, lambda: simulation.restart(leader))
 
-        simulation.at(dice.random() * 500, cut_off)
-        simulation.at(2500.0, repair)  # in case the leader is not killed
-        simulation.at(200.0, lambda: self._operators.rejoin(node, leader, kill_leader, dice))
+        simulation.at(dice.random() * 500, lambda: partition.cut(pairs))
+        simulation.at(2500.0, partition.repair)  # in case the leader is not killed
+        simulation.at(200.0, lambda: self._operators.rejoin(node, leader, wiped=kill_leader, dice=dice))
 
-    def _lose(self, serial: int, dice: random.Random) -> None:
+    def _lose_directory(self, serial: int, dice: random.Random) -> None:
         """Remove a data directory by hand, without asking the cluster."""
         node = self._any_node(dice)
         leader = self._simulation.leader()
@@ -498,7 +510,7 @@ class Nemesis:
             self._simulation.note_fault(serial, "rejoin_blank", node.me)
             self._operators.lose(node, dice)
 
-    def _change(self, serial: int, dice: random.Random) -> None:
+    def _change_membership(self, serial: int, dice: random.Random) -> None:
         leader = self._simulation.leader()
         if leader is not None and self._operators.change(leader, dice):
             self._simulation.note_fault(serial, "membership_change", "asked of ", leader.me, lasts_ms=500.0)
@@ -518,13 +530,14 @@ class Nemesis:
         first_cut_off = dice.choice(others)
         rival = simulation.nodes[dice.choice(others)]
         handed_over = dice.random() < 0.3
-        repairs = [simulation.network.close(both_ways(leader.me.node_id, [first_cut_off]))]
+        partition = _Partition(simulation)
+        partition.cut(both_ways(leader.me.node_id, [first_cut_off]))
         self._simulation.note_fault(
             serial, "coup", rival.me, " against ", leader.me, f", node {first_cut_off} is cut off first"
         )
 
         def isolate_leader() -> None:
-            repairs.append(simulation.network.close(both_ways(leader.me.node_id, others)))
+            partition.cut(both_ways(leader.me.node_id, others))
 
         def strike() -> None:
             if handed_over:
@@ -538,7 +551,7 @@ class Nemesis:
                 simulation.at(step * 10.0 + 5.0, lambda: self._clients.read(leader))
 
         simulation.at(dice.random() * 250, strike)
-        simulation.at(900.0, partial(self._repair_links, repairs))
+        simulation.at(900.0, partition.repair)
 
     def _contest(self, serial: int, dice: random.Random) -> None:
         """Test that votes survive a crash.
@@ -580,17 +593,25 @@ class _Image(NamedTuple):
 
     Attributes:
         files: The durable content of the disk.
-        durable: What the log had reported as durable.
+        log: What the log had reported as durable.
         unreported: The writes that were not reported as durable yet. `files` may already contain their
             effect, such as an append or a truncation, so the check at the next start needs to know them.
         membership_id: The entry of the node's effective membership.
     """
 
     files: Tree
-    durable: DiskImage
+    log: DiskImage
     unreported: tuple[LogCommand, ...]
     me: PeerId
     membership_id: LogId
+
+
+def _set_disk_back(node: SimNode, image: _Image) -> None:
+    """Set back a stopped node's files, and the checks' model of what its log must contain."""
+    node.disk.visible = image.files.copy()
+    node.disk.durable = image.files
+    node.disk.pending.clear()
+    node.hold(SavedDisk(node.disk, image.log, image.unreported, image.me))
 
 
 def _has_same_vote_and_membership(node: SimNode, image: _Image) -> bool:
@@ -598,7 +619,7 @@ def _has_same_vote_and_membership(node: SimNode, image: _Image) -> bool:
     if node.engine is None or node.me != image.me:
         return False
     # `view` includes the pending writes, so no other vote may be on its way to the disk either.
-    has_same_vote = node.durable.hard_state == image.durable.hard_state == node.view.hard_state
+    has_same_vote = node.durable.hard_state == image.log.hard_state == node.view.hard_state
     return has_same_vote and node.state.effective.log_id == image.membership_id
 
 
@@ -610,7 +631,7 @@ class _Spot(NamedTuple):
     end: int
 
 
-def _rottable(tree: Tree) -> Iterable[_Spot]:
+def _detectable_spots(tree: Tree) -> Iterable[_Spot]:
     """Yield the places where damage must be detected."""
     for path, content in tree.files():
         if content is None or not path.startswith(f"{DATA}/") or "retired" in path:

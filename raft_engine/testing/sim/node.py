@@ -83,18 +83,16 @@ _NO_INCARNATION: Final = Incarnation("")
 _TICKED: Final = Ticked()
 
 
-class _DiskFault(NamedTuple):
+class DiskFault(NamedTuple):
     """The calls that fail on a faulty disk, and the errno with which they fail."""
 
     failing_calls: frozenset[str]
     error_number: int
 
 
-_BROKEN: Final = _DiskFault(frozenset({"pread", "pwrite", "fdatasync", "fsync"}), errno.EIO)
-_FULL: Final = _DiskFault(frozenset({"pwrite"}), errno.ENOSPC)
-_ONLY_SYNCS_FAIL: Final = _DiskFault(frozenset({"fdatasync", "fsync"}), errno.EIO)
-_FAULT_BY_LABEL: Final = {errno.EIO: _BROKEN, errno.ENOSPC: _FULL, errno.EBADF: _ONLY_SYNCS_FAIL}
-"""The faults that `SimNode.break_disk` can cause. A key only selects the fault, which has its own errno."""
+ALL_IO_FAILS: Final = DiskFault(frozenset({"pread", "pwrite", "fdatasync", "fsync"}), errno.EIO)
+DISK_IS_FULL: Final = DiskFault(frozenset({"pwrite"}), errno.ENOSPC)
+ONLY_SYNCS_FAIL: Final = DiskFault(frozenset({"fdatasync", "fsync"}), errno.EIO)
 
 
 class ProcessEnds(BaseException):
@@ -218,6 +216,9 @@ class SimNode:
         self.node_id = node_id
         self.me = PeerId(node_id, _NO_INCARNATION)
         self.disk = SimDisk()
+        self.dice = simulation.chaos.stream(f"node {node_id} clone {clone}" if clone else f"node {node_id}")
+
+        # The process.
         self.engine: Engine | None = None
         self.machine = CheckedMachine(self)
         self.data_dir: DataDir | None = None
@@ -231,13 +232,19 @@ class SimNode:
         """
         self.confirming: Confirming | None = None
         """The object that gets a copied directory confirmed. It exists whenever `handshakes` does."""
-        # The next three attributes are the checks' model of the log. The engine never reads them.
+        self.tickets = Tickets()
+        self._dispatcher: Dispatcher | None = None
+        self._last_post_due_at = 0.0  # when the latest posted event is due; no later one may overtake it
+
+        # The checks' model of the log. The engine never reads it.
         self.view = DiskImage()
         """The content of the log, durable or not, according to the core's commands."""
         self.durable = DiskImage()
         """The content that the log has reported as durable."""
         self.unreported: deque[LogCommand] = deque()
         """The core's commands that are not reported as durable yet."""
+
+        # Damage and its repair.
         self.broken = ""
         """Why the node does not start. An operator must repair it."""
         self.is_rotten = False
@@ -246,6 +253,11 @@ class SimNode:
         """Whether the next start is preceded by a power loss, because the machine had disk errors."""
         self.under_repair = False
         """An operator is working on the node, so nothing else starts it."""
+
+        # Faults in effect. Each `…_until` is a virtual time.
+        self._calls_until_death: int | None = None  # see `die_at_call`
+        self._death_cuts_power = False
+        self._disk_fault: DiskFault | None = None
         self.paused_until = 0.0
         self.slow_until = 0.0  # the disk is slow until then; see `disk_delay`
         self.drops_large_until = self.stalled_until = 0.0  # links drop large packets, or the disk stalls (`sim/stalls`)
@@ -255,7 +267,8 @@ class SimNode:
         """How much longer each sync of the log takes (`sim/slowness`)."""
         self.slowness = 1.0
         """The longest sync of this disk, as a share of `Faults.fsync_ms_max`."""
-        self.dice = simulation.chaos.stream(f"node {node_id} clone {clone}" if clone else f"node {node_id}")
+
+        # The clocks.
         self.rate = 1.0
         """The speed of the machine's monotonic clock, relative to virtual time."""
         self._clock_since = 0.0  # the virtual time at which the monotonic clock was last set
@@ -264,12 +277,7 @@ class SimNode:
         """The error of the machine's wall clock. That clock may go back, but the monotonic clock
         never does.
         """
-        self.tickets = Tickets()
-        self._dispatcher: Dispatcher | None = None
-        self._last_post_at = 0.0  # when the latest posted event is due; no later one may overtake it
-        self._calls_until_death: int | None = None  # see `die_at_call`
-        self._die_of_power = False
-        self._disk_fault: _DiskFault | None = None
+
         self.open_process()
 
     @property
@@ -344,7 +352,7 @@ class SimNode:
         try:
             return action()
         except ProcessEnds:
-            self.simulation.crash(self, power=self._die_of_power, how="crash_at_disk_call")
+            self.simulation.crash(self, power=self._death_cuts_power, how="crash_at_disk_call")
         except (RaftError, OSError) as error:
             if isinstance(error, Panicked) and error.__cause__ is not None:
                 # `Panicked` wraps an exception of a state machine, or of a check in it. That is a bug and
@@ -363,17 +371,17 @@ class SimNode:
     def die_at_call(self, calls: int, *, power: bool) -> None:
         """End the process at the `calls`-th disk call from now. With `power`, the machine loses power too."""
         self._calls_until_death = calls
-        self._die_of_power = power
+        self._death_cuts_power = power
 
     @property
     def can_connect(self) -> bool:
         """Return whether the process has a file descriptor for one more connection."""
         return self.descriptors is None or not self.descriptors.are_used_up
 
-    def break_disk(self, label: int) -> None:
-        """Give the disk one of the faults in `_FAULT_BY_LABEL`, until the node is started again."""
-        self._disk_fault = _FAULT_BY_LABEL[label]
-        self.needs_reboot = self._disk_fault is _BROKEN and self.dice.random() < 0.5
+    def break_disk(self, fault: DiskFault) -> None:
+        """Give the disk a fault, until the node is started again."""
+        self._disk_fault = fault
+        self.needs_reboot = fault is ALL_IO_FAILS and self.dice.random() < 0.5
 
     def repair(self) -> None:
         """Repair the machine. The data on its disk stay as they are."""
@@ -390,6 +398,15 @@ class SimNode:
         fault = self._disk_fault
         if fault is not None and call in fault.failing_calls:
             raise OSError(fault.error_number, os.strerror(fault.error_number), str(path))
+
+    def disk_delay(self) -> float:
+        """Return how long the disk takes this time."""
+        limit = self.simulation.faults.fsync_ms_max * self.slowness
+        if self.simulation.now < self.slow_until:
+            limit = 10 * limit + 50.0
+        until_stall_ends_ms = self.stalled_until - self.simulation.now
+        stall_ms = max(0.0, min(self.stall_ms, until_stall_ends_ms))
+        return self.dice.random() * limit + stall_ms
 
     def lose_power(self, dice: random.Random) -> bool:
         """Cut the power, and keep a random part of the unsynced data. Return whether a write was torn."""
@@ -489,7 +506,7 @@ class SimNode:
         try:
             return self._recover_and_create_engine()
         except ProcessEnds:
-            self.simulation.crash(self, power=self._die_of_power, how="crash_at_disk_call")
+            self.simulation.crash(self, power=self._death_cuts_power, how="crash_at_disk_call")
         except (RaftError, OSError) as error:
             self.broken = f"{type(error).__name__}: {error}"
             self._check_failed_start(error)
@@ -504,7 +521,7 @@ class SimNode:
         """
         may_have_store_on_disk = self.simulation.faults.durable_share > 0
         # The errors of `FileStore` name what it was doing, such as "opening the state machine".
-        has_store_failed = may_have_store_on_disk and "the state machine" in self.broken
+        has_store_failed = may_have_store_on_disk and "the state machine" in str(error)
         if has_store_failed and not self.is_rotten:
             self.simulation.violated(f"durability: {self.me} does not start: {error}")
 
@@ -515,8 +532,11 @@ class SimNode:
         data_dir.ensure_first_entry()
         self.machine = self._new_machine()
         restored = restore_node(data_dir.log, data_dir.snapshots, self.machine)
-        self._check_recovered_log(data_dir, restored)
         simulation = self.simulation
+        recovered = _read_and_verify_log(data_dir, restored)
+        simulation.checks.recovered(self, recovered)
+        self._reset_log_model(recovered)
+        self.is_rotten = False  # every byte of the log was verified
         if simulation.faults.exchanges_starts:
             self.handshakes = Handshakes(self, data_dir)
             self.confirming = Confirming(self, data_dir, self.handshakes.boots)
@@ -524,7 +544,7 @@ class SimNode:
             self.takes_no_part = self.confirming.is_excluded
         self.broken = ""
         self.tickets = Tickets()
-        self._last_post_at = simulation.now
+        self._last_post_due_at = simulation.now
         self._dispatcher = self._new_dispatcher(data_dir, restored)
         self.engine = Engine(simulation.config, self.me, restored, self.dice.random, self.clock())
         return restored
@@ -577,20 +597,11 @@ class SimNode:
         if self.confirming is not None:
             self.confirming.begin()
 
-    def _check_recovered_log(self, data_dir: DataDir, restored: Restored) -> None:
-        """Check that the recovered log holds all that was durable. Then reset `view` and `durable` to it."""
-        entries: list[Entry] = []
-        entry_count = restored.last.index - restored.purged.index
-        while len(entries) < entry_count:
-            last_read = LogIndex(restored.purged.index + len(entries))
-            entries += data_dir.log.read(last_read, restored.last.index, 1 << 20)
-        data_dir.log.verify()
-        recovered = DiskImage(restored.hard_state, restored.purged, entries)
-        self.simulation.checks.recovered(self, recovered)
-        self.view = recovered
-        self.durable = recovered.copy()
+    def _reset_log_model(self, content: DiskImage) -> None:
+        """Tell the checks that the log holds exactly `content`, and that all of it is durable."""
+        self.view = content
+        self.durable = content.copy()
         self.unreported.clear()
-        self.is_rotten = False  # every byte of the log was verified
 
     def hold(self, held: SavedDisk) -> None:
         """Replace the disk, with the record of its durable data. No process may run."""
@@ -602,9 +613,7 @@ class SimNode:
 
     def expect_empty_log(self, hard_state: HardState) -> None:
         """Record that the log was removed, so that the next start is expected to find only `hard_state`."""
-        self.durable = DiskImage(hard_state)
-        self.view = self.durable.copy()
-        self.unreported.clear()
+        self._reset_log_model(DiskImage(hard_state))
         self.is_rotten = False
         self.broken = ""
 
@@ -667,17 +676,17 @@ class SimNode:
         if data_dir is not None and self.confirming is not None:
             self.guarded(lambda: data_dir.fence(why))
             self.simulation.note("fenced", f"{self.me} {why}")
-        if self.engine is not None:
+        if self.engine is not None:  # a disk fault while fencing may have ended the process already
             self.fail(why)
 
     def post(self, event: Event) -> None:
         """Report the result of a command to the engine, in order, at once or a little later."""
         now = self.simulation.now
         # The event is due after a random delay, mostly near 0 ms, but never before the previous event.
-        self._last_post_at = max(self._last_post_at, now + self.dice.random() ** 3)
+        self._last_post_due_at = max(self._last_post_due_at, now + self.dice.random() ** 3)
         if isinstance(event, SnapshotBuilt | SnapshotInstalled):
             self.simulation.checks.state_at(self, self.machine)
-        self.later(self._last_post_at - now, lambda: self.feed(event))
+        self.later(self._last_post_due_at - now, lambda: self.feed(event))
 
     def _carry_out(self, commands: list[Command]) -> None:
         """Check the log commands and add them to the model of the log. Then give all commands to the dispatcher."""
@@ -706,15 +715,6 @@ class SimNode:
             jitter = 0.9 + 0.2 * self.dice.random()
             self.later(interval_ms * jitter, self._tick)
 
-    def disk_delay(self) -> float:
-        """Return how long the disk takes this time."""
-        limit = self.simulation.faults.fsync_ms_max * self.slowness
-        if self.simulation.now < self.slow_until:
-            limit = 10 * limit + 50.0
-        until_stall_ends_ms = self.stalled_until - self.simulation.now
-        stall_ms = max(0.0, min(self.stall_ms, until_stall_ends_ms))
-        return self.dice.random() * limit + stall_ms
-
 
 class _LogWorker(LogWorker):
     """The writer of the log without its thread. The writer begins a batch when there is work, syncs
@@ -732,15 +732,15 @@ class _LogWorker(LogWorker):
         self._waiting.extend(commands)
         if not self._busy:
             self._busy = True
-            self._node.later(self._node.dice.random() * 0.2, self._begin)
+            self._node.later(self._node.dice.random() * 0.2, self._write_batch)
 
-    def _begin(self) -> None:
+    def _write_batch(self) -> None:
         batch = self._waiting
         self._waiting = []
         perform(self._log, batch)
-        self._node.later(self._node.disk_delay() + self._node.sync_ms, lambda: self._finish(batch[-1].io_id))
+        self._node.later(self._node.disk_delay() + self._node.sync_ms, lambda: self._sync_batch(batch[-1].io_id))
 
-    def _finish(self, io_id: IoId) -> None:
+    def _sync_batch(self, io_id: IoId) -> None:
         """Sync and report the batch that ends with `io_id`, and begin the next one.
 
         If no batch waits, *seal* the log, as the real worker does: mark in the log that its bytes so far are durable.
@@ -751,10 +751,11 @@ class _LogWorker(LogWorker):
             node.durable.do(node.unreported.popleft())
         node.simulation.record(node, MadeDurable(io_id), [])
         node.later(node.dice.random() * 0.2, lambda: node.feed(LogIoFlushed(io_id)))
-        self._busy = bool(self._waiting)
-        if self._busy:
-            node.later(0.0, self._begin)
-        elif self._seal is not None:
+        if self._waiting:
+            node.later(0.0, self._write_batch)
+            return
+        self._busy = False
+        if self._seal is not None:
             self._seal()
 
 
@@ -869,6 +870,16 @@ class CheckedFileStore(CheckedMachine, SendsFile):
         self._node.simulation.note("file_installed", f"{self._node.me} {last_log_id}")
         self._store.restore_file(path, last_log_id)
         self.last_applied = last_log_id
+
+
+def _read_and_verify_log(data_dir: DataDir, restored: Restored) -> DiskImage:
+    entries: list[Entry] = []
+    entry_count = restored.last.index - restored.purged.index
+    while len(entries) < entry_count:
+        last_read = LogIndex(restored.purged.index + len(entries))
+        entries += data_dir.log.read(last_read, restored.last.index, 1 << 20)
+    data_dir.log.verify()
+    return DiskImage(restored.hard_state, restored.purged, entries)
 
 
 def _spans_sectors(write: Write) -> bool:

@@ -47,7 +47,7 @@ class Operators:
     def __init__(self, simulation: SimCluster, returns: Returns) -> None:
         self._returns = returns
         self._simulation = simulation
-        self._chance = simulation.chaos.stream("operators")
+        self._dice = simulation.chaos.stream("operators")
 
     def ask(self, node: SimNode, make: Callable[[Ticket], Event], then: Callable[[Outcome], None] | None = None) -> None:
         """Send a request to a node. `then` gets its outcome."""
@@ -96,10 +96,12 @@ class Operators:
         self._simulation.note("rejoin", f"{node.me} stopped, barrier on {leader.me}")
         start_number = node.start_number  # changes if the node is started or wiped, which ends this attempt
 
-        def give_up() -> None:
-            if node.under_repair and node.start_number == start_number:
-                node.under_repair = False
-                self._simulation.boot(node)
+        def on_barrier(outcome: Outcome) -> None:
+            if isinstance(outcome, BarrierOutcome):
+                self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, node.node_id, allow=True, ttl_ms=60_000.0))
+                self._simulation.at(dice.random() * 300, lambda: wipe_after_barrier(outcome.log_id))
+            else:
+                give_up()
 
         def wipe_after_barrier(barrier: LogId) -> None:
             # If the faults were repaired or the node was started meanwhile, the barrier is too old.
@@ -109,12 +111,10 @@ class Operators:
             self._wipe(node, barrier)
             self._simulation.at(dice.random() * 10, wiped)
 
-        def on_barrier(outcome: Outcome) -> None:
-            if isinstance(outcome, BarrierOutcome):
-                self.ask(leader, lambda ticket: AllowNextRevertRequested(ticket, node.node_id, allow=True, ttl_ms=60_000.0))
-                self._simulation.at(dice.random() * 300, lambda: wipe_after_barrier(outcome.log_id))
-            else:
-                give_up()
+        def give_up() -> None:
+            if node.under_repair and node.start_number == start_number:
+                node.under_repair = False
+                self._simulation.boot(node)
 
         excluded = frozenset({node.me.node_id})
         self.ask(leader, lambda ticket: BarrierRequested(ticket, excluded, 1000.0), on_barrier)
@@ -124,12 +124,13 @@ class Operators:
         """Retire the data with the vote kept, then start the node. The process may die at any disk
         call meanwhile.
         """
-        node.start_number += 1
+        node.start_number += 1  # the wipe runs in a process of its own, until `node.end`
         node.open_process()
         try:
             data_dir = node.open(stores=False)
             data_dir.wipe(barrier, "rejoin")
-            node.expect_empty_log(read_hard_state(DATA, node.files)[0])
+            kept_hard_state = read_hard_state(DATA, node.files)[0]
+            node.expect_empty_log(kept_hard_state)
             data_dir.close()
         except (RaftError, OSError, ProcessEnds) as error:
             # The next start completes the wipe, or finds that it had not begun. The checks accept a log
@@ -154,24 +155,16 @@ class Operators:
             simulation.stop(node)
         simulation.note("lose", f"{node.me}")
         simulation.checks.lost.append((node.me, node.durable))
-        node.start_number += 1
-        node.disk = SimDisk()
-        node.open_process()
-        node.expect_empty_log(HardState())
-        node.needs_reboot = False
-        node.under_repair = False
-        node.forget_copy()
-        node.create_directory()
-        node.end()
+        _install_blank_disk(node)
         simulation.record(node, Wiped("blank"), [])
-        started_ms = dice.random() * 1000
-        permitted_ms = dice.random() * 3000
+        start_in_ms = dice.random() * 1000
+        permit_in_ms = dice.random() * 3000
         if is_member:
             # The node is blank either way. `BY_HAND` counts the returns that begin without a permission.
-            is_permitted_before_start = permitted_ms < started_ms
+            is_permitted_before_start = permit_in_ms < start_in_ms
             self._returns.begin(node, BLANK if is_permitted_before_start else BY_HAND)
-        simulation.at(started_ms, lambda: simulation.restart(node))
-        simulation.at(permitted_ms, self.allow_all)
+        simulation.at(start_in_ms, lambda: simulation.restart(node))
+        simulation.at(permit_in_ms, self.allow_all)
 
     def allow_all(self) -> None:
         """Permit the return of every member that has a new incarnation, or that the leader fences
@@ -233,7 +226,7 @@ class Operators:
         leader = simulation.leader()
         if leader is not None:
             self._repair_broken_members(leader)
-            if _fenced_by(leader) and self._chance.random() < 0.3:
+            if _fenced_by(leader) and self._dice.random() < 0.3:
                 self.allow_all()
         self._replace_broken_non_members(leader)
         simulation.at(LOOK_EVERY_MS, lambda: self.look(look_at_copies))
@@ -247,7 +240,7 @@ class Operators:
         """Give a blank directory to each node that does not start and is not a member, which is safe at any time."""
         for node in self._simulation.nodes.values():
             if node.broken and not node.under_repair and self._is_surely_no_member(node, earlier_leader):
-                self.lose(node, self._chance)
+                self.lose(node, self._dice)
 
     def _is_surely_no_member(self, node: SimNode, earlier_leader: SimNode | None) -> bool:
         """Return whether there is a leader, and neither it nor `earlier_leader` knows the node.
@@ -261,18 +254,20 @@ class Operators:
 
     def _repair(self, node: SimNode, leader: SimNode) -> None:
         """Bring back a member that does not start: mostly by `rejoin` if that is possible, and otherwise by `lose`."""
-        dice = self._chance
+        dice = self._dice
         membership = leader.state.membership
         if membership.is_joint or any(other.under_repair for other in self._simulation.nodes.values()):
             return
-        if self._vote_is_readable(node) and dice.random() < 0.7:
+        may_lose_vote = len(membership.voters()) >= 3 or not membership.is_voter(node.me)
+        if self._try_to_read_vote(node) and dice.random() < 0.7:
             self._simulation.chaos.count("rejoin_planned")
-            self.rejoin(node, leader, lambda: None, dice)
-        elif len(membership.voters()) >= 3 or not membership.is_voter(node.me):
+            self.rejoin(node, leader, wiped=lambda: None, dice=dice)
+        elif may_lose_vote:
             self._simulation.chaos.count("rejoin_blank")
             self.lose(node, dice)
 
-    def _vote_is_readable(self, node: SimNode) -> bool:
+    def _try_to_read_vote(self, node: SimNode) -> bool:
+        """Open the stopped node's directory in a short-lived process, and return whether that has succeeded."""
         node.open_process()
         try:
             node.open(stores=False).close()
@@ -281,6 +276,19 @@ class Operators:
         finally:
             node.disk.kill()
         return True
+
+
+def _install_blank_disk(node: SimNode) -> None:
+    """Replace a stopped node's disk, and create a directory with a new incarnation in a short-lived process."""
+    node.start_number += 1
+    node.disk = SimDisk()
+    node.open_process()
+    node.expect_empty_log(HardState())
+    node.needs_reboot = False
+    node.under_repair = False
+    node.forget_copy()
+    node.create_directory()
+    node.end()
 
 
 def _is_healthy(node: SimNode) -> bool:
