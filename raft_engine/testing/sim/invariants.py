@@ -125,8 +125,8 @@ class Checks:
             f"durability: {node.me} has forgotten its vote: {promised.hard_state.vote} was durable, "
             f"{found.hard_state.vote} is there"
         )
-        may_be_reset = required_upto == 0
-        assert found.purged.index >= promised.purged.index or may_be_reset, (
+        may_be_emptied = required_upto == 0
+        assert found.purged.index >= promised.purged.index or may_be_emptied, (
             f"durability: {node.me} has entries again that were purged"
         )
         assert found.last.index >= required_upto, (
@@ -137,30 +137,26 @@ class Checks:
             assert found.holds(entry.log_id), f"durability: {node.me} has lost {entry}, which was durable"
 
     def _must_survive_upto(self, node: SimNode, found: DiskImage) -> int:
-        """Return the last durable index that must have survived, or 0 if the log may have been reset.
+        """Return the index up to which the durable entries must have survived.
 
         A truncation or reset may have reached the disk, although it was not reported as durable.
         """
-        upto: int = node.durable.last.index
-        for command in node.unreported:
-            if isinstance(command, TruncateLog):
-                upto = min(upto, command.after)
-            elif isinstance(command, ResetLog):
-                upto = 0
-        if self._made_way_for_a_snapshot(node.durable, found.purged):
+        was_resetting = any(isinstance(command, ResetLog) for command in node.unreported)
+        if was_resetting or self._was_reset_at_start(node.durable, found.purged):
             return 0
-        return upto
+        truncated_after = [command.after for command in node.unreported if isinstance(command, TruncateLog)]
+        return min([node.durable.last.index, *truncated_after])
 
-    def _made_way_for_a_snapshot(self, promised: DiskImage, start: LogId) -> bool:
-        """Return whether the log was reset because it contradicted a committed entry.
+    def _was_reset_at_start(self, old_log: DiskImage, new_purged: LogId) -> bool:
+        """Return whether the recovered log begins after a committed entry, `new_purged`, that the old log contradicted.
 
-        A process may die between adopting a leader's snapshot and resetting its log. The node then
-        resets the log at its next start. `start` is the entry after which the recovered log begins.
-        Such a reset is recognised by `start`: it is committed, and the old log had another entry at its index.
+        That happens if a process dies between adopting a leader's snapshot and resetting its log. The next
+        process then resets the log to the end of that snapshot.
         """
-        old_log_has_index = promised.purged.index < start.index <= promised.last.index
-        is_committed = 0 < start.index <= len(self.committed) and self.committed[start.index - 1].log_id == start
-        return old_log_has_index and is_committed and not promised.holds(start)
+        index = new_purged.index
+        is_committed = 0 < index <= len(self.committed) and self.committed[index - 1].log_id == new_purged
+        had_another_entry = old_log.purged.index < index <= old_log.last.index and not old_log.holds(new_purged)
+        return is_committed and had_another_entry
 
     # -- after every event -------------------------------------------------------------------------
 
@@ -177,14 +173,16 @@ class Checks:
 
     def _seen_since_start(self, node: SimNode) -> _Seen | None:
         """Return the node's values at the last check, or None if its present process has not been checked."""
-        start_number, seen = self._seen.get(node, (0, None))
+        if node not in self._seen:
+            return None
+        start_number, seen = self._seen[node]
         return seen if start_number == node.start_number else None
 
     def _check_after_start(self, node: SimNode, engine: Engine, current: _Seen) -> None:
         """Check a process for the first time. Its values may be lower than those of the node's previous process."""
         self._seen[node] = (node.start_number, current)
         if engine.state.leader is not None:
-            self._check_leader(node, engine, engine.state.leader, current.committed)
+            self._check_leader(node, engine, engine.state.leader)
         self._record_committed(node, engine)
         upto = min(current.committed, len(self.committed))
         self._compare_committed(node, upto - 3, upto)  # the last three entries serve as a sample
@@ -196,7 +194,8 @@ class Checks:
                 assert new >= old, f"nothing goes back: {name} of {node.me} went back from {old} to {new}"
         self._seen[node] = (node.start_number, current)
         if engine.state.leader is not None:
-            self._check_leader(node, engine, engine.state.leader, before.committed)
+            self._check_leader(node, engine, engine.state.leader)
+            self._check_new_commit(node, engine, engine.state.leader, before.committed)
         if current.committed > before.committed:
             self._record_committed(node, engine)
             self._compare_committed(node, before.committed, min(current.committed, len(self.committed)))
@@ -208,7 +207,7 @@ class Checks:
             recorded = self.committed[entry.index - 1]
             assert recorded.record == entry.record, f"committed is for ever: {node.me} committed {entry}, others {recorded}"
 
-    def _check_leader(self, node: SimNode, engine: Engine, leader: LeaderState, committed_before: int) -> None:
+    def _check_leader(self, node: SimNode, engine: Engine, leader: LeaderState) -> None:
         """Check the guarantees that concern a leader."""
         state = engine.state
         term = state.vote.term
@@ -220,14 +219,19 @@ class Checks:
         is_newly_elected = state.log.last.index == leader.first_index
         if is_newly_elected:
             self._check_leader_completeness(node, term)
+
+    def _check_new_commit(self, node: SimNode, engine: Engine, leader: LeaderState, committed_before: int) -> None:
+        """If the leader has committed an entry since its last check, check that it was allowed to."""
+        state = engine.state
+        term = state.vote.term
         # A snapshot holds only entries that were committed already, so reaching its end is no new commit.
-        has_just_committed = state.committed > max(committed_before, state.snapshot.last_log_id.index)
-        if has_just_committed:
-            # A leader must not commit an entry of an earlier term by counting its copies (paper 5.4.2).
-            assert state.committed >= leader.first_index, (
-                f"commit by counting: {node.me} of term {term} commits {state.log.at(state.committed)}"
-            )
-            self._check_leases(node, term)
+        if state.committed <= max(committed_before, state.snapshot.last_log_id.index):
+            return
+        # A leader must not commit an entry of an earlier term by counting its copies (paper 5.4.2).
+        assert state.committed >= leader.first_index, (
+            f"commit by counting: {node.me} of term {term} commits {state.log.at(state.committed)}"
+        )
+        self._check_leases(node, term)
 
     def _check_election_safety(self, node: SimNode, term: int) -> None:
         """Check that no other process has led the term."""
@@ -272,8 +276,7 @@ class Checks:
     def _record_committed(self, node: SimNode, engine: Engine) -> None:
         """Check the entries that this node is the first to commit, and add them to `committed`."""
         state = engine.state
-        while len(self.committed) < state.committed:
-            index = len(self.committed) + 1
+        for index in range(len(self.committed) + 1, state.committed + 1):
             entries = node.view.read(index - 1, index)
             if not entries:
                 return  # the node got this entry in a snapshot, so it must be recorded from another node's log
@@ -289,27 +292,24 @@ class Checks:
         may commit an entry by the previous configuration and begin a new one in the same event.
         """
         voters = {peer for membership in memberships for peer in membership.voters()}
-        holders = self._holders_of(entry, voters)
+        nodes = [node for node in self._simulation.nodes.values() if node.me in voters and node.durable.holds(entry.log_id)]
+        for node in nodes:
+            self._check_bytes_on_disk(node, entry)
+        # An acknowledgement from before the directory was lost counts: that incarnation votes for
+        # no node any more.
+        former_holders = {peer for peer, disk in self.lost if peer in voters and disk.holds(entry.log_id)}
+        holders = {node.me for node in nodes} | former_holders
         assert any(has_quorum(membership.configs, holders) for membership in memberships), (
             f"commit on quorum: {entry} is committed with durable copies on {sorted(peer.node_id for peer in holders)} only, "
             f"of {memberships}"
         )
 
-    def _holders_of(self, entry: Entry, voters: set[PeerId]) -> set[PeerId]:
-        """Return the voters that have made the entry durable, and check that their disks hold its bytes."""
-        holders: set[PeerId] = set()
-        for node in self._simulation.nodes.values():
-            if node.me not in voters or not node.durable.holds(entry.log_id):
-                continue
-            is_unreadable = entry.index <= node.durable.purged.index or node.is_rotten
-            assert is_unreadable or node.holds_on_disk(entry), (
-                f"commit on quorum: {node.me} says that {entry} is durable, its disk does not hold it"
-            )
-            holders.add(node.me)
-        # An acknowledgement from before the directory was lost counts: that incarnation votes for
-        # no node any more.
-        former_holders = {peer for peer, disk in self.lost if peer in voters and disk.holds(entry.log_id)}
-        return holders | former_holders
+    def _check_bytes_on_disk(self, node: SimNode, entry: Entry) -> None:
+        """Check that the disk holds an entry that was reported as durable, unless it is purged or bits have flipped."""
+        is_unreadable = entry.index <= node.durable.purged.index or node.is_rotten
+        assert is_unreadable or node.holds_on_disk(entry), (
+            f"commit on quorum: {node.me} says that {entry} is durable, its disk does not hold it"
+        )
 
     def _check_next_configuration(self, entry: Entry) -> None:
         """Check that a committed configuration follows from the previous one, and remember it."""

@@ -82,6 +82,17 @@ class _Standing(NamedTuple):
     pre_vote_term: int
 
 
+class _Sent(NamedTuple):
+    """A message that was sent, with its `_key`.
+
+    The key may contain the `id` of the message. `command` keeps the message alive, so that no new object gets that id.
+    """
+
+    key: object
+    at_ms: float
+    command: Command
+
+
 class Recorder:
     """Watches a run (`Simulation(watch=recorder.watch)`) and keeps its last steps that changed
     something.
@@ -91,19 +102,18 @@ class Recorder:
         self.rows: deque[Row] = deque(maxlen=rows)
         self.skipped: deque[float] = deque(maxlen=100_000)
         """The times of the steps that changed nothing."""
-        self._roles: dict[NodeId, str] = {}
-        self._previous: dict[NodeId, _Standing] = {}
-        """The standing of each running node after its last event."""
-        self._sent: deque[tuple[object, float, Command]] = deque(maxlen=2000)
-        """The `_key`, time and command of each recent message. A key may contain the `id` of the message.
-        Keeping the command keeps the message alive, so that no new object gets that id.
-        """
+        self._standings: dict[NodeId, _Standing | None] = {}
+        """The standing of each node after its last event, or None if the node is down."""
+        self._sent: deque[_Sent] = deque(maxlen=2000)
 
     def watch(self, node: SimNode, event: Notice, commands: Sequence[Command], now: float) -> None:
         """See `sim/node.Watch`."""
-        if not self._roles:
-            self._roles = dict.fromkeys(node.simulation.nodes, _DOWN)
-        effects = [*self._note_changes(node), *event_text.done(commands)]
+        if not self._standings:
+            self._standings = dict.fromkeys(node.simulation.nodes)
+        before = self._standings.get(node.node_id)
+        after = _standing_of(node)
+        self._standings[node.node_id] = after
+        effects = [*_describe_changes(before, after), *event_text.done(commands)]
         if isinstance(event, MessageReceived):
             source = event.sender.node_id
             cause = self._describe_arrival(source, node.node_id, event.message, now)
@@ -113,13 +123,15 @@ class Recorder:
         self._note_sent(node.node_id, commands, now)
         if _deserves_row(event, cause, effects):
             text = "; ".join([part for part in (cause, *effects) if part])
-            self.rows.append(Row(now, node.node_id, text, dict(self._roles), source))
+            roles = {node_id: _mark(standing) for node_id, standing in self._standings.items()}
+            self.rows.append(Row(now, node.node_id, text, roles, source))
         else:
             self.skipped.append(now)
 
     def _describe_arrival(self, source: NodeId, target: NodeId, message: Message, now: float) -> str:
         """Return the text of a message, with its age if it took long."""
-        age_ms = now - self._sent_at(source, target, message, now)
+        key = _key(source, target, message)
+        age_ms = next((now - sent.at_ms for sent in self._sent if sent.key == key), 0.0)
         text = event_text.message(message)
         return f"{text} [sent {age_ms:.0f} ms before]" if age_ms > OLD_MS else text
 
@@ -128,34 +140,25 @@ class Recorder:
         for command in commands:
             if isinstance(command, SendMessage | ReplicateEntries):
                 sent = command.message if isinstance(command, SendMessage) else command
-                self._sent.append((_key(source, command.target.node_id, sent), now, command))
-
-    def _note_changes(self, node: SimNode) -> list[str]:
-        """Record the node's standing, and return a text for each change since its last event."""
-        if node.engine is None:
-            self._roles[node.node_id] = _DOWN
-            self._previous.pop(node.node_id, None)
-            return []
-        current = _standing_of(node)
-        previous = self._previous.get(node.node_id, current)
-        self._roles[node.node_id] = _ROLES.get(current.role, "|")
-        self._previous[node.node_id] = current
-        return _describe_changes(previous, current)
-
-    def _sent_at(self, source: NodeId, target: NodeId, message: Message, now: float) -> float:
-        """Return when `message` was sent, or `now` if that is no longer known."""
-        wanted = _key(source, target, message)
-        return next((at for key, at, _command in self._sent if key == wanted), now)
+                self._sent.append(_Sent(_key(source, command.target.node_id, sent), now, command))
 
 
-def _standing_of(node: SimNode) -> _Standing:
+def _standing_of(node: SimNode) -> _Standing | None:
+    if node.engine is None:
+        return None
     state = node.state
     candidate = state.candidate
     pre_vote_term = candidate.term if candidate is not None and candidate.pre_vote else 0
     return _Standing(state.server_state(), state.term, state.committed, pre_vote_term)
 
 
-def _describe_changes(old: _Standing, new: _Standing) -> list[str]:
+def _mark(standing: _Standing | None) -> str:
+    return _DOWN if standing is None else _ROLES.get(standing.role, "|")
+
+
+def _describe_changes(old: _Standing | None, new: _Standing | None) -> list[str]:
+    if old is None or new is None:
+        return []
     texts: list[str] = []
     if new.role != old.role or new.term != old.term:
         texts.append(_describe_role_and_term(old.role, new))
@@ -241,20 +244,23 @@ def _row_of(fault: Happened, steps: Sequence[Row]) -> Row:
 def _lines(row: Row, ids: Sequence[NodeId], lane_width: int, width: int) -> Iterator[str]:
     """Yield the lines of a row. If its text is wrapped, the further lines show only the marks of the nodes."""
     lanes = _lanes(row, ids, lane_width)
-    marks = _lanes(row._replace(node=None), ids, lane_width)  # a row without a node has no arrow or star
+    marks = _marks(row, ids, lane_width)
     pieces = textwrap.wrap(row.text, width - _TIME_WIDTH - len(lanes))
     yield f"{row.at_ms:10.1f}  {lanes}{pieces[0]}"
     for piece in pieces[1:]:
         yield f"{'':{_TIME_WIDTH}}{marks}  {piece}"[:width]
 
 
+def _marks(row: Row, ids: Sequence[NodeId], lane_width: int) -> str:
+    """Draw the mark of each node at the left of its lane."""
+    return "".join(row.roles.get(node_id, _DOWN).ljust(lane_width) for node_id in ids)
+
+
 def _lanes(row: Row, ids: Sequence[NodeId], lane_width: int) -> str:
     """Draw the columns: a mark for each node, an arrow for a message, a star for any other
     event.
     """
-    cells = [" "] * (lane_width * len(ids))
-    for number, node_id in enumerate(ids):
-        cells[number * lane_width] = row.roles.get(node_id, _DOWN)
+    cells = list(_marks(row, ids, lane_width))
     if row.node is None:
         return "".join(cells)
     target_column = ids.index(row.node) * lane_width

@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from typing import Final
 
 from raft_engine.core.commands import AppendEntries, Command, PurgeLog, SendMessage
@@ -95,16 +96,27 @@ class _Watched:
     """The state after the last event that was recorded."""
     outstanding: deque[IoId] = field(default_factory=deque)
     """The writes that are not durable yet."""
-    installing_term: int = 0
+    snapshot_sender_term: int = 0
     """The term of the leader that sent the snapshot which is being received or installed."""
 
-    def pop_flushed(self, upto: IoId) -> int:
-        """Remove the writes up to `upto` from `outstanding`, and return their number."""
-        count = 0
-        while self.outstanding and self.outstanding[0] <= upto:
-            self.outstanding.popleft()
-            count += 1
-        return count
+    def count_flushed(self, event: LogIoFlushed) -> int:
+        """Return how many of the outstanding writes the event reports as durable."""
+        return len(list(takewhile(lambda io_id: io_id <= event.io_id, self.outstanding)))
+
+    def advance(self, state: RaftState, event: Event, commands: list[Command]) -> None:
+        """Move past an event, which has left the core in `state`."""
+        match event:
+            case LogIoFlushed():
+                for _ in range(self.count_flushed(event)):
+                    self.outstanding.popleft()
+            case MessageReceived(sender=sender, message=SnapshotChunk() as chunk):
+                # While a snapshot is being installed, a chunk from a later leader must not overwrite its term.
+                if _follows(state, self.last_seen, sender, chunk) and state.installing is None:
+                    self.snapshot_sender_term = chunk.vote.term
+            case _:
+                pass
+        self.outstanding.extend(command.io_id for command in commands if isinstance(command, LogCommand))
+        self.last_seen = replace(after_of(state), pending=len(self.outstanding))
 
 
 class TraceRecorder:
@@ -142,7 +154,8 @@ class TraceRecorder:
             self._booted(node, notice.restored, commands)
         elif node.engine is not None:
             self._handled(node.me, node.state, notice, commands)
-        self.is_over = self.is_over or len(self.lines) >= self._limit
+        if len(self.lines) >= self._limit:
+            self.is_over = True
 
     # -- starts ------------------------------------------------------------------------------------
 
@@ -166,34 +179,23 @@ class TraceRecorder:
         """Record the lines for an event that the core has handled."""
         watched = self._watched[me]
         before = watched.last_seen
-        lines = [
+        steps = [
             *self._event_steps(me, state, event, commands, watched),
             *self._further_steps(me, state, before, event, commands),
         ]
-        watched.outstanding.extend(command.io_id for command in commands if isinstance(command, LogCommand))
-        after = replace(after_of(state), pending=len(watched.outstanding))
-        watched.last_seen = after
-        has_changed = after != before
-        if not lines:
-            if has_changed:
-                # No step explains the change. The specification has no step `Nothing`, so TLC reports this line.
-                self.lines.append(Line("Nothing", self.name(me), after=after))
-            return
-        if _is_idle(lines) and not has_changed and not watched.outstanding:
-            return  # a heartbeat that changed nothing is not recorded
-        lines[-1] = replace(lines[-1], after=after)
-        self.lines += lines
+        watched.advance(state, event, commands)
+        self.lines += _lines_to_record(self.name(me), steps, before, watched.last_seen)
 
     def _event_steps(
         self, me: PeerId, state: RaftState, event: Event, commands: list[Command], watched: _Watched
     ) -> Sequence[Line]:
-        """Return the steps for the event itself, and update `watched` for a flush or a snapshot chunk."""
+        """Return the steps for the event itself. `watched` is the node before the event."""
         server = self.name(me)
         if isinstance(event, LogIoFlushed):
-            flushed_writes = watched.pop_flushed(event.io_id)
+            flushed_writes = watched.count_flushed(event)
             return [Line("Flush", server, (flushed_writes,))] if flushed_writes else []
         if isinstance(event, SnapshotInstalled):
-            return [Line("Install", server, (watched.installing_term, event.meta.last_log_id.index))]
+            return [Line("Install", server, (watched.snapshot_sender_term, event.meta.last_log_id.index))]
         if not isinstance(event, MessageReceived):
             return []
         sender, message = event.sender, event.message
@@ -202,10 +204,6 @@ class TraceRecorder:
         if isinstance(message, AppendRequest) and _follows(state, watched.last_seen, sender, message):
             return [_append_step(server, message)]
         if isinstance(message, SnapshotChunk) and _follows(state, watched.last_seen, sender, message):
-            # The step `Install` needs the term of the snapshot's sender, so remember it here. While a snapshot
-            # is being installed, a chunk from a later leader must not overwrite that term.
-            if state.installing is None:
-                watched.installing_term = message.vote.term
             return [Line("Chunk", server, (message.vote.term, message.meta.last_log_id.index))]
         return []
 
@@ -228,6 +226,17 @@ class TraceRecorder:
         if not isinstance(event, SnapshotInstalled):  # the step `Install` includes its own purge
             lines += [Line("Purge", server, (command.upto.index,)) for command in commands if isinstance(command, PurgeLog)]
         return lines
+
+
+def _lines_to_record(server: str, steps: list[Line], before: After, after: After) -> list[Line]:
+    """Return the steps of one event with the node's state on the last of them, or nothing if the event had no effect."""
+    has_changed = after != before
+    if not steps:
+        # The specification has no step `Nothing`, so TLC reports a change that no step explains.
+        return [Line("Nothing", server, after=after)] if has_changed else []
+    if _is_heartbeat(steps) and not has_changed and after.pending == 0:
+        return []
+    return [*steps[:-1], replace(steps[-1], after=after)]
 
 
 def after_of(state: RaftState) -> After:
@@ -338,7 +347,7 @@ def _is_granted(state: RaftState, candidate: PeerId, request: VoteRequest, comma
     return False
 
 
-def _is_idle(lines: Sequence[Line]) -> bool:
+def _is_heartbeat(lines: Sequence[Line]) -> bool:
     """Return whether these lines are a single `Append` without entries, that is, a heartbeat."""
     if [line.step for line in lines] != ["Append"]:
         return False
