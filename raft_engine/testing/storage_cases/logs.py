@@ -554,12 +554,12 @@ def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) ->
     stop = threading.Event()
     wrong = list[object]()
     successful_reads = threading.Semaphore(0)
-    last_indexes = [10]  # the writer adds the log's last index after each append
+    appended_upto = 10  # this thread raises it while the readers run
 
     def keep_reading() -> None:
         chance = random.Random(1)  # noqa: S311 (as above)
         while not stop.is_set():
-            upto = last_indexes[-1]
+            upto = appended_upto
             after = chance.randint(max(0, upto - 50), upto - 1)
             with suppress(StorageError):
                 entries = log.read(LogIndex(after), LogIndex(upto), 5000)
@@ -573,10 +573,10 @@ def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) ->
     try:
         for first in range(11, 600, 5):
             log.append(blanks(first, first + 4))
-            last_indexes.append(first + 4)
+            appended_upto = first + 4
             if first % 3 == 0:  # every third batch
                 log.sync()
-            if first % 50 == 1 and first > 60:  # every tenth batch
+            if first in range(101, 600, 50):  # every tenth batch
                 log.purge(log_id(1, first - 60))
         for _ in range(50):
             assert successful_reads.acquire(timeout=60), "no read succeeds"

@@ -30,9 +30,11 @@ from raft_engine.types.membership import (
 from raft_engine.types.snapshot import SnapshotMeta
 
 _CHUNKS = [b"first", b"", b"\0" * 5000, bytes(range(256)) * 40]
+_Piece = tuple[int, bytes]
+"""An offset in a stored snapshot, and the bytes that one message carries from there."""
 
 
-def _shipped(source: SnapshotStorage, meta: SnapshotMeta, step: int) -> list[tuple[int, bytes]]:
+def _shipped(source: SnapshotStorage, meta: SnapshotMeta, step: int) -> list[_Piece]:
     """Return the pieces of a snapshot as they are sent."""
     return [(offset, source.read_chunk(meta, offset, step)) for offset in range(0, meta.size_bytes, step)]
 
@@ -107,9 +109,7 @@ def check_an_unknown_snapshot_is_refused(snapshots: SnapshotStorage) -> None:
     assert refuses(lambda: snapshots.adopt(unknown))
 
 
-def _receives(
-    open_snapshots: OpenSnapshots, rearrange: Callable[[list[tuple[int, bytes]]], Iterable[tuple[int, bytes]]]
-) -> None:
+def _check_reception(open_snapshots: OpenSnapshots, rearrange: Callable[[list[_Piece]], Iterable[_Piece]]) -> None:
     """Check that a snapshot is received completely when its pieces are sent as `rearrange` returns them.
 
     One store plays both sides. It builds the snapshot, then builds a newer one so that it no longer
@@ -129,21 +129,21 @@ def _receives(
 
 
 def check_a_snapshot_is_received_in_order(open_snapshots: OpenSnapshots) -> None:
-    _receives(open_snapshots, lambda pieces: pieces)
+    _check_reception(open_snapshots, lambda pieces: pieces)
 
 
 def check_pieces_that_come_twice_are_skipped(open_snapshots: OpenSnapshots) -> None:
-    _receives(open_snapshots, lambda pieces: [piece for piece in pieces for _ in range(2)])
+    _check_reception(open_snapshots, lambda pieces: [piece for piece in pieces for _ in range(2)])
 
 
 def check_pieces_that_overlap_are_joined(open_snapshots: OpenSnapshots) -> None:
-    def overlapping(pieces: list[tuple[int, bytes]]) -> Iterable[tuple[int, bytes]]:
+    def overlapping(pieces: list[_Piece]) -> Iterable[_Piece]:
         """Begin each piece after the first with the last 500 bytes of the previous piece."""
         yield pieces[0]
         for (_, previous), (offset, data) in pairwise(pieces):
             yield offset - 500, previous[-500:] + data
 
-    _receives(open_snapshots, overlapping)
+    _check_reception(open_snapshots, overlapping)
 
 
 @on_new_store
