@@ -59,7 +59,7 @@ class Connection(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._rest = bytearray()
         """The received beginning of a frame that is not complete yet."""
-        self._heartbeat_at = 0.0
+        self._next_heartbeat_at = 0.0
         self._outgoing: list[bytes] = []
         self._outgoing_bytes = 0
         self._reason = ""
@@ -180,9 +180,9 @@ class Connection(asyncio.Protocol):
             if is_one_frame and self.is_open:  # the usual case, which needs no copy
                 self.on_frame(data)
                 return
-            taken_bytes = self._take_frames(data)
-            if taken_bytes < size:
-                self._begin_frame(data[taken_bytes:])
+            passed_bytes = self._pass_whole_frames(data)
+            if passed_bytes < size:
+                self._begin_frame(data[passed_bytes:])
         except TransportError as error:
             self.is_broken = True
             self.abort(str(error))
@@ -190,32 +190,32 @@ class Connection(asyncio.Protocol):
     def _begin_frame(self, beginning: bytes | bytearray) -> None:
         """Keep the beginning of an incomplete frame, and set the time at which it may first act as a heartbeat."""
         self._rest = bytearray(beginning)
-        self._heartbeat_at = self._loop.time() + SLOW_FRAME_S
+        self._next_heartbeat_at = self._loop.time() + SLOW_FRAME_S
 
     def _continue_frame(self, data: bytes) -> None:
         """Add `data` to the incomplete frame in `_rest`, and pass on every frame that this completes."""
         self._rest += data
         buffer = self._rest
-        taken_bytes = self._take_frames(buffer)
-        if taken_bytes == 0:  # the same frame is still incomplete
+        passed_bytes = self._pass_whole_frames(buffer)
+        if passed_bytes == 0:  # the same frame is still incomplete
             if self.carries_appends:
-                self._pass_heartbeat()
-        elif taken_bytes < len(buffer):
-            self._begin_frame(buffer[taken_bytes:])
+                self._pass_heartbeat_if_due()
+        elif passed_bytes < len(buffer):
+            self._begin_frame(buffer[passed_bytes:])
         else:
             self._rest = bytearray()
 
-    def _pass_heartbeat(self) -> None:
+    def _pass_heartbeat_if_due(self) -> None:
         """Let the incomplete frame, which has just grown, act as a heartbeat if one is due."""
         now = self._loop.time()
-        if not self.is_open or now < self._heartbeat_at:
+        if not self.is_open or now < self._next_heartbeat_at:
             return
         heartbeat = without_entries(self._rest)
         if heartbeat:
-            self._heartbeat_at = now + SLOW_FRAME_S
+            self._next_heartbeat_at = now + SLOW_FRAME_S
             self.on_frame(heartbeat)
 
-    def _take_frames(self, buffer: bytes | bytearray) -> int:
+    def _pass_whole_frames(self, buffer: bytes | bytearray) -> int:
         """Pass on every whole frame; return their total size in bytes."""
         end = len(buffer)
         offset = 0

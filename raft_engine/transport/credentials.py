@@ -71,7 +71,7 @@ def load_tls(settings: TlsSettings, node_id: NodeId) -> LoadedTls:
     # Both contexts begin without the check of dates, so that an expired certificate passes the trial handshake.
     peers_in = server_context(own, clients=ssl.CERT_REQUIRED, least=ssl.TLSVersion.TLSv1_3, accept_expired=True)
     peers_out = client_context(own, checks_host=False, least=ssl.TLSVersion.TLSv1_3, accept_expired=True)
-    if error := _rehearse(peers_in, peers_out):
+    if error := _trial_handshake_error(peers_in, peers_out):
         why = explain(error, str(settings.cert), own=own, theirs=own.chain[0])
         raise TlsFileError(f"other nodes would refuse this node's certificate: {why.detail}", why.hint)
     _check_ca_file(own, settings)
@@ -114,7 +114,7 @@ def _authorities(loaded: LoadedTls) -> set[str]:
     return {authority.fingerprint for authority in loaded.own.authorities}
 
 
-def _rehearse(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLError | None:
+def _trial_handshake_error(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLError | None:
     """Perform a handshake between two contexts in memory. Return why it fails, or None."""
     to_server = ssl.MemoryBIO()
     to_client = ssl.MemoryBIO()
@@ -162,7 +162,7 @@ class NodeTls:
         """Called when a node has connected with TLS."""
         self.links: Callable[[], dict[NodeId, bool]] = dict
         """Returns, for each connected member, whether the connection uses TLS."""
-        self._verified: set[str] = set()
+        self._trusted_fingerprints: set[str] = set()
         """The fingerprints of certificates that were verified against CAs which are all still trusted."""
         self._trusted_contexts = WeakSet([] if loaded is None else [loaded.clients_in])
         """The contexts for clients whose CAs are all still trusted."""
@@ -173,7 +173,7 @@ class NodeTls:
         self.loaded = loaded
         if before is not None and loaded is not None and _removes_authority(before, loaded):
             # Any earlier verification may have relied on the removed CA.
-            self._verified.clear()
+            self._trusted_fingerprints.clear()
             self._trusted_contexts.clear()
         if loaded is not None:
             self._trusted_contexts.add(loaded.clients_in)
@@ -186,7 +186,7 @@ class NodeTls:
 
     def met(self, certificate: Certificate, node_id: NodeId | None) -> None:
         """Record the certificate of a process that has just connected."""
-        self._verified.add(certificate.fingerprint)
+        self._trusted_fingerprints.add(certificate.fingerprint)
         if node_id is not None:
             self.peers[node_id] = certificate
             self.on_peer(node_id)
@@ -255,7 +255,7 @@ class NodeTls:
 
     def why_distrusted(self, certificate: Certificate | None, node_id: NodeId | None) -> str:
         """Return why an open connection must end under the present settings, or ""."""
-        if certificate is not None and self.loaded is not None and certificate.fingerprint not in self._verified:
+        if certificate is not None and self.loaded is not None and certificate.fingerprint not in self._trusted_fingerprints:
             return "the CA of its certificate is not accepted any more"
         return self.why_no_peer(certificate, node_id)
 
@@ -273,8 +273,12 @@ class NodeTls:
         if certificate.fingerprint in settings.refuse:
             return "its certificate is listed in tls.refuse"
         named_ids = node_ids(certificate, settings.domain)
-        is_named = bool(named_ids) if node_id is None else node_id in named_ids
+        if node_id is None:
+            is_named = bool(named_ids)
+            wanted = f"node-ID.{settings.domain}"
+        else:
+            is_named = node_id in named_ids
+            wanted = node_name(node_id, settings.domain)
         if is_named:
             return ""
-        wanted = f"node-ID.{settings.domain}" if node_id is None else node_name(node_id, settings.domain)
         return f"its certificate does not name {wanted}, only {', '.join(certificate.names) or 'nothing'}"

@@ -120,11 +120,7 @@ class Link:
         successor or its predecessor.
         """
         self._up_to_date_for: LoadedTls | None = None
-        """The TLS settings under which the current connection needs no renewal.
-
-        These are the settings that it was dialed with, or later ones under which `renew` had to leave it
-        in plaintext. It is None if there were no settings, or if TLS has become worth another try.
-        """
+        """The TLS settings under which the current connection needs no renewal, if there are any."""
         self._connection_lost: asyncio.Future[str]
         """Receives the reason when the current connection is closed."""
         self._is_link_ended = False
@@ -137,7 +133,7 @@ class Link:
         delay_ms = self.backoff.min_ms
         while True:
             self._attempt = _Attempt()
-            reason = await self._connect()
+            reason = await self._stay_connected()
             if not self._attempt.found_other_incarnation:
                 self.events.peer_lost(self.peer, reason)
             if self._attempt.was_established:
@@ -147,7 +143,7 @@ class Link:
             await asyncio.sleep(delay_ms * random.SystemRandom().uniform(0.5, 1.0) / 1000)
             delay_ms = min(delay_ms * 2, self.backoff.max_ms)
 
-    async def _connect(self) -> str:
+    async def _stay_connected(self) -> str:
         """Connect once; return the reason when the connection, or its last successor, has ended."""
         self._connection_lost = asyncio.get_running_loop().create_future()
         try:
@@ -156,11 +152,11 @@ class Link:
         except TransportError as error:
             return str(error)
         finally:
-            self.connection = None
             closed = [dialed.closed for dialed in self._dialed.values()]
-            for connection in list(self._dialed):
-                connection.abort("no longer needed")
+            self._abort_all()
             await asyncio.gather(*closed)
+
+    # -- 1. dialing --------------------------------------------------------------------------------
 
     async def _dial(self, *, in_plaintext_too: bool = True) -> _Dialed:
         """Open a connection and send the handshake.
@@ -171,22 +167,9 @@ class Link:
         loop = asyncio.get_running_loop()
         dialed = _Dialed(self.identity.tls.loaded, loop.create_future(), loop.create_future())
 
-        def make() -> Connection:
-            connection = Connection(
-                lambda frame: self._on_reply(connection, frame),
-                lambda reason: self._on_lost(connection, reason),
-                frame_bytes_max=HELLO_BYTES_MAX,
-                queue_bytes_max=self.queue_bytes_max,
-            )
-            self._forget_unconnected(dialed)  # an earlier IP address of the peer may have refused
-            self._dialed[connection] = dialed
-            if self._is_link_ended:  # the link ended while `renew` was connecting
-                connection.abort("no longer needed")
-            return connection
-
         handshake = encode_handshake(self.identity.hello(self.peer))
         try:
-            connection = await self._open(make, in_plaintext_too=in_plaintext_too)
+            connection = await self._open(lambda: self._add_connection(dialed), in_plaintext_too=in_plaintext_too)
         except (TransportError, asyncio.CancelledError):
             self._forget_unconnected(dialed)
             raise
@@ -196,11 +179,28 @@ class Link:
         connection.send(handshake)
         return dialed
 
+    def _add_connection(self, dialed: _Dialed) -> Connection:
+        """Create the `Connection` of a dial, and add it to `_dialed`.
+
+        The event loop may call this once for each IP address of the peer that is tried. Only the last one counts.
+        """
+        connection: Connection = Connection(
+            on_frame=lambda frame: self._on_reply(connection, frame),
+            on_lost=lambda reason: self._on_lost(connection, reason),
+            frame_bytes_max=HELLO_BYTES_MAX,
+            queue_bytes_max=self.queue_bytes_max,
+        )
+        self._forget_unconnected(dialed)
+        self._dialed[connection] = dialed
+        if self._is_link_ended:  # the link ended while `renew` was connecting
+            connection.abort("no longer needed")
+        return connection
+
     def _forget_unconnected(self, failed: _Dialed) -> None:
-        """Forget the `Connection` objects of a dial's failed attempts to connect.
+        """Forget the `Connection` objects of a dial whose sockets did not connect.
 
         The event loop may create such an object before its socket is connected. If connecting then
-        fails, `_on_lost` is never called for it, and `_connect` would wait forever for it to close.
+        fails, `_on_lost` is never called for it, and `_stay_connected` would wait forever for it to close.
         """
         for connection, dialed in list(self._dialed.items()):
             if dialed is failed:
@@ -226,84 +226,13 @@ class Link:
         except TransportError as error:
             raise TransportError(f"{self.address} cannot be reached: {error}") from error
 
-    def _on_lost(self, connection: Connection, reason: str) -> None:
-        dialed = self._dialed.pop(connection, None)
-        if dialed is None:
-            return
-        dialed.closed.set_result(None)
-        settle(dialed.handshake_result, reason)
-        is_another_current = self.connection is not None and self.connection is not connection
-        if not is_another_current:
-            self.connection = None
-            settle(self._connection_lost, reason)
-
-    # -- other TLS settings ------------------------------------------------------------------------
-
-    @property
-    def uses_tls(self) -> bool:
-        return self.connection is not None and self.connection.certificate is not None
-
-    @property
-    def is_outdated(self) -> bool:
-        """Whether the connection has to be renewed for the present TLS settings."""
-        loaded = self.identity.tls.loaded
-        if self.connection is None:
-            return False
-        is_plaintext_without_tls_settings = loaded is None and not self.uses_tls
-        if is_plaintext_without_tls_settings:
-            return False
-        return self._up_to_date_for is not loaded
-
-    def note_peer_speaks_tls(self) -> None:
-        """Note that the peer speaks TLS. If the connection is in plaintext, it is outdated now."""
-        if not self.uses_tls:
-            self._up_to_date_for = None
-
-    async def renew(self) -> str:
-        """Replace the connection with a connection that uses the current TLS settings. Return why
-        that failed, or "".
-
-        Messages use the old connection until the peer has answered on the new connection. The old
-        connection stays if the peer refuses this node, or cannot be reached. The old connection is
-        closed if the peer's certificate is no longer accepted.
-        """
-        loaded = self.identity.tls.loaded
-        try:
-            # Only a link that uses TLS may change to plaintext. One in plaintext would gain nothing by that.
-            dialed = await self._dial(in_plaintext_too=self.uses_tls)
-            return await dialed.handshake_result
-        except NoTlsError as error:  # the peer does not speak TLS
-            if loaded is None or loaded.settings.mode != "allow":
-                return str(error)
-            self._up_to_date_for = loaded  # the settings allow the plaintext connection, so it is up to date
-            return ""
-        except DistrustError as error:
-            if self.connection is not None:
-                self.connection.abort(str(error))
-            return str(error)
-        except TransportError as error:
-            return str(error)
-
-    def drop_older(self, boot: Boot) -> None:
-        """Close the connection if it belongs to a boot of the peer other than `boot`. Messages of
-        an outdated boot must not count.
-        """
-        if self.boot not in {None, boot} and self.connection is not None:
-            self.connection.abort(f"node {self.peer.node_id} was restarted")
-
-    def end(self) -> None:
-        """Stop sending and reporting; the owner cancels the task."""
-        self._is_link_ended = True
-        self.identity.tls.failures.pop(self.peer.node_id, None)
-        self.connection = None
-        for connection in list(self._dialed):
-            connection.abort("no longer needed")
+    # -- 2. the peer's answer ----------------------------------------------------------------------
 
     def _on_reply(self, connection: Connection, frame: bytes) -> None:
-        """Check the identity of the answering process.
+        """Establish the connection if the peer has accepted it.
 
         Raises:
-            TransportError: The process is not the peer that was dialed.
+            TransportError: The answer is a refusal, or not from the peer. The connection then closes with this reason.
         """
         reply = decode_reply(frame)
         if isinstance(reply, Refused):
@@ -311,7 +240,7 @@ class Link:
             raise TransportError(f"{self.address} refused: {reply.reason}")
         if not isinstance(reply, Welcome):
             raise TransportError(f"{self.address} answered with an unexpected handshake message")
-        self._check_is_peer(reply)
+        self._reject_unless_peer(reply)
         self._establish(connection, reply)
 
     def _note_refusal(self, reply: Refused) -> None:
@@ -323,22 +252,36 @@ class Link:
             self.identity.boots.displaced_by[self.peer] = reply.reason
         self.succession.refused(self.peer, reply)
 
-    def _check_is_peer(self, reply: Welcome) -> None:
-        """Raise `TransportError` unless the wanted incarnation answers, from its newest data directory."""
-        foreign = self.identity.why_foreign(reply)
-        if not foreign and reply.node_id != self.peer.node_id:
-            foreign = f"it is node {reply.node_id}, not node {self.peer.node_id}; check the addresses in the membership"
-        if foreign:
+    def _reject_unless_peer(self, reply: Welcome) -> None:
+        """Let only the wanted incarnation pass, running on its newest data directory, and learn its boots.
+
+        Raises:
+            TransportError: Another process answers. That is noted in `_attempt`.
+        """
+        if why_wrong := self._why_wrong_node(reply):
             self._attempt.needs_longest_delay = True
-            raise TransportError(f"wrong peer at {self.address}: {foreign}")
+            raise TransportError(f"wrong peer at {self.address}: {why_wrong}")
         if reply.incarnation != self.peer.incarnation:
             self._attempt.needs_longest_delay = True
             self._attempt.found_other_incarnation = True
             self.events.peer_replaced(self.peer, reply.incarnation)
             raise TransportError(f"another incarnation of node {self.peer.node_id} answers at {self.address}")
-        stale = self.identity.boots.learn_unless_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
-        if stale:
-            self._refuse_stale(stale)
+        why_stale = self.identity.boots.learn_unless_stale(self.peer, reply.boots, is_unconfirmed=reply.is_unconfirmed)
+        if why_stale:
+            self._attempt.needs_longest_delay = True
+            self._stale_count += 1
+            # A single stale answer may be the late answer of a process that was restarted since.
+            if self._stale_count >= STALE_COUNT:
+                self.events.peer_rolled_back(self.peer, why_stale)
+            raise TransportError(f"node {self.peer.node_id} at {self.address} is refused: {why_stale}")
+
+    def _why_wrong_node(self, reply: Welcome) -> str:
+        """Return why the answer is not from the peer's node in this cluster, or ""."""
+        if why_foreign := self.identity.why_foreign(reply):
+            return why_foreign
+        if reply.node_id != self.peer.node_id:
+            return f"it is node {reply.node_id}, not node {self.peer.node_id}; check the addresses in the membership"
+        return ""
 
     def _establish(self, connection: Connection, reply: Welcome) -> None:
         """Send over this connection from now on, and retire its predecessor."""
@@ -359,17 +302,80 @@ class Link:
         else:
             older.retire(RETIRES_WITHIN_S)
 
-    def _refuse_stale(self, stale: str) -> None:
-        """Refuse a process whose boot does not descend from the peer's last known boot.
+    # -- 3. closing --------------------------------------------------------------------------------
 
-        The refusal is reported only if it repeats. The first time, the answer may be a late answer
-        from an old process, while a newer process is already known here.
+    def _on_lost(self, connection: Connection, reason: str) -> None:
+        dialed = self._dialed.pop(connection, None)
+        if dialed is None:
+            return
+        dialed.closed.set_result(None)
+        settle(dialed.handshake_result, reason)
+        was_current = self.connection is connection
+        if was_current:
+            self.connection = None
+        if self.connection is None:  # otherwise only a predecessor or a failed successor has closed
+            settle(self._connection_lost, reason)
 
-        Raises:
-            TransportError: The process is refused.
+    def drop_older(self, boot: Boot) -> None:
+        """Close the connection if it belongs to a boot of the peer other than `boot`. Messages of
+        an outdated boot must not count.
         """
-        self._attempt.needs_longest_delay = True
-        self._stale_count += 1
-        if self._stale_count >= STALE_COUNT:
-            self.events.peer_rolled_back(self.peer, stale)
-        raise TransportError(f"node {self.peer.node_id} at {self.address} is refused: {stale}")
+        if self.boot not in {None, boot} and self.connection is not None:
+            self.connection.abort(f"node {self.peer.node_id} was restarted")
+
+    def end(self) -> None:
+        """Stop sending and reporting; the owner cancels the task."""
+        self._is_link_ended = True
+        self.identity.tls.failures.pop(self.peer.node_id, None)
+        self._abort_all()
+
+    def _abort_all(self) -> None:
+        self.connection = None
+        for connection in list(self._dialed):
+            connection.abort("no longer needed")
+
+    # -- other TLS settings ------------------------------------------------------------------------
+
+    @property
+    def uses_tls(self) -> bool:
+        return self.connection is not None and self.connection.certificate is not None
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the connection has to be renewed for the present TLS settings."""
+        loaded = self.identity.tls.loaded
+        if self.connection is None:
+            return False
+        if loaded is None:
+            return self.uses_tls
+        return self._up_to_date_for is not loaded
+
+    def note_peer_speaks_tls(self) -> None:
+        """Note that the peer speaks TLS. If the connection is in plaintext, it is outdated now."""
+        if not self.uses_tls:
+            self._up_to_date_for = None
+
+    async def renew(self) -> str:
+        """Replace the connection with a connection that uses the current TLS settings. Return why
+        that failed, or "".
+
+        Messages use the old connection until the peer has answered on the new connection. The old
+        connection stays if the peer refuses this node, or cannot be reached. The old connection is
+        closed if the peer's certificate is no longer accepted.
+        """
+        loaded = self.identity.tls.loaded
+        try:
+            # If the peer speaks no TLS, a connection in plaintext is kept (below) instead of replaced by another one.
+            dialed = await self._dial(in_plaintext_too=self.uses_tls)
+            return await dialed.handshake_result
+        except NoTlsError as error:  # the peer does not speak TLS
+            if loaded is None or loaded.settings.mode != "allow":
+                return str(error)
+            self._up_to_date_for = loaded  # the settings allow the plaintext connection, so it is up to date
+            return ""
+        except DistrustError as error:
+            if self.connection is not None:
+                self.connection.abort(str(error))
+            return str(error)
+        except TransportError as error:
+            return str(error)
