@@ -58,6 +58,7 @@ NO_SOUND_NODE_HINT: Final = Hint(
 )
 LASTING_S: Final = 60.0
 """How long reads must keep failing before a rebuild is advised."""
+_NO_DIFFERENCE: Final = ""
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -66,7 +67,7 @@ class DamageWatch:
     """The findings about the state machine of one running engine. Used on the engine's event loop.
 
     Args:
-        known: The store's record of the reads that failed.
+        known: What the store's reads have found: a wrong checksum or a disk error. Its `reason` is empty if neither.
         is_copy: Whether the data directory was copied from a running node.
         may_blame: Whether a different digest proves damage. If not, no difference is recorded, and
             one that 0.4.0 has stored is removed.
@@ -81,7 +82,7 @@ class DamageWatch:
 
     def __init__(self, engine: EngineLoop, known: KnownDamage, data_dir: DataDir, *, is_copy: bool, may_blame: bool) -> None:
         self._engine = engine
-        self._known = known
+        self._read_findings = known
         self.may_blame = may_blame
         self._directory = data_dir.state_machine_path
         self._snapshots = data_dir.snapshots
@@ -89,10 +90,10 @@ class DamageWatch:
         self.is_halted = False
         self.in_doubt = asyncio.Event()
         self._doubted_since = self._loop.time()
-        self._storing = threading.Lock()
-        self._stored = read_note(self._directory)
-        """The note as it is on the disk. It lags behind `note` until `store` has run."""
-        self.note = msgspec.structs.replace(self._stored, is_copy=is_copy or self._stored.is_copy)
+        self._note_file_lock = threading.Lock()
+        self._note_on_disk = read_note(self._directory)
+        """Lags behind `note` until `store` has run."""
+        self.note = msgspec.structs.replace(self._note_on_disk, is_copy=is_copy or self._note_on_disk.is_copy)
         self._start_watching()
         # The identity file stops saying that the directory is a copy once the cluster has confirmed it
         # (`DataDir.confirm_copy`), even if the state is not compared yet. After that, a restart can learn of the
@@ -102,32 +103,33 @@ class DamageWatch:
     def _start_watching(self) -> None:
         """Restore the findings of the note, subscribe to new findings, and tell the engine."""
         if self.note.reason:
-            self._known.record(self.note.reason)
-        self._known.watch(self._update_soon)
+            self._read_findings.record(self.note.reason)
+        self._read_findings.watch(self._update_soon)
         self._engine.apply_worker.damage_listener = self  # for `halt_unless_only_voter` and `state_replaced`
-        self._update(differs=self.note.differs if self.may_blame else "")
+        self._update(differs=self.note.differs if self.may_blame else _NO_DIFFERENCE)
 
     @property
     def damage(self) -> Damage | None:
         """The worst finding, or None if the state machine is intact. `UNTRUSTED` is the worst, and `DAMAGED` the mildest."""
-        note = self.note
-        known = self._known
-        if note.differs:
-            return Damage(Fitness.UNTRUSTED, note.differs)
-        condition = "is damaged" if known.is_proven else "cannot be read"
-        read_problem = f"its state machine {condition}: {known.reason}"
-        if note.is_copy:
-            return Damage(Fitness.UNTRUSTED, read_problem if known.reason else UNVERIFIED)
+        if self.note.differs:
+            return Damage(Fitness.UNTRUSTED, self.note.differs)
+        has_read_finding = bool(self._read_findings.reason)
+        if self.note.is_copy:
+            return Damage(Fitness.UNTRUSTED, self._describe_read_finding() if has_read_finding else UNVERIFIED)
         if self.is_halted:
-            return Damage(Fitness.HALTED, f"{read_problem}; it applies no more entries")
-        if known.reason:
-            return Damage(Fitness.DAMAGED, read_problem)
+            return Damage(Fitness.HALTED, f"{self._describe_read_finding()}; it applies no more entries")
+        if has_read_finding:
+            return Damage(Fitness.DAMAGED, self._describe_read_finding())
         return None
+
+    def _describe_read_finding(self) -> str:
+        condition = "is damaged" if self._read_findings.is_proven else "cannot be read"
+        return f"its state machine {condition}: {self._read_findings.reason}"
 
     @property
     def is_proven(self) -> bool:
         """Whether the state is known to be altered."""
-        return self._known.is_proven or bool(self.note.differs)
+        return self._read_findings.is_proven or bool(self.note.differs)
 
     def alarms(self) -> tuple[Alarm, ...]:
         """Return the alarm `state_damaged` or `state_unreadable`, with the repair that works in this cluster."""
@@ -139,12 +141,12 @@ class DamageWatch:
             return ()
         metrics = self._engine.watch.current()
         node_id = metrics.me.node_id
-        hint = self._repair(metrics)
+        hint = self._repair_hint(metrics)
         service = "is out of service" if metrics.out_of_service else "serves only the keys that it can verify"
         code = "state_damaged" if self.is_proven else "state_unreadable"
         return (Alarm(code, f"node {node_id} {service}: {damage.why}", hint, node_id),)
 
-    def _repair(self, metrics: RaftMetrics) -> str:
+    def _repair_hint(self, metrics: RaftMetrics) -> str:
         """Return the repair that the alarm advises.
 
         A read error may be transient, so at first no repair is advised. The usual repair rebuilds the node from
@@ -169,7 +171,7 @@ class DamageWatch:
         The state has been compared, so it is no longer an unverified copy. If digests prove nothing
         (`may_blame` is false), the note is left without any difference.
         """
-        proven_difference = description if self.may_blame else ""
+        proven_difference = description if self.may_blame else _NO_DIFFERENCE
         self._update(differs=proven_difference, is_copy=False)
 
     def acquit(self, damage_count_at_start: int, *, equals_majority: bool) -> None:
@@ -181,9 +183,9 @@ class DamageWatch:
                 If it has recorded more since, the read may have missed that damage, and the record stays.
             equals_majority: Whether a majority of the voters has the same state.
         """
-        if not self.is_halted:
-            self._known.clear(damage_count_at_start)
-        remaining_difference = "" if equals_majority else self.note.differs
+        if not self.is_halted:  # a halted node keeps the finding that says why it has halted
+            self._read_findings.clear(damage_count_at_start)
+        remaining_difference = _NO_DIFFERENCE if equals_majority else self.note.differs
         self._update(is_copy=False, differs=remaining_difference)
 
     def halt_unless_only_voter(self, error: BaseException) -> bool:
@@ -191,7 +193,7 @@ class DamageWatch:
 
         Return whether the node has halted. If so, its engine goes on voting; otherwise the engine fails.
         """
-        self._known.record_error(error)
+        self._read_findings.record_error(error)
         metrics = self._engine.watch.current()
         is_only_voter = metrics.membership.membership.voters() == {metrics.me}
         self.is_halted = not is_only_voter
@@ -201,8 +203,8 @@ class DamageWatch:
     def state_replaced(self) -> None:
         """Forget all findings, because a leader's snapshot has replaced the state."""
         self.is_halted = False
-        self._known.clear()
-        self._update(differs="", is_copy=False)
+        self._read_findings.clear()
+        self._update(differs=_NO_DIFFERENCE, is_copy=False)
 
     def _update_soon(self) -> None:
         with suppress(RuntimeError):  # the event loop is closed
@@ -212,18 +214,22 @@ class DamageWatch:
         """Set the fields `changes` of the note, tell the engine about the findings, and let a thread store the note."""
         if self._engine.is_over:
             return
-        proven_reason = self._known.reason if self._known.is_proven else ""
+        proven_reason = self._read_findings.reason if self._read_findings.is_proven else ""
         self.note = msgspec.structs.replace(self.note, reason=proven_reason, **changes)
         self._update_doubt()
         self._engine.set_damage(self.damage)
-        # A note that equals `_stored` must still be stored if a thread is just replacing the file with another note.
-        is_being_replaced = self._storing.locked()
-        if is_being_replaced or self.note != self._stored:
+        self._store_in_thread()
+
+    def _store_in_thread(self) -> None:
+        # If the note changes from A to B and back while a thread writes B, it equals `_note_on_disk` but must be written.
+        is_being_replaced = self._note_file_lock.locked()
+        if is_being_replaced or self.note != self._note_on_disk:
             self._engine._threads.run(self.store, lambda _: None)  # noqa: SLF001 (these threads end before a wipe)
 
     def _update_doubt(self) -> None:
         """Set or clear the event `in_doubt`, and remember when the doubt began."""
-        is_in_doubt = self.is_halted or (self._known.reason and not self._known.is_proven)
+        has_unproven_finding = bool(self._read_findings.reason) and not self._read_findings.is_proven
+        is_in_doubt = self.is_halted or has_unproven_finding
         if not is_in_doubt:
             self.in_doubt.clear()
         elif not self.in_doubt.is_set():
@@ -232,18 +238,18 @@ class DamageWatch:
 
     def store(self) -> None:
         """Store the note if it has changed. Blocks; may be called in any thread."""
-        with self._storing:
+        with self._note_file_lock:
             try:
-                if (note := self.note) != self._stored:
+                if (note := self.note) != self._note_on_disk:
                     write_note(self._directory, note)
-                    self._stored = note
+                    self._note_on_disk = note
             except OSError as error:
                 logger.warning("the record of the damage cannot be stored in %s: %s", self._directory, error)
 
     def outlasts_restart(self) -> bool:
         """Try once more to store the note, and return whether it is stored. Blocks."""
         self.store()
-        return self.note == self._stored
+        return self.note == self._note_on_disk
 
 
 def _can_rebuild_from_others(metrics: RaftMetrics) -> bool:

@@ -38,6 +38,7 @@ Source: etcd's periodic corruption check; CockroachDB's consistency checker; ZFS
 from __future__ import annotations
 
 import asyncio
+import enum
 import logging
 import math
 import random
@@ -82,8 +83,11 @@ begins at a different moment on each node.
 """
 IDLE_S: Final = 0.5
 """The log counts as idle if it does not grow for this time."""
-ASK_AGAIN_S: Final = (0.05, 5.0)
-"""The first and the longest wait for a voter that is still reading."""
+_POLL_WAIT_MIN_S: Final = 0.05
+_POLL_WAIT_MAX_S: Final = 5.0
+"""The wait for a voter that is still reading doubles from the minimum up to this length."""
+_MARK_WAIT_MIN_S: Final = 5.0
+"""A requested mark counts as lost when the next round is due, but not before this time has passed."""
 _SLOW_VOTER_WAIT_S: Final = 1.0
 """Once a majority agrees, a node stops asking the other voters when its wait has grown to this length."""
 DIGESTS_MAX: Final = 8
@@ -115,11 +119,20 @@ class ProgramIdentity(Protocol):
         """The version of the application. If digests differ between versions, no node is blamed, but an alarm is raised."""
 
 
+class _Verdict(enum.Enum):
+    """What a comparison says about this node's own state."""
+
+    CONFIRMED = enum.auto()
+    WRONG = enum.auto()
+    EXPLAINED_BY_DEPLOY = enum.auto()
+    UNDECIDED = enum.auto()
+
+
 class Scrub:
     """The scrub rounds of one running engine. The scrub runs on the engine's event loop, and ends
     with the engine.
 
-    The rounds are a chain of tasks, of which only `_round` is current. Each step ends by starting the next:
+    The rounds are a chain of tasks, of which only `_step` is current. Each step ends by starting the next:
 
         step                   what it does                             next step
         `_begin_after`         pauses, then begins to read the state    `_finish_or_repeat`
@@ -127,7 +140,7 @@ class Scrub:
         `_repeat_with_mark`    tries again for a voter that was late    `_finish`
         `_finish`              compares the digests                     `_begin_after`
 
-    A mark or another node's question may begin a read at any time. `_begin_comparing` then cancels the
+    A mark or another node's question may begin a read at any time. `_join_round` then cancels the
     current step, and continues with `_finish`. That also holds for a mark that this node has asked for.
 
     Args:
@@ -162,19 +175,27 @@ class Scrub:
         self._digests: dict[int, Digest] = {}
         """The latest digests by index, oldest first."""
         self._disagreement = ""
-        """The difference that the last round found, unless it took this node out of service."""
-        self._failed_rounds = 0
+        """The text of the alarm `state_differs`, or "" while there is no such alarm."""
+        self._unverified_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
         age_s, read_s = _read_stamp(self._stamp)
-        self._read_s = read_s
+        self._read_took_s = read_s
         """How long the last clean read took, or 0 if that is not known."""
         due_in_s = self._first_pause_s(age_s)
-        if self.damage.damage:
+        if self._has_finding:
             due_in_s = 0
-        self._round = asyncio.create_task(self._begin_after(due_in_s), name="raft-scrub")
-        self._ending = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
-        self._ending.add_done_callback(lambda _: self._round.cancel())
+        self._step = asyncio.create_task(self._begin_after(due_in_s), name="raft-scrub")
+        self._engine_end = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
+        self._engine_end.add_done_callback(lambda _: self._step.cancel())
         store.watch_marks(self._on_mark)
+
+    @property
+    def _has_finding(self) -> bool:
+        return self.damage.damage is not None
+
+    @property
+    def _is_unverified_copy(self) -> bool:
+        return self.damage.note.is_copy
 
     def alarms(self) -> tuple[Alarm, ...]:
         """Return the most serious alarm about the state of this node, if there is one."""
@@ -182,7 +203,7 @@ class Scrub:
         node_id = self._raft.node_id
         if damage_alarms:
             return damage_alarms
-        if self.damage.note.is_copy and self._failed_rounds:
+        if self._is_unverified_copy and self._unverified_rounds:
             hint = Hint(
                 "start the other voters (one voter with the same state is enough)",
                 run("or rebuild this node", "raftctl rejoin-node", node_id),
@@ -204,9 +225,11 @@ class Scrub:
         if not self._compares_with_voters:
             return msgspec.json.encode(DigestAnswer())
         if index == NEW_MARK:
-            return msgspec.json.encode(DigestAnswer(self._machine.program, is_coming=await self._append_mark()))
+            program = self._machine.program
+            is_appended = await self._append_mark()
+            return msgspec.json.encode(DigestAnswer(program, is_coming=is_appended))
         if self._store.last_applied.index == index and self._digest_at(index) is None:
-            self._begin_comparing(await self._present_digest())
+            self._join_round(await self._begin_read())
         return msgspec.json.encode(self._answer_about(index))
 
     def _answer_about(self, index: int) -> DigestAnswer:
@@ -236,7 +259,7 @@ class Scrub:
         Proven damage outlasts the restart, until a round is clean.
         """
         task = asyncio.create_task(self._examine(member), name="raft-examine")
-        self._ending.add_done_callback(lambda _: task.cancel())
+        self._engine_end.add_done_callback(lambda _: task.cancel())
 
     async def _examine(self, member: Member) -> None:
         while True:
@@ -270,35 +293,35 @@ class Scrub:
 
         The pause that began before the restart continues. Even an overdue round waits a little after the start.
         """
-        rest_of_pause_s = self._pause_s() - age_s
-        earliest_s = min(PAUSE_MIN_S, self._pause_s()) * min(SHARE_OF_PAUSE)
+        rest_of_pause_s = self._draw_pause_s() - age_s
+        earliest_s = min(PAUSE_MIN_S, self._draw_pause_s()) * min(SHARE_OF_PAUSE)
         return max(rest_of_pause_s, earliest_s)
 
-    def _pause_s(self) -> float:
+    def _draw_pause_s(self) -> float:
         """Return a randomised pause before the next round, or infinity if no round is wanted."""
         pause_s = self._usual_pause_s()
-        if self.damage.note.is_copy:
+        if self._is_unverified_copy:
             # A copy serves no requests until a round succeeds, so it retries early, and backs off after each failure.
-            backoff_s = (IDLE_S + self._read_s) * 2 ** min(self._failed_rounds, 10)
+            backoff_s = (IDLE_S + self._read_took_s) * 2 ** min(self._unverified_rounds, 10)
             pause_s = min(pause_s, backoff_s)
         if self._compares_with_voters:
             pause_s = min(pause_s, self._interval_s)
-        elif self.damage.damage is None:
+        elif not self._has_finding:
             return math.inf  # regular rounds are switched off, and there is no alarm to clear
         return pause_s * random.SystemRandom().uniform(*SHARE_OF_PAUSE)
 
     def _usual_pause_s(self) -> float:
         """Return the pause with which reading takes its fixed share of the time."""
-        return max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_s)
+        return max(PAUSE_MIN_S, PAUSE_PER_READ * self._read_took_s)
 
     def _continue_with(self, work: Coroutine[Any, Any, None]) -> None:
-        """Replace whatever the scrub is doing or waiting for."""
-        if self._ending.done():
+        """Make `work` the current step. The previous step is cancelled, unless it is the caller and so about to end."""
+        if self._engine_end.done():
             work.close()
             return
-        if self._round is not asyncio.current_task():
-            self._round.cancel()
-        self._round = asyncio.create_task(work, name="raft-scrub")
+        if self._step is not asyncio.current_task():
+            self._step.cancel()
+        self._step = asyncio.create_task(work, name="raft-scrub")
 
     async def _begin_after(self, delay_s: float) -> None:
         """Begin a round after a delay, unless another node begins a round first."""
@@ -308,34 +331,35 @@ class Scrub:
         is_log_growing = await self._observe_log()
         if is_log_growing:
             await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
-        await self._read_without_mark(may_repeat=True)
+        await self._read_without_mark(next_step=self._finish_or_repeat)
 
     async def _repeat_with_mark(self) -> None:
         """Repeat a round whose entry a voter has missed, with a mark even if the log is idle. This happens only once."""
         await asyncio.sleep(0)
         await self._observe_log()  # only to wait until a round may begin
         await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
-        await self._read_without_mark(may_repeat=False)
+        await self._read_without_mark(next_step=self._finish)
 
     async def _hand_over_to_mark(self) -> None:
         """Ask for a mark, and wait to be cancelled by `_on_mark`, which continues the round in a new task.
 
         This returns only if no mark comes: comparisons are off, the leader appends none, or the mark is lost.
         """
-        if self._compares_with_voters and await self._request_mark():
-            _first_wait_s, longest_wait_s = ASK_AGAIN_S
-            mark_is_lost_after_s = max(self._pause_s(), longest_wait_s)
-            await asyncio.sleep(mark_is_lost_after_s)
+        if not self._compares_with_voters:
+            return
+        is_mark_coming = await self._request_mark()
+        if is_mark_coming:
+            await asyncio.sleep(max(self._draw_pause_s(), _MARK_WAIT_MIN_S))
 
-    async def _read_without_mark(self, *, may_repeat: bool) -> None:
-        """Begin to read the present state, and go on to finish the round. After an error, plan another round."""
+    async def _read_without_mark(self, *, next_step: Callable[[Digest], Coroutine[Any, Any, None]]) -> None:
+        """Begin to read the present state, and pass its digest to `next_step`. After an error, plan another round."""
         try:
-            digest = await self._present_digest()
-            self._keep(digest)
-            self._continue_with(self._finish_or_repeat(digest) if may_repeat else self._finish(digest))
+            digest = await self._begin_read()
+            self._keep_digest(digest)
+            self._continue_with(next_step(digest))
         except Exception as error:  # noqa: BLE001 (raised by an application's state machine)
-            self._report(error)
-            self._continue_with(self._begin_after(max(self._pause_s(), IDLE_S)))
+            self._record_read_error(error)
+            self._continue_with(self._begin_after(max(self._draw_pause_s(), IDLE_S)))
 
     async def _observe_log(self) -> bool:
         """Wait until a round may begin, and return whether the log has grown during the last `IDLE_S`."""
@@ -352,7 +376,7 @@ class Scrub:
         directory also waits for a leader, because only a comparison with other nodes can verify it.
         """
         metrics = self._raft.metrics()
-        awaits_leader = self.damage.note.is_copy and metrics.leader is None
+        awaits_leader = self._is_unverified_copy and metrics.leader is None
         return not (self.damage.is_halted or awaits_leader or metrics.recovery or metrics.restoring)
 
     async def _request_mark(self) -> bool:
@@ -372,22 +396,23 @@ class Scrub:
             return False
         return True
 
-    async def _present_digest(self) -> Digest:
+    async def _begin_read(self) -> Digest:
+        """Begin to read the present state. The digest's `value` is a future, which is done when the read ends."""
         store = self._store
         return await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
 
     def _on_mark(self, digest: Digest) -> None:
         """Take the digest of a mark that the store has applied. The store calls this in any thread."""
-        if self._compares_with_voters or self.damage.damage is not None:
+        if self._compares_with_voters or self._has_finding:
             with suppress(RuntimeError):  # the event loop is closed
-                self._loop.call_soon_threadsafe(self._begin_comparing, digest)
+                self._loop.call_soon_threadsafe(self._join_round, digest)
 
-    def _begin_comparing(self, digest: Digest) -> None:
+    def _join_round(self, digest: Digest) -> None:
         """Join the round that a mark or another node's question has begun."""
-        self._keep(digest)
+        self._keep_digest(digest)
         self._continue_with(self._finish(digest))
 
-    def _keep(self, digest: Digest) -> None:
+    def _keep_digest(self, digest: Digest) -> None:
         """Keep a digest for the questions of other nodes."""
         self._digests.pop(digest.log_id.index, None)  # so that the index moves to the end, as the newest
         self._digests[digest.log_id.index] = digest
@@ -418,9 +443,9 @@ class Scrub:
             self._plan_next_round()
 
     def _plan_next_round(self) -> None:
-        if self.damage.note.is_copy:  # a round that verifies the copy clears this flag
-            self._failed_rounds += 1
-        self._continue_with(self._begin_after(self._pause_s()))
+        if self._is_unverified_copy:
+            self._unverified_rounds += 1
+        self._continue_with(self._begin_after(self._draw_pause_s()))
 
     async def _check_log_and_state(self, digest: Digest) -> Mapping[NodeId, DigestAnswer | None]:
         """Check the log, wait for the read, and compare its result. Return the voters' answers, if the read has succeeded."""
@@ -429,10 +454,11 @@ class Scrub:
         if digest.value.cancelled():
             return {}
         if (error := digest.value.exception()) is not None:
-            self._report(error)
+            self._record_read_error(error)
             return {}
-        self._read_s = digest.took_s or self._read_s
-        await in_thread(_write_stamp, self._stamp, self._read_s)
+        if digest.took_s:
+            self._read_took_s = digest.took_s
+        await in_thread(_write_stamp, self._stamp, self._read_took_s)
         return await self._poll_and_compare(digest)
 
     async def _check_log(self) -> None:
@@ -444,7 +470,7 @@ class Scrub:
         except RaftError:
             return  # the whole directory is gone, which `Member` reports
 
-    def _report(self, error: BaseException) -> None:
+    def _record_read_error(self, error: BaseException) -> None:
         self._store.known_damage.record_error(error)
         logger.error("the scrub could not read the state machine: %s: %s", type(error).__name__, error)
 
@@ -456,7 +482,7 @@ class Scrub:
         """
         index = digest.log_id.index
         own_answer = DigestAnswer(self._machine.program, digest.value.result())
-        wait_s, longest_wait_s = ASK_AGAIN_S
+        wait_s = _POLL_WAIT_MIN_S
         deadline = self._loop.time() + self._usual_pause_s()
         while True:
             answers = await self._ask_voters(index)
@@ -471,7 +497,7 @@ class Scrub:
                 if wait_s >= _SLOW_VOTER_WAIT_S:
                     return answers
             await asyncio.sleep(wait_s)
-            wait_s = min(2 * wait_s, longest_wait_s)
+            wait_s = min(2 * wait_s, _POLL_WAIT_MAX_S)
 
     def _record_verdict(self, comparison: Comparison, digest: Digest, answers: Mapping[NodeId, DigestAnswer | None]) -> None:
         """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm."""
@@ -479,41 +505,40 @@ class Scrub:
         self.last = comparison
         parts_of_nodes = [digest.parts, *(answer.parts for answer in differing_answers)]
         difference = comparison.difference + in_parts(differing_parts(parts_of_nodes))
-        if self._is_explained_by_deploy(comparison, differing_answers):
+        verdict = self._verdict(comparison, differing_answers)
+        if verdict is _Verdict.EXPLAINED_BY_DEPLOY:
             cause = "the nodes run different code, so an edited command is the likely cause"
-            self._disagree(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
+            self._set_disagreement(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
             return
 
-        if self._is_wrong(comparison):
+        if verdict is _Verdict.WRONG:
             self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
-        elif _is_confirmed(comparison):
+        elif verdict is _Verdict.CONFIRMED:
             self.damage.acquit(digest.damage_count_at_start, equals_majority=comparison.is_in_majority)
         self._update_disagreement(comparison, difference)
 
-    def _is_explained_by_deploy(self, comparison: Comparison, differing_answers: list[DigestAnswer]) -> bool:
-        """Return whether this node escapes blame because a differing voter runs another version of the application.
-
-        A node in the majority needs no such excuse. A copy gets none, because it is suspect from the start.
-        """
+    def _verdict(self, comparison: Comparison, differing_answers: list[DigestAnswer]) -> _Verdict:
+        """Judge this node's state. An unverified copy is suspect from the start, so it is judged more strictly."""
+        if comparison.is_in_majority:
+            return _Verdict.CONFIRMED
         runs_other_code = any(answer.version != self._machine.version for answer in differing_answers)
-        return runs_other_code and not comparison.is_in_majority and not self.damage.note.is_copy
+        if runs_other_code and not self._is_unverified_copy:
+            return _Verdict.EXPLAINED_BY_DEPLOY
+        if comparison.has_majority:
+            return _Verdict.WRONG
 
-    def _is_wrong(self, comparison: Comparison) -> bool:
-        """Return whether this node's state counts as wrong.
-
-        It does if a majority has another state. A copied directory is suspect from the start, so one differing
-        voter is enough against it, unless another voter has the same digest, or may still report it.
-        """
-        if comparison.has_majority and not comparison.is_in_majority:
-            return True
-        if not self.damage.note.is_copy or not comparison.differing:
-            return False
+        # No majority agrees. One voter with the same state is then enough, and so is having none to compare with.
         if comparison.equal:
-            return False
-        # If the digest proves damage, blame takes the copy out of service, so a missing voter gets its say first.
-        # Otherwise `blame` records no difference and only ends the wait for verification.
-        awaits_missing_voter = bool(comparison.missing) and self.damage.may_blame
-        return not awaits_missing_voter
+            return _Verdict.CONFIRMED
+        if not comparison.differing:
+            return _Verdict.UNDECIDED if comparison.missing else _Verdict.CONFIRMED
+
+        # Every digest that has arrived differs. That counts only against a copy.
+        if not self._is_unverified_copy:
+            return _Verdict.UNDECIDED
+        if comparison.missing and self.damage.may_blame:
+            return _Verdict.UNDECIDED  # blame would keep the copy out of service, and a missing voter may yet confirm it
+        return _Verdict.WRONG
 
     def _update_disagreement(self, comparison: Comparison, difference: str) -> None:
         """Raise the alarm `state_differs` for a difference that is not settled, and end it once a majority agrees.
@@ -528,11 +553,11 @@ class Scrub:
             is_settled = comparison.is_in_majority
             why = f"; {ENCODING_CAUSE}"
         if comparison.differing and not is_settled:
-            self._disagree(difference + why)
+            self._set_disagreement(difference + why)
         elif comparison.has_majority:
             self._disagreement = ""
 
-    def _disagree(self, finding: str) -> None:
+    def _set_disagreement(self, finding: str) -> None:
         if not self._disagreement:
             logger.error("%s", finding)
         self._disagreement = finding
@@ -554,13 +579,6 @@ class Scrub:
             return DigestAnswer()
         except (RaftError, *UNREADABLE):
             return None
-
-
-def _is_confirmed(comparison: Comparison) -> bool:
-    """Return whether another voter has this node's state, or there is none to compare it with."""
-    if comparison.is_in_majority or comparison.equal:
-        return True
-    return not comparison.differing and not comparison.missing
 
 
 async def _until_over(digest: Digest) -> None:
