@@ -83,8 +83,7 @@ class _Pause(NamedTuple):
     """A time after a failed attempt, in which a target gets no data."""
 
     ends_at: Millis
-    next_length_ms: Millis
-    """The length of the pause after a further failure."""
+    length_ms: Millis
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -94,10 +93,9 @@ class Shipments:
 
     A target that needs a point passes through three stages:
 
-    1. `_asked`: `send` has sent the question for the file format.
-    2. `_opening`: `answered` has received the format, and a thread prepares the data.
-    3. `_open`: `SnapshotOpened` has given the core the shipment's `meta`. The core's commands carry that `meta`
-       from then on, by which `send` recognises them.
+    1. `_asked_in_session`: `send` has sent the question for the file format.
+    2. `_preparing`: `answered` has received the format, and a thread prepares the data.
+    3. `_shipments`: `SnapshotOpened` has given the core the shipment's `meta`, which its commands carry from then on.
 
     A stored full snapshot needs none of these stages: each command reads and sends one chunk of it.
     """
@@ -113,11 +111,10 @@ class Shipments:
 
     def __post_init__(self) -> None:
         self._paces: dict[PeerId, Pace] = {}
-        self._open: dict[PeerId, _Shipment] = {}
-        """The shipment of each target that has one."""
-        self._opening: set[PeerId] = set()
+        self._shipments: dict[PeerId, _Shipment] = {}
+        self._preparing: set[PeerId] = set()
         """The targets for which a thread is preparing a shipment."""
-        self._asked: dict[PeerId, int] = {}
+        self._asked_in_session: dict[PeerId, int] = {}
         """For each target, the session in which the target was asked which file format it accepts."""
         self._pauses: dict[PeerId, _Pause] = {}
         """The latest pause of each target whose last attempt has failed."""
@@ -133,21 +130,26 @@ class Shipments:
         """Send the next chunks of a shipment or of a stored snapshot. For a point, ask for the file format."""
         target = command.target
         meta = command.meta
-        self._asked.pop(target, None)  # this command supersedes an unanswered question
-        shipment = self._open.get(target)
+        self._asked_in_session.pop(target, None)  # this command supersedes an unanswered question
+        shipment = self._shipment_for(command)
         pace = self._paces.setdefault(target, Pace(self.config))
-        if shipment is not None and shipment.meta == meta:
+        if shipment is not None:
             self._continue_shipment(shipment, command, pace)
         elif self._is_paused(target):
-            self._send(command, pace, command.offset, b"")  # the target still hears from its leader
+            self._send_chunk(command, pace, command.offset, b"")  # the target still hears from its leader
         elif meta.is_point:
-            self._asked[target] = command.session  # the empty chunk is the question
-            self._send(command, pace, 0, b"")
+            self._asked_in_session[target] = command.session  # the empty chunk is the question
+            self._send_chunk(command, pace, 0, b"")
         elif command.first_byte_only:
             self._send_first_byte(command, partial(self.snapshots.read_chunk, meta))
         else:
             read = partial(self.snapshots.read_chunk, meta, command.offset, pace.next_chunk_bytes())
-            self._read(command, read, partial(self._send, command, pace, command.offset))
+            self._read_in_thread(command, read, then=lambda data: self._send_chunk(command, pace, command.offset, data))
+
+    def _shipment_for(self, command: SendSnapshotChunk) -> _Shipment | None:
+        """Return the target's shipment, if the command is about that shipment."""
+        shipment = self._shipments.get(command.target)
+        return shipment if shipment is not None and shipment.meta == command.meta else None
 
     def _continue_shipment(self, shipment: _Shipment, command: SendSnapshotChunk, pace: Pace) -> None:
         """Note how far the target has acknowledged a shipment, and send what follows."""
@@ -163,7 +165,7 @@ class Shipments:
                 self._send_first_byte(command, shipment.held.read)
             return
         chunk_bytes, window_chunks = pace.next_window()
-        self._send_ahead(shipment, pace, chunk_bytes, window_chunks)
+        self._fill_window(shipment, pace, chunk_bytes, window_bytes=window_chunks * chunk_bytes)
 
     def _send_first_byte(self, command: SendSnapshotChunk, read: Callable[[int, int], bytes]) -> None:
         """Repeat the first byte of a chunk whose answer is overdue.
@@ -171,12 +173,14 @@ class Shipments:
         That prompts an answer without sending the whole chunk again over a link that may just be slow. The byte
         bypasses the pace, so that the pace goes on measuring the round trip of the chunk itself.
         """
-        read_first_byte = partial(read, command.offset, 1)
-        send_without_pace = partial(self._send, command, None, command.offset)
-        self._read(command, read_first_byte, send_without_pace)
+        self._read_in_thread(
+            command,
+            read=lambda: read(command.offset, 1),
+            then=lambda byte: self._send_chunk(command, pace=None, offset=command.offset, data=byte),
+        )
 
-    def _send_ahead(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, window_chunks: int) -> None:
-        """Send chunks in order, until about `window_chunks` chunks are unacknowledged.
+    def _fill_window(self, shipment: _Shipment, pace: Pace, chunk_bytes: int, window_bytes: int) -> None:
+        """Send chunks in order, as long as at most `window_bytes` are unacknowledged.
 
         Only one chunk is read at a time. When its read is complete, this method is called again for the next chunk.
         """
@@ -184,26 +188,31 @@ class Shipments:
         offset = shipment.sent_bytes
         assert command is not None
         unacknowledged_bytes = offset - command.offset
-        is_window_full = unacknowledged_bytes + chunk_bytes > window_chunks * chunk_bytes
+        is_window_full = unacknowledged_bytes + chunk_bytes > window_bytes
         is_all_sent = offset >= shipment.meta.size_bytes
         if shipment.is_reading or is_all_sent or is_window_full:
             return
 
         def send_and_continue(data: bytes) -> None:
             shipment.is_reading = False
-            # A newer command may have arrived during the read. The data is sent under that command, unless the
-            # command has moved the position. The call below then reads from the new position.
-            if shipment.command is not None and shipment.sent_bytes == offset:
-                shipment.sent_bytes += len(data)
-                # If this node has verified the file, the target can skip most of its own check.
-                is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
-                self._send(shipment.command, pace, offset, data, is_checked=is_checked)
-            self._send_ahead(shipment, pace, chunk_bytes, window_chunks)
+            is_still_next = shipment.sent_bytes == offset  # a command may have moved the position during the read
+            if is_still_next:
+                self._send_next_chunk(shipment, pace, data)
+            self._fill_window(shipment, pace, chunk_bytes, window_bytes)
 
         shipment.is_reading = True
-        self._read(command, partial(shipment.held.read, offset, chunk_bytes), send_and_continue)
+        self._read_in_thread(command, partial(shipment.held.read, offset, chunk_bytes), send_and_continue)
 
-    def _read(self, command: SendSnapshotChunk, read: Callable[[], bytes], then: Callable[[bytes], None]) -> None:
+    def _send_next_chunk(self, shipment: _Shipment, pace: Pace, data: bytes) -> None:
+        """Send the data that follows `sent_bytes`, under the core's latest command."""
+        assert shipment.command is not None
+        offset = shipment.sent_bytes
+        shipment.sent_bytes += len(data)
+        # If this node has verified the file, the target can skip most of its own check.
+        is_checked = isinstance(shipment.held, HeldDatabase) and shipment.held.is_checked
+        self._send_chunk(shipment.command, pace, offset, data, is_checked=is_checked)
+
+    def _read_in_thread(self, command: SendSnapshotChunk, read: Callable[[], bytes], then: Callable[[bytes], None]) -> None:
         """Call `read` in a thread, and `then` with its data. If it fails, tell the core instead."""
 
         def work() -> bytes | StorageError:
@@ -212,18 +221,20 @@ class Shipments:
             except StorageError as error:
                 return error
 
-        def done(data: bytes | StorageError) -> None:
-            if not isinstance(data, StorageError):
-                then(data)
-                return
-            shipment = self._open.get(command.target)
-            if shipment is not None and shipment.meta == command.meta:
-                self._release(command.target)
-            self.post(SnapshotSendFailed(command.target, command.session, str(data)))
+        def done(outcome: bytes | StorageError) -> None:
+            if isinstance(outcome, StorageError):
+                self._on_read_failed(command, outcome)
+            else:
+                then(outcome)
 
         self.threads.run(work, done)
 
-    def _send(
+    def _on_read_failed(self, command: SendSnapshotChunk, error: StorageError) -> None:
+        if self._shipment_for(command) is not None:
+            self._release(command.target)
+        self.post(SnapshotSendFailed(command.target, command.session, str(error)))
+
+    def _send_chunk(
         self, command: SendSnapshotChunk, pace: Pace | None, offset: int, data: bytes, *, is_checked: bool = False
     ) -> None:
         """Send one chunk when `pace` allows it, or at once without a pace."""
@@ -250,13 +261,13 @@ class Shipments:
             self._pauses.pop(target, None)
             self._release(target)
             return
-        if target in self._opening:
+        if target in self._preparing:
             return  # the target has no shipment until the thread has prepared it
-        answers_format_question = self._asked.get(target) == response.session
+        answers_format_question = self._asked_in_session.get(target) == response.session
         if answers_format_question:
-            del self._asked[target]
-            self._begin_opening(target, response.takes)
-        elif target in self._open:
+            del self._asked_in_session[target]
+            self._begin_preparing(target, response.takes)
+        elif target in self._shipments:
             self._on_shipment_answer(target, response)
         else:
             self._on_stored_snapshot_answer(target, response)
@@ -267,7 +278,7 @@ class Shipments:
         A target that gives no reason was restarted, perhaps with a version that takes another format.
         So its shipment is released too, although that does not count as a failure.
         """
-        is_about_shipment = response.snapshot_id == self._open[target].meta.snapshot_id
+        is_about_shipment = response.snapshot_id == self._shipments[target].meta.snapshot_id
         has_discarded_shipment = is_about_shipment and response.next_offset == 0
         if not has_discarded_shipment:
             return
@@ -280,42 +291,13 @@ class Shipments:
         if response.rejected and not self._is_paused(target):
             self._note_rejection(target, response.rejected)
 
-    def _begin_opening(self, target: PeerId, takes: str) -> None:
+    def _begin_preparing(self, target: PeerId, takes: str) -> None:
         """Release the target's shipment, if it has one, and prepare a new one in a thread."""
         self._release(target)
-        self._opening.add(target)
-        self.threads.run(partial(self._hold, target, takes), partial(self._opened, target))
+        self._preparing.add(target)
+        self.threads.run(partial(self._prepare, target, takes), partial(self._on_prepared, target))
 
-    def _note_rejection(self, target: PeerId, reason: str) -> None:
-        logger.warning("%s has rejected the snapshot: %s", target, reason)
-        self._pause(target)
-
-    def _pause(self, target: PeerId) -> None:
-        """Note a failure. Failures in a row pause the transfers to a target for 0, 2, 4, ... up to 60 seconds."""
-        previous = self._pauses.get(target)
-        pause_ms = 0.0 if previous is None else previous.next_length_ms
-        shortest_ms, longest_ms = PAUSE_MS
-        next_pause_ms = min(max(2 * pause_ms, shortest_ms), longest_ms)
-        self._pauses[target] = _Pause(ends_at=self.clock() + pause_ms, next_length_ms=next_pause_ms)
-
-    def _is_paused(self, target: PeerId) -> bool:
-        return target in self._pauses and self.clock() < self._pauses[target].ends_at
-
-    def expire(self) -> None:
-        """Release the shipments that the core no longer sends."""
-        if not self._open:
-            return
-        cutoff = self.clock() - UNUSED_TIMEOUTS * self.config.install_snapshot_timeout_ms
-        idle_targets = [target for target, shipment in self._open.items() if shipment.used_at < cutoff]
-        for target in idle_targets:
-            self._release(target)
-
-    def close(self) -> None:
-        """Release everything, after the threads have ended. Blocks."""
-        while self._held:
-            self._held.pop().close()
-
-    def _hold(self, target: PeerId, takes: str) -> _Shipment | None:
+    def _prepare(self, target: PeerId, takes: str) -> _Shipment | None:
         """Return the present state in a form that the target accepts. This method runs in a thread."""
         try:
             meta, held = self._hold_file_or_rows(takes)
@@ -333,18 +315,49 @@ class Shipments:
                 return worker.hold_file()
         return worker.hold_snapshot()
 
-    def _opened(self, target: PeerId, shipment: _Shipment | None) -> None:
-        self._opening.discard(target)
+    def _on_prepared(self, target: PeerId, shipment: _Shipment | None) -> None:
+        self._preparing.discard(target)
         if shipment is None:
-            self._pause(target)
+            self._note_failure(target)
         else:
             shipment.used_at = self.clock()
-            self._open[target] = shipment
+            self._shipments[target] = shipment
             self.post(SnapshotOpened(target, shipment.meta))
+
+    def _note_rejection(self, target: PeerId, reason: str) -> None:
+        logger.warning("%s has rejected the snapshot: %s", target, reason)
+        self._note_failure(target)
+
+    def _note_failure(self, target: PeerId) -> None:
+        """Note a failure. Failures in a row pause the transfers to a target for 0, 2, 4, ... up to 60 seconds."""
+        previous = self._pauses.get(target)
+        if previous is None:
+            length_ms = 0.0
+        else:
+            shortest_ms, longest_ms = PAUSE_MS
+            length_ms = min(max(2 * previous.length_ms, shortest_ms), longest_ms)
+        self._pauses[target] = _Pause(ends_at=self.clock() + length_ms, length_ms=length_ms)
+
+    def _is_paused(self, target: PeerId) -> bool:
+        return target in self._pauses and self.clock() < self._pauses[target].ends_at
+
+    def expire(self) -> None:
+        """Release the shipments that the core no longer sends."""
+        if not self._shipments:
+            return
+        cutoff = self.clock() - UNUSED_TIMEOUTS * self.config.install_snapshot_timeout_ms
+        idle_targets = [target for target, shipment in self._shipments.items() if shipment.used_at < cutoff]
+        for target in idle_targets:
+            self._release(target)
+
+    def close(self) -> None:
+        """Release everything, after the threads have ended. Blocks."""
+        while self._held:
+            self._held.pop().close()
 
     def _release(self, target: PeerId, *, is_damaged: bool = False) -> None:
         """End the target's shipment, if any. If the target has found the file damaged, this node verifies its own data."""
-        shipment = self._open.pop(target, None)
+        shipment = self._shipments.pop(target, None)
         if shipment is not None:
             held = shipment.held
             close = held.close_rejected if is_damaged and isinstance(held, HeldDatabase) else held.close
