@@ -129,16 +129,16 @@ class ApplyWorker:
         self._applied = applied
         self._membership = membership
         """The configuration at `applied`, which a snapshot includes."""
-        self._gate = threading.Lock()
+        self._state_lock = threading.Lock()
         """Held while the state machine, `_applied` and `_membership` change, and while a view is taken."""
-        self._is_partial = False
+        self._is_partly_applied = False
         """Whether the state may hold a part of the entries after `_applied`, because applying them failed."""
         self._queue: deque[StateMachineCommand] = deque()
         self._read_ahead: list[Entry] = []
         """The next entries to apply, if they had to be read from the log."""
         self._busy = False
         """Whether the queue waits for a thread, or for the next turn of the event loop."""
-        self._building = False
+        self._is_building = False
         """Whether a snapshot is being built. That holds up only an `InstallSnapshot`, and the commands behind it."""
         self._is_abandoned = False
         self.restoring: RestoringMetrics | None = None
@@ -147,13 +147,14 @@ class ApplyWorker:
         """Why the latest snapshot could not be built, if its build failed."""
         self.damage_listener: DamageListener | None = None
         self._is_halted = False
+        """Whether entries are dropped instead of applied. Installing a snapshot ends that."""
 
     def put(self, command: StateMachineCommand) -> None:
         self._queue.append(command)
         if not self._busy:
-            self._work()
+            self._run_queue()
 
-    def _work(self) -> None:
+    def _run_queue(self) -> None:
         """Execute queued commands until a command has to wait."""
         while self._queue and not self._busy:
             command = self._queue[0]
@@ -166,11 +167,11 @@ class ApplyWorker:
                     self._queue.popleft()
                     self._post(SnapshotBuilt(None, "the state machine is halted"))
                 case BuildSnapshot():
-                    self._build()
+                    self._begin_build()
                 case StoreSnapshotChunk():
                     self._store_chunk(command)
                 case InstallSnapshot():
-                    if self._building:
+                    if self._is_building:
                         # Wait for the build. Otherwise the older snapshot, finished later, would
                         # replace the received snapshot.
                         return
@@ -178,13 +179,22 @@ class ApplyWorker:
 
     def _resume_queue(self) -> None:
         self._busy = False
-        self._work()
+        self._run_queue()
 
     def halt(self, error: BaseException) -> bool:
         """Stop applying entries because of an error. Return False if the engine must end instead."""
         listener = self.damage_listener
-        self._is_halted = is_unreadable(error) and listener is not None and listener.halt_unless_only_voter(error)
+        if is_unreadable(error) and listener is not None:
+            self._is_halted = listener.halt_unless_only_voter(error)
+        else:
+            self._is_halted = False
         return self._is_halted
+
+    def _halt_or_raise(self, error: RaftError) -> None:
+        """Halt if the error allows that. Otherwise raise it, which ends the engine."""
+        has_halted = self.halt(error)
+        if not has_halted:
+            raise error
 
     def abandon(self) -> None:
         """Abandon snapshots that threads are building or restoring, as the engine ends."""
@@ -197,10 +207,10 @@ class ApplyWorker:
             Stopped: The snapshot was abandoned.
         """
         for chunk in chunks:
-            self._check_running()
+            self._raise_if_abandoned()
             yield chunk
 
-    def _check_running(self) -> None:
+    def _raise_if_abandoned(self) -> None:
         if self._is_abandoned:
             raise Stopped("the snapshot was cancelled because the engine has stopped")
 
@@ -230,8 +240,8 @@ class ApplyWorker:
             self._read_ahead_in_thread(after, upto)
             return
 
-        # A thread holds `_gate` while it takes the state for a follower or a backup. The event loop must not wait for it.
-        if self._may_take_long() or self._gate.locked():
+        # A thread holds the lock while it takes the state for a follower or a backup. The event loop must not wait for it.
+        if self._may_take_long() or self._state_lock.locked():
             self._apply_in_thread(piece)
             return
         try:
@@ -240,11 +250,10 @@ class ApplyWorker:
             self._apply_in_thread(piece)
             return
         except RaftError as error:
-            if not self.halt(error):
-                raise
+            self._halt_or_raise(error)
             return
 
-        self._note_applied(piece, results)
+        self._finish_piece(piece, results)
         if self._applied.index < command.upto.index:  # let other work run before the next piece
             self._busy = True
             self._threads.soon(self._resume_queue)
@@ -271,10 +280,9 @@ class ApplyWorker:
 
     def _on_thread_applied(self, entries: list[Entry], results: Sequence[object] | RaftError) -> None:
         if isinstance(results, RaftError):
-            if not self.halt(results):
-                raise results
+            self._halt_or_raise(results)
         else:
-            self._note_applied(entries, results)
+            self._finish_piece(entries, results)
         self._resume_queue()
 
     def _apply_timed(self, entries: list[Entry]) -> Sequence[object]:
@@ -295,14 +303,16 @@ class ApplyWorker:
     def _apply(self, entries: list[Entry]) -> Sequence[object]:
         """Return the state machine's results. Runs on the event loop or in a thread."""
         last = entries[-1]
-        with self._gate:
+        with self._state_lock:
             try:
                 results = self._state_machine.apply(entries)
                 self._note_membership(entries)
                 self._applied = LogId(last.term, last.node_id, last.index)
             except Exception as error:
-                self._is_partial = not isinstance(error, NeedsThread)  # `NeedsThread` promises that nothing has changed
-                panic_if_machines_own(error, partial(_applying, entries))
+                self._is_partly_applied = not isinstance(
+                    error, NeedsThread
+                )  # `NeedsThread` promises that nothing has changed
+                panic_if_machines_own(error, partial(_applying_text, entries))
                 raise  # the error is not the state machine's own, so it is not turned into `Panicked`
         if len(results) != len(entries):
             raise Panicked(
@@ -310,7 +320,7 @@ class ApplyWorker:
             )
         return results
 
-    def _note_applied(self, entries: list[Entry], results: Sequence[object]) -> None:
+    def _finish_piece(self, entries: list[Entry], results: Sequence[object]) -> None:
         """Report an applied piece to the core. The `Apply` command leaves the queue with its last piece."""
         command = self._queue[0]
         assert isinstance(command, Apply), command
@@ -327,7 +337,7 @@ class ApplyWorker:
 
     # -- snapshots ---------------------------------------------------------------------------------
 
-    def _build(self) -> None:
+    def _begin_build(self) -> None:
         """Begin to build a snapshot.
 
         A point is saved by a thread, while the queue goes on. A full snapshot takes two steps:
@@ -339,7 +349,7 @@ class ApplyWorker:
         the engine. `_end_build` gets that value or the snapshot.
         """
         self._queue.popleft()
-        self._building = True
+        self._is_building = True
         applied = self._applied
         membership = self._membership
         if self.points.is_enough_for(membership):
@@ -350,15 +360,16 @@ class ApplyWorker:
             return
         try:
             view = self._take_view(applied)
-            self._write_view(applied, membership, view)
         except NeedsThread:
             self._take_view_in_thread(applied, membership)
+            return
+        self._continue_build(applied, membership, view)
 
     def _take_view_in_thread(self, applied: LogId, membership: StoredMembership) -> None:
         """Hold the queue while a thread takes the view, and then have the view written."""
 
         def on_view_taken(view: Iterator[bytes] | SnapshotDeferred) -> None:
-            self._write_view(applied, membership, view)
+            self._continue_build(applied, membership, view)
             self._resume_queue()
 
         self._busy = True
@@ -367,12 +378,14 @@ class ApplyWorker:
     def _take_view(self, applied: LogId) -> Iterator[bytes] | SnapshotDeferred:
         """Return a view of the state, or why there is none. Runs on the event loop or in a thread."""
         try:
-            with self._gate, snapshot_errors(applied):
+            with self._state_lock, snapshot_errors(applied):
                 return self._state_machine.snapshot()
         except RaftError as error:
             return _deferral_or_raise(error)
 
-    def _write_view(self, applied: LogId, membership: StoredMembership, view: Iterator[bytes] | SnapshotDeferred) -> None:
+    def _continue_build(
+        self, applied: LogId, membership: StoredMembership, view: Iterator[bytes] | SnapshotDeferred
+    ) -> None:
         """Let a thread write the view as a snapshot. If no view could be taken, end the build."""
         if isinstance(view, SnapshotDeferred):
             self._end_build(view)
@@ -397,7 +410,7 @@ class ApplyWorker:
 
     def _end_build(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         """End a build. A failure (`SnapshotFailed`) is reported with its reason; any other deferral is not."""
-        self._building = False
+        self._is_building = False
         if isinstance(outcome, SnapshotFailed):  # tested first, because it is a subclass of `SnapshotDeferred`
             self.snapshot_failure = str(outcome)
             self._post(SnapshotBuilt(None, self.snapshot_failure))
@@ -407,15 +420,15 @@ class ApplyWorker:
             self.snapshot_failure = ""
             self._post(SnapshotBuilt(outcome))
         if not self._busy:  # an `InstallSnapshot` may have waited for this build
-            self._work()
+            self._run_queue()
 
     def _store_chunk(self, command: StoreSnapshotChunk) -> None:
         self._busy = True
         chunk = command.chunk
 
-        def on_check_progress(share: float) -> None:
+        def on_verify_progress(share: float) -> None:
             # After its last chunk, a received file is verified. The metrics show that as part of the restore.
-            self._check_running()
+            self._raise_if_abandoned()
             self.restoring = RestoringMetrics(
                 chunk.meta.last_log_id, int(share * chunk.meta.size_bytes), chunk.meta.size_bytes
             )
@@ -427,7 +440,7 @@ class ApplyWorker:
             self._post(SnapshotChunkStored(command.sender, chunk.session, chunk.round, chunk.meta, next_offset, is_complete))
             self._resume_queue()
 
-        self._threads.run(partial(self.points.receive, chunk, on_check_progress), on_stored)
+        self._threads.run(partial(self.points.receive, chunk, on_verify_progress), on_stored)
 
     def _install(self, meta: SnapshotMeta) -> None:
         self._busy = True
@@ -435,11 +448,11 @@ class ApplyWorker:
 
         def install() -> None:
             self._snapshots.adopt(meta)
-            with self._gate, state_machine_errors(lambda: f"restoring the snapshot at entry {meta.last_log_id.index}"):
+            with self._state_lock, state_machine_errors(lambda: f"restoring the snapshot at entry {meta.last_log_id.index}"):
                 self.points.restore(meta, self._snapshot_chunks(meta))
                 self._applied = meta.last_log_id
                 self._membership = meta.membership
-                self._is_partial = False
+                self._is_partly_applied = False
 
         def on_installed(_: None) -> None:
             self.restoring = None
@@ -465,7 +478,7 @@ class ApplyWorker:
 
     def position(self) -> tuple[LogId, StoredMembership] | None:
         """Return the last entry that an ended engine has applied, with its membership, or None if applying has failed."""
-        return None if self._is_partial or self._is_halted else (self._applied, self._membership)
+        return None if self._is_partly_applied or self._is_halted else (self._applied, self._membership)
 
     def view(self) -> tuple[LogId, StoredMembership, Iterator[bytes]]:
         """Return the last applied entry, with its membership and state.
@@ -473,8 +486,8 @@ class ApplyWorker:
         Raises:
             SnapshotDeferred: No snapshot can be taken now.
         """
-        with self._gate, snapshot_errors(self._applied):
-            if self._is_partial:
+        with self._state_lock, snapshot_errors(self._applied):
+            if self._is_partly_applied:
                 raise SnapshotDeferred(f"applying the entries after entry {self._applied.index} has failed")
             chunks = off_the_loop(self._state_machine.snapshot)
             return self._applied, self._membership, self._until_abandoned(with_snapshot_errors(chunks, self._applied))
@@ -488,7 +501,7 @@ class ApplyWorker:
     def hold_file(self) -> tuple[SnapshotMeta, HeldSnapshot]:
         """Return the state machine's file, described as a point. Blocks."""
         assert isinstance(self._snapshots, SnapshotFiles), "only this store has points"
-        with self._gate:
+        with self._state_lock:
             membership = self._membership
             applied, held = self.points.hold_file(self._applied, membership)
         return self._snapshots.new_point(applied, membership, held.size()), held
@@ -521,7 +534,7 @@ def _first_piece(entries: list[Entry]) -> list[Entry]:
     return entries
 
 
-def _applying(entries: list[Entry]) -> str:
+def _applying_text(entries: list[Entry]) -> str:
     return f"applying {_range_text(entries)}"
 
 

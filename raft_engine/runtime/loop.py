@@ -1,7 +1,7 @@
 """The event loop of one engine: passes events to the core in batches, and its commands to the
 dispatcher.
 
-Events are collected in a list. One pass over the list (`_drain`) reads the clock once and creates
+Events are collected in a list. One pass over the list (`_run_pass`) reads the clock once and creates
 no task or future. Writes that arrive between two passes become one event, and so do reads. Events
 caused by the commands of a pass are handled in the same pass. One example is the report that entries
 were applied, if the state machine has applied them on the event loop.
@@ -91,7 +91,7 @@ from raft_engine.types.outcomes import Expectation, Refusal, RefusalCode
 
 logger = logging.getLogger(__name__)
 
-ROUNDS_PER_DRAIN = 4
+ROUNDS_PER_PASS = 4
 """The number of rounds in which a pass handles events caused by its own commands. The limit gives
 sockets their turn."""
 
@@ -147,11 +147,13 @@ class EngineLoop:
         self.config = config
         self.home = Home()
         self._loop = self.home.loop
-        self._ended = ended
+        self._on_end = ended
         self._events: list[Event] = []
         self._reads: dict[tuple[bool, Millis], list[Ticket]] = {}
         """The waiting reads, by their parameters (lease, wait)."""
-        self._writes = WaitingWrites(Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._wake))
+        self._writes = WaitingWrites(
+            Batching(config.api_batch_linger_ms / 1000, config.max_append_entries, self._queue_pass)
+        )
         self._busy_polling = BusyPolling(config.busy_poll_us, self._loop.call_soon, has_work=lambda: self._is_pass_pending)
         self._is_pass_pending = True
         """Whether a pass will pick up new input, so that the input need not queue one.
@@ -166,7 +168,7 @@ class EngineLoop:
         self._must_announce_commit = False
         self._last_batch_was_single = False
         """Whether the last batch had only one write, which suggests a single caller."""
-        self._final: RaftMetrics | None = None
+        self._final_metrics: RaftMetrics | None = None
         """The metrics at the end of the engine, or None while it runs."""
         self.is_over = False
         """Every caller was answered, and no request is accepted any more."""
@@ -222,7 +224,7 @@ class EngineLoop:
         """Start the engine."""
         for store in self._stores:
             if isinstance(store, WorksBeside):  # it has threads of its own, which may fail at any time
-                on_failure = self._machine_failed if store is self._state_machine else self._failed_in_thread
+                on_failure = self._machine_failed_in_thread if store is self._state_machine else self._failed_in_thread
                 store.watch_failure(on_failure)
         try:
             self._dispatcher.dispatch(self._engine.start(now_ms()))
@@ -231,7 +233,7 @@ class EngineLoop:
             self.fail(error)
             return
         self._ticker = Ticker(self.config.tick_interval_ms, lambda: self._engine.is_leader, self._tick)
-        self._loop.call_soon(self._drain)
+        self._loop.call_soon(self._run_pass)
 
     def record_with(self, record: Callable[[str, dict[str, object]], None]) -> None:
         """Pass elections and changes of members to `record`, which must not block."""
@@ -244,7 +246,7 @@ class EngineLoop:
         if damage != self.damage:
             self.damage = damage
             self._events.append(DamageChanged(damage))
-            self._drain()
+            self._run_pass()
 
     # -- input -------------------------------------------------------------------------------------
 
@@ -252,7 +254,7 @@ class EngineLoop:
         self._events.append(event)
         if not self._is_pass_pending:
             self._is_pass_pending = True
-            self._loop.call_soon(self._drain)
+            self._loop.call_soon(self._run_pass)
 
     def _post_from_loop(self, event: Event) -> None:
         """Like `post`, for a callback of the event loop. With a single caller, no other event would
@@ -267,7 +269,7 @@ class EngineLoop:
             return
         self._events.append(event)
         self._is_pass_pending = True
-        self._drain()
+        self._run_pass()
 
     def write(self, data: bytes, done: WriteDone) -> Ticket:
         """Queue `data` for appending. `done` is called once, after this returns. The caller has
@@ -275,18 +277,18 @@ class EngineLoop:
         """
         waiting = self._writes
         config = self.config
-        waiting.size_bytes += len(data)
+        size_with_write = waiting.size_bytes + len(data)
         # A write that exceeds the limit on its own is accepted if no other write is waiting.
-        has_room = waiting.size_bytes <= config.max_uncommitted_bytes or not waiting.writes
+        has_room = size_with_write <= config.max_uncommitted_bytes or not waiting.writes
         ticket = self.tickets.open_write(done, config.api_channel_size) if has_room else NO_TICKET
         if ticket == NO_TICKET:
-            self._loop.call_soon(done, self._overloaded())  # the size in its message includes this write
-            waiting.size_bytes -= len(data)
+            self._loop.call_soon(done, self._overloaded(refused_bytes=len(data)))
             return NO_TICKET
+        waiting.size_bytes = size_with_write
         waiting.writes.append(ClientWrite(ticket, data))
         if not self._is_pass_pending:
             self._is_pass_pending = True
-            self._loop.call_soon(self._drain)
+            self._loop.call_soon(self._run_pass)
         return ticket
 
     def write_from_loop(self, data: bytes, done: WriteDone) -> Ticket | None:
@@ -308,7 +310,7 @@ class EngineLoop:
         ticket = self.write(data, done)
         # A follower's answer wakes the loop anyway, so the append can then be quiet, which saves two turns.
         commit_needs_follower = self._core is not None and self._core.needs_followers
-        self._drain(sync_wakes_loop=not commit_needs_follower)
+        self._run_pass(quiet_append=commit_needs_follower)
         return ticket
 
     def read(self, lease: bool, wait_ms: Millis, done: Done) -> Ticket:
@@ -322,7 +324,7 @@ class EngineLoop:
         self._reads.setdefault((lease, wait_ms), []).append(ticket)
         if not self._is_pass_pending:
             self._is_pass_pending = True
-            self._loop.call_soon(self._drain)
+            self._loop.call_soon(self._run_pass)
         return ticket
 
     def write_on_conditions(self, data: bytes | None, expect: Expectation, committed: Done, done: WriteDone) -> None:
@@ -361,7 +363,7 @@ class EngineLoop:
     def announce_commit(self) -> None:
         """Tell the followers the commit index at the end of this pass, or in a pass of its own."""
         self._must_announce_commit = True
-        self._wake()
+        self._queue_pass()
 
     def withdraw(self, ticket: Ticket) -> bool:
         """Drop a ticket whose wait is over. Return whether the ticket belongs to a write that was
@@ -376,10 +378,10 @@ class EngineLoop:
             return [ClientWritesRequested(writes)]
         return [ClientWritesRequested(writes[start : start + batch_max]) for start in range(0, len(writes), batch_max)]
 
-    def _wake(self) -> None:
+    def _queue_pass(self) -> None:
         if not self._is_pass_pending and not self.is_over:
             self._is_pass_pending = True
-            self._loop.call_soon(self._drain)
+            self._loop.call_soon(self._run_pass)
 
     def request(self, event: Callable[[Ticket], Event], done: Done) -> Ticket:
         """Handle a request with its own ticket. `done` is called once, after this returns."""
@@ -420,7 +422,7 @@ class EngineLoop:
         self._demand.tick(now)
         self._watch_disk(now)
         self._events.append(Ticked())
-        self._drain()
+        self._run_pass()
 
     def _watch_disk(self, now: Millis) -> None:
         """Tell the core how long each disk call in progress has hung.
@@ -446,21 +448,22 @@ class EngineLoop:
     def _is_full(self) -> bool:
         return len(self.tickets) >= self.config.api_channel_size
 
-    def _overloaded(self) -> Refusal:
+    def _overloaded(self, refused_bytes: int = 0) -> Refusal:
+        size_bytes = self._writes.size_bytes + refused_bytes
         waiting = (
             f"{len(self.tickets)} requests are waiting (api_channel_size {self.config.api_channel_size}), "
-            f"{self._writes.size_bytes} bytes of writes not yet appended (max_uncommitted_bytes {self.config.max_uncommitted_bytes})"
+            f"{size_bytes} bytes of writes not yet appended (max_uncommitted_bytes {self.config.max_uncommitted_bytes})"
         )
         return Refusal(RefusalCode.OVERLOADED, f"{waiting}; nothing was accepted", hint="try again later")
 
     # -- processing events -------------------------------------------------------------------------
 
-    def _drain(self, *, sync_wakes_loop: bool = True) -> None:
+    def _run_pass(self, *, quiet_append: bool = False) -> None:
         """Make one pass: handle the waiting events, and start the commands that they cause.
 
         Args:
-            sync_wakes_loop: Whether the loop must be woken when the entries that this pass appends are
-                durable. If not, the `poll` at the start of the next pass finds the finished sync.
+            quiet_append: Whether the end of this pass's sync need not wake the loop. The `poll` at the start
+                of a later pass then finds it.
         """
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
@@ -468,15 +471,15 @@ class EngineLoop:
             # its event to this pass, instead of starting a pass within this one.
             self._is_pass_pending = True
             log_worker.poll()
-            log_worker.may_be_quiet = not sync_wakes_loop
+            log_worker.may_be_quiet = quiet_append
         if self.is_over:
             return
         now = now_ms()
         try:
             rounds = 0
             has_more_input = True
-            while has_more_input and rounds < ROUNDS_PER_DRAIN:
-                now = self._handle_waiting(now)
+            while has_more_input and rounds < ROUNDS_PER_PASS:
+                now = self._run_round(now)
                 has_more_input = self._has_ready_input()
                 rounds += 1
             if self._must_announce_commit:
@@ -486,10 +489,11 @@ class EngineLoop:
         except Exception as error:  # noqa: BLE001 (reported as the engine's end)
             self.fail(error)
             return
-        # Another pass is needed if the rounds ran out, or if `flush` failed to send a message and so added events.
-        self._is_pass_pending = has_more_input or bool(self._events)
-        if self._is_pass_pending:
-            self._loop.call_soon(self._drain)
+        # Input is left if the rounds ran out, or if `flush` failed to send a message and so added events.
+        needs_another_pass = has_more_input or bool(self._events)
+        self._is_pass_pending = needs_another_pass
+        if needs_another_pass:
+            self._loop.call_soon(self._run_pass)
         self._busy_polling.step(now, self.counters.appended_entries, self.tickets.open_writes)
         if self.watch.watchers:
             self.watch.poll(now)
@@ -507,7 +511,7 @@ class EngineLoop:
         """Return False while a batch is still gathering, or too many appended bytes are not yet applied."""
         return self._writes.may_be_taken(self._unapplied_bytes(), self.tickets.open_writes)
 
-    def _handle_waiting(self, now: Millis) -> Millis:
+    def _run_round(self, now: Millis) -> Millis:
         """Make one round: pass the waiting events to the engine, then the reads, then the writes.
 
         Returns:
@@ -572,7 +576,7 @@ class EngineLoop:
         self._dispatcher.shipments.close()
 
     def _end(self, reason: str) -> None:
-        self._final = self._final_metrics()
+        self._final_metrics = self._collect_final_metrics()
         self.is_over = True
         self._threads.abandon()
         if isinstance(self._log_worker, DirectLogWorker):
@@ -588,25 +592,27 @@ class EngineLoop:
         self._events.clear()
         self._reads.clear()
         self.watch.current()  # publishes the final metrics, and wakes the watchers
-        self._ended()
+        self._on_end()
+
+    # -- metrics -----------------------------------------------------------------------------------
 
     @property
     def term_and_leader(self) -> tuple[Term, NodeId | None]:
-        final_metrics = self._final
+        final_metrics = self._final_metrics
         if final_metrics is None:
             return self._engine.term, self._engine.leader_id
         return final_metrics.term, final_metrics.leader
 
     def outline(self) -> Outline | RaftMetrics:
         """Return the few metrics that each write needs. In another thread, or after the end, return all metrics."""
-        if self._final is not None or self.home.is_elsewhere:
+        if self._final_metrics is not None or self.home.is_elsewhere:
             return self.watch.current()
         return self._engine.outline()
 
     def _metrics(self) -> RaftMetrics:
         """Return the core's metrics, with the apply worker's alarms and its progress in restoring a snapshot."""
-        if self._final is not None:
-            return self._final
+        if self._final_metrics is not None:
+            return self._final_metrics
         metrics = self._engine.metrics(now_ms())
         failure = self.apply_worker.snapshot_failure
         if failure and self.damage is None:
@@ -620,7 +626,7 @@ class EngineLoop:
         restoring = self.apply_worker.restoring
         return metrics if restoring is None else msgspec.structs.replace(metrics, restoring=restoring)
 
-    def _final_metrics(self) -> RaftMetrics:
+    def _collect_final_metrics(self) -> RaftMetrics:
         try:
             metrics = self._engine.metrics(now_ms())
         except Exception:
@@ -643,7 +649,7 @@ class EngineLoop:
         except RuntimeError:  # the event loop is closed: there is no receiver
             return
 
-    def _machine_failed(self, error: BaseException) -> None:
+    def _machine_failed_in_thread(self, error: BaseException) -> None:
         with contextlib.suppress(RuntimeError):  # the event loop is closed
             self._loop.call_soon_threadsafe(self._halt_or_fail, error)
 
