@@ -162,40 +162,46 @@ class Changes(Generic[R]):
         return await self._step()
 
     async def _step(self) -> R:
+        """Return the next value. After `close`, this method and those below it raise `StopAsyncIteration`."""
+        is_step_in_progress = self._signal is not None
+        if is_step_in_progress:
+            raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
+        try:
+            self._signal = self._client.style.signal()
+            return await self._poll_until_changed(self._signal)
+        finally:
+            self._signal = None
+
+    async def _poll_until_changed(self, signal: Signal) -> R:
         """Poll until the value differs from the previous one, and return it.
 
         A reply is compared twice. Equal bytes show cheaply that nothing has changed. Other bytes are decoded and
         compared as data, because another member may encode the same value differently.
         """
-        if self._signal is not None:
-            raise RuntimeError("another task or thread is waiting for this watch; call watch() once for each of them")
-        try:
-            self._signal = self._client.style.signal()
-            while not self._is_closed:
-                reply = await self._retried_reply(self._signal)
-                if reply is None:  # closed meanwhile
-                    break
-                new_fingerprint = fingerprint(reply.value)
-                if new_fingerprint == self._fingerprint:
-                    continue
-                # With asyncio, `decoding` moves a large reply to a thread, so that the event loop stays free.
-                decode = functools.partial(self._decode, reply)
-                value, content = await decoding(reply.value, decode) if self._client.style is AWAITED else decode()
-                self._fingerprint = new_fingerprint
-                if content != self._content:
-                    self._content = content
-                    return value
-            raise StopAsyncIteration
-        finally:
-            self._signal = None
+        while not self._is_closed:
+            reply = await self._retried_reply(signal)
+            new_fingerprint = fingerprint(reply.value)
+            if new_fingerprint == self._fingerprint:
+                continue
+            if self._client.style is AWAITED:  # `decoding` moves a large reply to a thread, so the event loop stays free
+                value, content = await decoding(reply.value, functools.partial(self._decode, reply))
+            else:
+                value, content = self._decode(reply)
+            self._fingerprint = new_fingerprint
+            if content != self._content:
+                self._content = content
+                return value
+        raise StopAsyncIteration
 
-    async def _retried_reply(self, signal: Signal) -> Reply | None:
-        """Like `_reply`, but repeat the request for `OUTAGE_S` while there is no leader or the member is overloaded."""
+    async def _retried_reply(self, signal: Signal) -> Reply:
+        """Return one reply. The request is repeated for `OUTAGE_S` while there is no leader or the member is overloaded."""
         style = self._client.style
         until = style.now() + OUTAGE_S
         while not self._is_closed:
             try:
-                return await self._reply(signal)
+                if self._fingerprint is None:
+                    return await self._first_reply()
+                return await self._long_poll(self._fingerprint, signal)
             except (ForwardToLeader, Overloaded) as error:
                 if isinstance(error, NotAdmitted):
                     raise  # this is not an outage, because only an operator can end it
@@ -203,18 +209,19 @@ class Changes(Generic[R]):
                 if style.now() + RETRY_S >= until:
                     raise
             await style.sleep(RETRY_S)
-        return None
+        raise StopAsyncIteration
 
-    async def _reply(self, signal: Signal) -> Reply | None:
-        """Return the reply to one request, or None after `close`.
+    async def _first_reply(self) -> Reply:
+        """Ask for the current value, without waiting for a change."""
+        return cast("Reply", await self._client.style.result(self._client.watch(self._request, None, 0)))
+
+    async def _long_poll(self, known: bytes, signal: Signal) -> Reply:
+        """Return a reply once its fingerprint differs from `known`, or after at most `POLL_S`.
 
         A long poll runs in the background, because `close` could not interrupt a blocking request.
         The caller waits for `signal` instead, which both the end of the poll and `close` set.
         """
         style = self._client.style
-        known = self._fingerprint
-        if known is None:  # the first request returns the current value without waiting
-            return cast("Reply", await style.result(self._client.watch(self._request, None, 0)))
         outcome: Future[Reply] = Future()
 
         async def poll() -> None:
@@ -230,7 +237,9 @@ class Changes(Generic[R]):
         finally:
             if isinstance(polling, asyncio.Task):  # a thread cannot be cancelled, and ends with its poll
                 polling.cancel()
-        return None if self._is_closed else outcome.result()
+        if self._is_closed:
+            raise StopAsyncIteration
+        return outcome.result()
 
     def _decode(self, reply: Reply) -> tuple[R, Hashable]:
         value = self._request.finish(reply)
