@@ -35,7 +35,7 @@ SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 MAPPINGS: Final = (dict, OrderedDict, Counter, defaultdict)
 _LEAVES: Final = SCALARS.union(KINDS).difference(SEQUENCES, MAPPINGS)
 """The types whose contents are never converted."""
-_MISFITS: Final = (msgspec.ValidationError, TypeError, ValueError, OverflowError)
+_MISFIT_ERRORS: Final = (msgspec.ValidationError, TypeError, ValueError, OverflowError)
 """The errors which mean that a value cannot be converted."""
 
 
@@ -83,12 +83,12 @@ class _Walk:
 
     def __init__(self, role: Role) -> None:
         self._keeps_misfits = role is Role.RESULT
-        """Whether a part that cannot be converted stays as it is. `_of_union` may turn this off for a while."""
+        """Whether a part that cannot be converted stays as it is."""
         self._keeps_stored_types = role is Role.STORED
         """Whether the values that `Role.STORED` lists are exempt from conversion."""
         self._builds_models = role is Role.ARGUMENT
         """Whether a dict that is annotated as a Pydantic model is validated into that model."""
-        self._objects: dict[int, Any] = {}
+        self._converted_by_id: dict[int, Any] = {}
         """The converted form of each object, because an object may occur twice or contain itself."""
 
     def visit(self, value: Any, annotation: Any) -> Any:
@@ -99,11 +99,11 @@ class _Walk:
             return value
         try:
             if type(value) is annotation and annotation not in KINDS and not self._keeps_stored_types:
-                return self._object(value)  # a shortcut for an object of exactly the annotated class
+                return self._visit_fields(value)  # a shortcut for an object of exactly the annotated class
             if get_origin(annotation) is Annotated and is_plain(value) and _has_constraints(annotation):
-                _converted(value, annotation)  # only to raise if the value violates a constraint
+                _via_msgspec(value, annotation)  # only to raise if the value violates a constraint
             return self._by_kind_of_annotation(value, bare(annotation))
-        except _MISFITS:
+        except _MISFIT_ERRORS:
             if self._keeps_misfits:
                 return value
             raise
@@ -113,60 +113,62 @@ class _Walk:
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
         if cls in (Any, object):
-            return value if self._keeps_stored_types or is_plain(value) else _converted(value, Any)
+            return value if self._keeps_stored_types or is_plain(value) else _via_msgspec(value, Any)
         if cls in (Union, UnionType):
-            return self._of_union(value, annotation)
+            return self._visit_union(value, annotation)
         if cls is Literal:
-            return value if _is_instance(value, annotation) else _converted(value, annotation)
+            return value if _is_instance(value, annotation) else _via_msgspec(value, annotation)
         if not isinstance(cls, type):  # a type variable, or an annotation that could not be resolved
             return value
         if (cls in MAPPINGS or is_typeddict(cls) or is_abstract_collection(cls)) and isinstance(value, dict):
-            return self._mapping(value, cls, arguments)
+            return self._visit_mapping(value, cls, arguments)
         if (cls in SEQUENCES or is_abstract_collection(cls)) and isinstance(value, SEQUENCES):
-            return self._sequence(value, cls, arguments)
+            return self._visit_sequence(value, cls, arguments)
         if _is_instance(value, cls):
             keeps_its_fields = cls in KINDS or self._keeps_stored_types
-            return value if keeps_its_fields else self._object(value)
+            return value if keeps_its_fields else self._visit_fields(value)
         if self._builds_models and isinstance(value, dict) and model_fields(cls):
             return _validated(value, cls)
-        return _converted(value, annotation)
+        return _via_msgspec(value, annotation)
 
-    def _of_union(self, value: Any, union: Any) -> Any:
-        """Return the value as one of the options of a union. The first of these rules that applies decides.
+    def _visit_union(self, value: Any, union: Any) -> Any:
+        """Return the value as one of the options of a union."""
+        of_same_type, of_other_type = _split_options(get_args(union), value)
 
-        1. An option of the value's own outer type fits unchanged: `[1]` stays `[1]` for `list[float] | list[int]`.
-           So all such options are tried, even after one of them has converted the value.
-        2. An option of that type converts the value: `[1]` becomes `[1.0]` for `set[int] | list[float]`.
-        3. An option of another type takes the value: `[1]` becomes `{1}` for `str | set[int]`.
-        4. msgspec converts the value to the union as a whole, or raises the error.
-        """
-        options = _in_trial_order(get_args(union), value)  # those of the value's own type come first
-        kept_misfits = self._keeps_misfits
-        if kept_misfits and not _is_instance(value, bare(options[0])):
-            # No option has the value's type, so rule 3 is next. For a result, `visit` returns a misfit unchanged,
-            # and `str` would seem to take `[1]`. So `visit` must raise during these trials.
-            self._keeps_misfits = False
+        # Best is an option that changes nothing: `[1]` stays `[1]` for `list[float] | list[int]`.
         conversions = list[Any]()
-        try:
-            for option in options:
-                if conversions and not _is_instance(value, bare(option)):
-                    break  # rule 1 can no longer apply, so the first conversion wins
-                try:
-                    converted = self.visit(value, option)
-                except _MISFITS:
-                    continue
-                if converted is value:
-                    return value
-                conversions.append(converted)
-        finally:
-            self._keeps_misfits = kept_misfits
+        for option in of_same_type:
+            try:
+                converted = self.visit(value, option)
+            except _MISFIT_ERRORS:
+                continue
+            if converted is value:
+                return value
+            conversions.append(converted)
+
+        # Next is one that changes only the contents: `[1]` becomes `[1.0]` for `set[int] | list[float]`.
         if conversions:
             return conversions[0]
-        # Rule 4. The new value has the type of an option, so the second visit can treat it by rules 1 and 2.
-        of_chosen_option = _converted(value, union)
+
+        # Next is one of another type: `[1]` becomes `{1}` for `str | set[int]`. The trial of `str` must raise.
+        strict = self._raising_on_misfits() if self._keeps_misfits else self
+        for option in of_other_type:
+            try:
+                return strict.visit(value, option)
+            except _MISFIT_ERRORS:
+                continue
+
+        # Last, msgspec chooses an option or raises the error. The contents of its result may still need converting.
+        of_chosen_option = _via_msgspec(value, union)
         return self.visit(of_chosen_option, union)
 
-    def _items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
+    def _raising_on_misfits(self) -> _Walk:
+        """Return a walk that shares the converted objects with this one, but raises an error for a misfit."""
+        strict = copy.copy(self)
+        strict._keeps_misfits = False  # noqa: SLF001 (the same class)
+        return strict
+
+    def _visit_items(self, items: Iterable[Any], annotation: Any) -> list[Any]:
         """Return the converted items of a collection, which all have the same annotation."""
         values = [*items]
         if annotation in (Any, *SCALARS):
@@ -175,12 +177,12 @@ class _Walk:
                 return values
         # A large result usually fits, and `_ColumnCheck` finds that out much faster than a visit of each item.
         if len(values) >= ROWS_MIN and self._keeps_misfits:
-            with suppress(AttributeError, *_MISFITS):  # the check gives up, so the items are visited
-                if _ColumnCheck(self._objects).all_fit(values, annotation, outer=()):
+            with suppress(AttributeError, *_MISFIT_ERRORS):  # the check gives up, so the items are visited
+                if _ColumnCheck(self._converted_by_id).all_fit(values, annotation, outer=()):
                     return values
         return [*map(self.visit, values, repeat(annotation))]
 
-    def _sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+    def _visit_sequence(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
         """Return one of the `SEQUENCES` as the collection `cls`, with converted items."""
         if issubclass(cls, Mapping):
             raise msgspec.ValidationError("Expected `object`, got `array`")
@@ -191,7 +193,7 @@ class _Walk:
                 raise msgspec.ValidationError(f"Expected `array` of length {len(arguments)}, got {len(old_items)}")
             new_items = [*map(self.visit, old_items, arguments)]
         else:
-            new_items = self._items(old_items, arguments[0] if arguments else Any)
+            new_items = self._visit_items(old_items, arguments[0] if arguments else Any)
 
         target = cls if cls in SEQUENCES else _concrete_collection(cls, type(value))
         has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
@@ -201,7 +203,7 @@ class _Walk:
             return deque(new_items, getattr(value, "maxlen", None))
         return target(new_items)
 
-    def _mapping(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
+    def _visit_mapping(self, value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
         """Return a dict as the mapping or TypedDict `cls`, with converted keys and items."""
         if is_typeddict(cls):
             hints = hints_of(cls)
@@ -212,8 +214,8 @@ class _Walk:
         else:
             key_type, item_type = (*arguments, Any, Any)[:2]  # a missing argument means `Any`
             keeps_its_keys = key_type is Any and SCALARS.issuperset(map(type, value))
-            new_keys = [*value] if keeps_its_keys else self._keys(value, key_type)
-            new_items = self._items(value.values(), item_type)
+            new_keys = [*value] if keeps_its_keys else self._visit_keys(value, key_type)
+            new_items = self._visit_items(value.values(), item_type)
 
         target: Any = cls if cls in MAPPINGS else dict
         has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
@@ -226,24 +228,24 @@ class _Walk:
             return defaultdict(getattr(value, "default_factory", None), pairs)
         return target(pairs)
 
-    def _keys(self, value: Any, annotation: Any) -> list[Any]:
+    def _visit_keys(self, value: Any, annotation: Any) -> list[Any]:
         """Return the converted keys of a dict."""
         if annotation is Any and not self._keeps_stored_types:
             # In plain data, a sequence becomes a tuple as a key, but a list as a value. So each key is converted
             # as the only key of a dict, and then taken out again.
-            return [next(iter(_converted({key: None}, Any))) for key in value]
-        return self._items(value, annotation)
+            return [next(iter(_via_msgspec({key: None}, Any))) for key in value]
+        return self._visit_items(value, annotation)
 
-    def _object(self, value: Any) -> Any:
+    def _visit_fields(self, value: Any) -> Any:
         """Return an object whose fields have their annotated types. A copy is made without a constructor."""
-        if id(value) in self._objects:
-            return self._objects[id(value)]
+        if id(value) in self._converted_by_id:
+            return self._converted_by_id[id(value)]
         cls: Any = type(value)
         if isinstance(value, tuple) and hasattr(cls, "_fields"):  # a named tuple
             hints = hints_of(cls)
             items = [*map(self.visit, value, (hints.get(name, Any) for name in cls._fields))]
             return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
-        self._objects[id(value)] = value  # ends the recursion if the object contains itself
+        self._converted_by_id[id(value)] = value  # ends the recursion if the object contains itself
         changes = {}
         for name, field in declared_fields(cls).items():
             old = getattr(value, name)
@@ -257,14 +259,15 @@ class _Walk:
                 continue
             if (new := self.visit(old, field.annotation)) is not old:
                 changes[name] = new
-        if changes:
-            duplicate = copy.copy(value)
-            self._objects[id(value)] = duplicate
-            # Unlike `setattr`, both functions work on a frozen object.
-            set_field = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
-            for name, new in changes.items():
-                set_field(duplicate, name, new)
-        return self._objects[id(value)]
+        if not changes:
+            return value
+        duplicate = copy.copy(value)
+        self._converted_by_id[id(value)] = duplicate
+        # Unlike `setattr`, both functions work on a frozen object.
+        set_field = msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__
+        for name, new in changes.items():
+            set_field(duplicate, name, new)
+        return duplicate
 
 
 class _ColumnCheck:
@@ -277,8 +280,8 @@ class _ColumnCheck:
     `Point` for the former. `_all_contents_fit` then calls `all_fit` once with every `x`, and once with every `y`.
     """
 
-    def __init__(self, objects: dict[int, Any]) -> None:
-        self._objects = objects
+    def __init__(self, converted_by_id: dict[int, Any]) -> None:
+        self._converted_by_id = converted_by_id
         """The walk's converted form of each object, by id. The check adds the objects that fit."""
 
     def all_fit(self, values: Sequence[Any], annotation: Any, outer: tuple[Any, ...]) -> bool:
@@ -325,10 +328,10 @@ class _ColumnCheck:
         values_by_id = dict(zip(map(id, values), values, strict=True))
         value_type: Any = type(values[0])
         are_objects = bool(declared_fields(value_type))
-        if are_objects and (visited_ids := values_by_id.keys() & self._objects.keys()):
+        if are_objects and (visited_ids := values_by_id.keys() & self._converted_by_id.keys()):
             # Some objects have occurred earlier in the result. They fit if they were left unchanged there, and
             # the check then starts over without them.
-            was_any_converted = any(self._objects[key] is not values_by_id[key] for key in visited_ids)
+            was_any_converted = any(self._converted_by_id[key] is not values_by_id[key] for key in visited_ids)
             if was_any_converted:
                 return False
             unvisited = [value for key, value in values_by_id.items() if key not in visited_ids]
@@ -340,19 +343,24 @@ class _ColumnCheck:
             if not self.all_fit(column, column_annotation, around_columns):
                 return False
         if are_objects:
-            self._objects.update(values_by_id)  # each is its own converted form
+            self._converted_by_id.update(values_by_id)  # each is its own converted form
         return True
 
 
-def _in_trial_order(options: tuple[Any, ...], value: object) -> list[Any]:
-    """Sort the options of a union. Those with the value's type come first, and among equals, Pydantic models last."""
+def _split_options(options: tuple[Any, ...], value: object) -> tuple[list[Any], list[Any]]:
+    """Return the options of a union that have the value's outer type, and the others. Pydantic models come last in both."""
+    of_same_type = []
+    of_other_type = []
+    for option in sorted(options, key=_is_model):
+        if _is_instance(value, bare(option)):
+            of_same_type.append(option)
+        else:
+            of_other_type.append(option)
+    return of_same_type, of_other_type
 
-    def sort_key(option: Any) -> tuple[bool, bool]:
-        has_other_type = not _is_instance(value, bare(option))
-        is_model = bool(model_fields(bare(option)))
-        return has_other_type, is_model  # False sorts first
 
-    return sorted(options, key=sort_key)
+def _is_model(annotation: Any) -> bool:
+    return bool(model_fields(bare(annotation)))
 
 
 def _concrete_collection(abstract: type, value_type: type) -> Any:
@@ -418,7 +426,7 @@ def _validated(value: dict[Any, Any], model: Any) -> Any:
         raise msgspec.ValidationError(str(error)) from None
 
 
-def _converted(value: object, annotation: Any) -> Any:
+def _via_msgspec(value: object, annotation: Any) -> Any:
     """Reduce a value to plain data, and let msgspec convert that to the annotation."""
     base = next((base for base in (str, int, float) if isinstance(value, base)), None)
     if base is not None and type(value) not in SCALARS and not isinstance(value, enum.Enum):
