@@ -60,35 +60,35 @@ class ColumnWriter(Writer):
 
     def __init__(self, names: Catalog) -> None:
         super().__init__(names, Purpose.CALL)
-        self._in_columns: set[int] = set()
+        self._claimed_addresses: set[int] = set()
         """The addresses of the objects in columns, as far as they have an identity (see `kinds.has_identity`)."""
 
     def finish(self) -> list[bytes]:
-        if self._in_columns:
-            # An object in a column must not occur outside the columns either. `Writer._numbers` has the addresses
+        if self._claimed_addresses:
+            # An object in a column must not occur outside the columns either. `Writer._object_numbers` has the addresses
             # of the objects outside, spread over several dicts.
-            self._require_unique([*chain.from_iterable(self._numbers.values())])
+            self._claim_addresses([*chain.from_iterable(self._object_numbers.values())])
         return super().finish()
 
-    def _require_unique(self, addresses: Collection[int]) -> None:
+    def _claim_addresses(self, addresses: Collection[int]) -> None:
         """Remember the addresses of objects that have an identity. Raise `ValueError` if one of them occurs twice."""
-        expected = len(self._in_columns) + len(addresses)
-        self._in_columns.update(addresses)
-        if len(self._in_columns) < expected:
+        expected = len(self._claimed_addresses) + len(addresses)
+        self._claimed_addresses.update(addresses)
+        if len(self._claimed_addresses) < expected:
             raise ValueError("an object occurs twice")
 
-    def _add_slice(self, batch: list[Any]) -> bool:
+    def _try_add_slice(self, batch: list[Any]) -> bool:
         """Add some parts of an object as one token, if need be as a column. Return whether they were added."""
-        if super()._add_slice(batch):
+        if super()._try_add_slice(batch):
             return True
         type_count = len({*map(type, batch)})
-        is_worth_a_column = len(batch) >= ROWS_MIN * type_count
-        if is_worth_a_column:
-            self._tokens.append((COLUMN, self._column(batch, LEVELS_MAX)))
-        return is_worth_a_column
+        if len(batch) < ROWS_MIN * type_count:  # each type would get a column of its own
+            return False
+        self._tokens.append((COLUMN, self._column(batch, LEVELS_MAX)))
+        return True
 
-    def _column(self, values: list[Any], levels: int) -> tuple[Any, ...]:
-        """Return a column of values in the form that suits them. It may nest `levels` further columns.
+    def _column(self, values: list[Any], levels_left: int) -> tuple[Any, ...]:
+        """Return a column of values in the form that suits them. It may nest `levels_left` further columns.
 
         Plain values stay as they are. Values that differ in their class, or in the names in their `__dict__`,
         are split into groups that do not. A constant, such as a member of an enum, is encoded only once.
@@ -98,16 +98,16 @@ class ColumnWriter(Writer):
             return VALUES, values
         if list in types or dict in types:
             container_addresses = set[int]()  # filled by `are_plain`
-            if are_plain(values, container_addresses, levels, LENGTH_MAX):
-                self._require_unique(container_addresses)
+            if are_plain(values, container_addresses, levels_left, LENGTH_MAX):
+                self._claim_addresses(container_addresses)
                 return VALUES, values
         if len(types) > 1:
-            return self._grouped(values, [*map(type, values)], levels)
+            return self._grouped_column(values, [*map(type, values)], levels_left)
 
         # All values have the same class.
         cls: Any = set if type(values[0]) is kinds.SortedSet else type(values[0])
         kind = kinds.kind_of(cls)
-        is_nested_too_deeply = levels == 0
+        is_nested_too_deeply = levels_left == 0
         # `Writer` has special rules for values that cannot be taken apart, for patterns, and for a `Foreign`.
         if kind is None or kind is kinds.PATTERN or cls is Foreign or is_nested_too_deeply:
             raise ValueError("a value has no form as a column")
@@ -115,27 +115,26 @@ class ColumnWriter(Writer):
         dicts = [value.__dict__ for value in values] if has_fields_in_dict else []
         if _differ_in_names(dicts):
             names_of_each_object = [*map(tuple, dicts)]
-            return self._grouped(values, names_of_each_object, levels)
+            return self._grouped_column(values, names_of_each_object, levels_left)
 
         # All values also have the same fields.
         if kinds.has_identity(cls):
-            self._require_unique([*map(id, values)])
-            return self._objects(cls, kind, values, dicts, levels - 1)
-        if kind is kinds.ENUM or cls in (timezone, ZoneInfo):
-            return self._constants(cls, kind, values, levels - 1)
-        return self._objects(cls, kind, values, dicts, levels - 1)
+            self._claim_addresses([*map(id, values)])
+        elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):
+            return self._constant_column(cls, kind, values, levels_left - 1)
+        return self._object_column(cls, kind, values, dicts, levels_left - 1)
 
-    def _constants(self, cls: Any, kind: Kind, values: list[Any], levels: int) -> tuple[Any, ...]:
+    def _constant_column(self, cls: Any, kind: Kind, values: list[Any], levels_left: int) -> tuple[Any, ...]:
         """Encode a few constants that occur many times: each constant once, and each value as a position among them."""
         # Equal `timezone`s may be separate objects, so they are told apart by their offset and name.
         key_of: Any = methodcaller("__getinitargs__") if cls is timezone else id
         keys = [*map(key_of, values)]
         constant_by_key = dict(zip(keys, values, strict=True))
         position_by_key = dict(zip(constant_by_key, count()))
-        constants = self._objects(cls, kind, [*constant_by_key.values()], [], levels)
+        constants = self._object_column(cls, kind, [*constant_by_key.values()], dicts=[], levels_left=levels_left)
         return PICKED, [*map(position_by_key.get, keys)], [constants]
 
-    def _grouped(self, values: list[Any], keys: list[Any], levels: int) -> tuple[Any, ...]:
+    def _grouped_column(self, values: list[Any], keys: list[Any], levels_left: int) -> tuple[Any, ...]:
         """Encode the values with equal keys as a column of their own."""
         groups = defaultdict(list)
         for key, value in zip(keys, values, strict=True):
@@ -147,9 +146,9 @@ class ColumnWriter(Writer):
             positions_by_key[key] = count(start)
             start += len(group)
         positions = [next(positions_by_key[key]) for key in keys]
-        return PICKED, positions, [self._column(group, levels) for group in groups.values()]
+        return PICKED, positions, [self._column(group, levels_left) for group in groups.values()]
 
-    def _objects(self, cls: Any, kind: Kind, values: list[Any], dicts: list[Any], levels: int) -> tuple[Any, ...]:
+    def _object_column(self, cls: Any, kind: Kind, values: list[Any], dicts: list[Any], levels_left: int) -> tuple[Any, ...]:
         """Encode objects that have the same class and the same fields.
 
         `dicts` has the `__dict__` of each object, or is empty if the class stores no fields there.
@@ -158,13 +157,13 @@ class ColumnWriter(Writer):
         decimals and UUIDs have columns of their own. Containers that do not suit a table are ragged.
         """
         fields = _field_columns(cls, values, dicts)
-        shapes = self._shapes_of(cls, kind, values, fields)
+        shapes = self._shape_numbers_of(cls, kind, values, fields)
         if cls is datetime and {type(value.tzinfo) for value in values} <= {NoneType, timezone, ZoneInfo}:
-            return self._table(shapes, [[*map(attrgetter(name), values)] for name in _DATETIME], levels)
+            return self._table(shapes, [[*map(attrgetter(name), values)] for name in _DATETIME], levels_left)
         if cls in (Decimal, UUID):
-            return self._table(shapes, [[*map(str, values)]], levels)
+            return self._table(shapes, [[*map(str, values)]], levels_left)
         if kind in (OBJECT, STRUCT):  # these kinds have no parts
-            return self._table(shapes, [*fields.values()], levels)
+            return self._table(shapes, [*fields.values()], levels_left)
 
         if isinstance(values[0], Sized) and sum(map(len, values)) > LENGTH_MAX:
             raise ValueError("a column is too long")
@@ -172,13 +171,13 @@ class ColumnWriter(Writer):
         lengths = [*map(len, rows)]
         if fields or _suit_a_table(kind, lengths):  # the ragged form has no place for fields
             part_columns = map(list, zip(*rows, strict=True))
-            return self._table(shapes, [*fields.values(), *part_columns], levels)
-        return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels)], lengths
+            return self._table(shapes, [*fields.values(), *part_columns], levels_left)
+        return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels_left)], lengths
 
-    def _table(self, shapes: list[int], columns: list[list[Any]], levels: int) -> tuple[Any, ...]:
-        return TABLE, shapes, [self._column(column, levels) for column in columns]
+    def _table(self, shapes: list[int], columns: list[list[Any]], levels_left: int) -> tuple[Any, ...]:
+        return TABLE, shapes, [self._column(column, levels_left) for column in columns]
 
-    def _shapes_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
+    def _shape_numbers_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
         """Return the shape of each object, which depends on the fields that have their defaults."""
         # For each field that has a default, this lists whether each object has that default. If `x` and `y` default
         # to 0, the points (0, 1), (2, 3) and (0, 4) give `[[True, False, True], [False, False, False]]`.
@@ -188,11 +187,11 @@ class ColumnWriter(Writer):
             if default is not NO_DEFAULT and name in fields
         ]
         if not at_default:
-            return [self._shape(cls, kind, fields_of(values[0]))] * len(values)
+            return [self._shape_number(cls, kind, fields_of(values[0]))] * len(values)
         # Objects with the same fields at their defaults have the same shape, so one example of each is enough.
         keys = [*zip(*at_default, strict=True)]  # one for each object: `(True, False)` for the first and third point
         example_by_key = dict(zip(keys, values, strict=False))
-        shape_by_key = {key: self._shape(cls, kind, fields_of(example)) for key, example in example_by_key.items()}
+        shape_by_key = {key: self._shape_number(cls, kind, fields_of(example)) for key, example in example_by_key.items()}
         return [*map(shape_by_key.__getitem__, keys)]
 
 
@@ -232,13 +231,14 @@ class ColumnReader(Reader):
 
     has_columns = False
 
-    def _other(self, token: list[Any]) -> list[Any]:
-        """Return the values of a `COLUMN` token. `Reader.read` passes all the rarer tokens to this method."""
+    def _read_rare_token(self, token: list[Any]) -> list[Any]:
+        """Return the values of a `COLUMN` token."""
         if token[0] != COLUMN:
-            return super()._other(token)
-        count_before = self._count
+            return super()._read_rare_token(token)
+        # The writer has not numbered the objects in a column, so the numbers that `_begin_value` uses up are taken back.
+        number_before = self._next_object_number
         values = self._column(*token[1])
-        self._count = count_before  # `_begin_value` may have numbered these objects, but the writer has not
+        self._next_object_number = number_before
         self.has_columns = True
         return values
 
@@ -279,7 +279,9 @@ class ColumnReader(Reader):
 
     def _from_rows(self, shape_numbers: list[int], rows: Iterable[list[Any]]) -> list[Any]:
         """Build objects one by one. A row has the fields of one object, followed by its parts."""
-        return [self._complete(*self._begin_value(number), row) for number, row in zip(shape_numbers, rows, strict=True)]
+        return [
+            self._complete_value(*self._begin_value(number), row) for number, row in zip(shape_numbers, rows, strict=True)
+        ]
 
 
 def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
@@ -301,19 +303,21 @@ def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | No
 
     if shape.kind.name == "tuple" and not shape.fields:
         is_named_tuple = hasattr(cls, "_fields")
-        if not is_named_tuple or len(cls._fields) == len(columns):
-            return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
+        if is_named_tuple and len(cls._fields) != len(columns):
+            return None
+        return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
 
-    # The last column of a datetime is `fold`. It cannot be passed by position, so it must be 0, its default.
-    if cls is datetime and not any(columns[-1]):
-        return [*map(cls, *columns[:-1])]
+    if cls is datetime:
+        *arguments, folds = columns
+        return None if any(folds) else [*map(cls, *arguments)]  # `fold` cannot be passed by position
 
     if shape.kind is STRUCT:
         has_keyword_only_fields = cls.__match_args__ != cls.__struct_fields__
-        has_same_fields = cls.__struct_fields__ == (*shape.fields,)
-        if has_same_fields and not has_keyword_only_fields:
-            runs_application_code = hasattr(cls, "__post_init__")
-            return None if runs_application_code else [*map(cls, *columns)]
+        has_other_fields = cls.__struct_fields__ != (*shape.fields,)
+        if has_keyword_only_fields or has_other_fields:
+            return None
+        runs_application_code = hasattr(cls, "__post_init__")
+        return None if runs_application_code else [*map(cls, *columns)]
 
     if cls in (Decimal, UUID, date, timedelta):
         return [*map(cls, *columns)]

@@ -216,14 +216,13 @@ class Writer:
         """The numbers of the objects that occur more than once."""
         self.names = names
         self._tokens: list[Any] = []
-        self._weight = 0
-        self._shapes: dict[tuple[Any, ...], int] = {}
-        self._numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
+        self._frame_weight = 0
+        self._shape_numbers: dict[tuple[Any, ...], int] = {}
+        self._object_numbers: defaultdict[int, dict[int, int]] = defaultdict(dict)
         """The number of each object by its address. One large dict would take too long to grow and
         to free, so there are many small dicts.
         """
-        self._count = 0
-        """The number that the next object with an identity gets."""
+        self._next_object_number = 0
 
     def write(self, value: object) -> None:
         """Add a value. The caller must keep the value alive until `finish`.
@@ -239,11 +238,11 @@ class Writer:
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
             for item in stack[-1]:
-                if self._weight >= FRAME_WEIGHT:
-                    self._flush()
+                if self._frame_weight >= FRAME_WEIGHT:
+                    self._end_frame()
                 if type(item) in SCALARS:
                     self._tokens.append(item)
-                    self._weight += ITEM_WEIGHT + length_hint(item)
+                    self._frame_weight += ITEM_WEIGHT + length_hint(item)
                 elif (inner_items := self._begin(item)) is not None:
                     stack.append(inner_items)
                     break
@@ -256,9 +255,9 @@ class Writer:
 
     def finish(self) -> list[bytes]:
         """Return all frames."""
-        self._flush()
-        while self._numbers:  # free the dicts one by one, so that other threads can run in between
-            self._numbers.popitem()
+        self._end_frame()
+        while self._object_numbers:  # free the dicts one by one, so that other threads can run in between
+            self._object_numbers.popitem()
         return self.frames
 
     def _begin(self, value: Any) -> Iterator[Any] | None:
@@ -268,7 +267,7 @@ class Writer:
         object of scalars.
         """
         cls: type = type(value)
-        self._weight += ITEM_WEIGHT
+        self._frame_weight += ITEM_WEIGHT
         if cls is Foreign:
             return self._begin_foreign(value)
         if cls is SortedSet and self._purpose is Purpose.CALL:
@@ -278,10 +277,12 @@ class Writer:
         if kind is None or isinstance(value, type) or is_unnamed_pattern:
             self._add_name_or_refuse(value)
             return None
-        if has_identity(cls) and self._add_reference_if_seen(value):
-            return None
+        if has_identity(cls):
+            is_repeat = self._refer_or_number(value)
+            if is_repeat:
+                return None
         fields = {} if cls is dict or cls is list else fields_of(value)
-        return self._open(self._shape(cls, kind, fields), chain(fields.values(), kind.parts(value)))
+        return self._begin_object(self._shape_number(cls, kind, fields), chain(fields.values(), kind.parts(value)))
 
     def _add_name_or_refuse(self, value: object) -> None:
         """Add a value that cannot be taken apart. A class or function is written as its name.
@@ -296,48 +297,50 @@ class Writer:
             raise error
         self._tokens.append((NAMED, self._name(value)))
 
-    def _shape(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
+    def _shape_number(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
         """Return the number of an object's shape, which is defined at its first use."""
         marks = marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
         key = (cls, marks, *fields)
-        shape_number = self._shapes.get(key)
+        shape_number = self._shape_numbers.get(key)
         if shape_number is None:
             name = None if cls in KINDS else self._name(cls)
-            shape_number = self._define(key, Shape(kind, name, [*fields], has_identity(cls), marks))
+            shape_number = self._define_shape(key, Shape(kind, name, [*fields], has_identity(cls), marks))
         return shape_number
 
     def _begin_foreign(self, value: Foreign) -> Iterator[Any] | None:
         if isinstance(value.shape, str):
             self._tokens.append((NAMED, value.shape))
             return None
-        if value.shape.has_identity and self._add_reference_if_seen(value):
-            return None
+        if value.shape.has_identity:
+            is_repeat = self._refer_or_number(value)
+            if is_repeat:
+                return None
         key = (value.shape,)
-        shape_number = self._shapes.get(key)
+        shape_number = self._shape_numbers.get(key)
         if shape_number is None:
-            shape_number = self._define(key, value.shape)
-        return self._open(shape_number, iter(value.parts))
+            shape_number = self._define_shape(key, value.shape)
+        return self._begin_object(shape_number, iter(value.parts))
 
-    def _add_reference_if_seen(self, value: object) -> bool:
+    def _refer_or_number(self, value: object) -> bool:
         """If an object was written before, add a token that refers to it and return True. Otherwise give it a number."""
         address = id(value)
-        numbers_nearby = self._numbers[address >> 20]  # one dict for each MiB of addresses
-        number = numbers_nearby.setdefault(address, self._count)
-        is_new = number == self._count
+        numbers_nearby = self._object_numbers[address >> 20]  # one dict for each MiB of addresses
+        number = numbers_nearby.setdefault(address, self._next_object_number)
+        is_new = number == self._next_object_number
         if is_new:
-            self._count += 1
+            self._next_object_number += 1
             return False
         self.repeated.add(number)
         self._tokens.append((SAME, number))
         return True
 
-    def _define(self, key: tuple[Any, ...], shape: Shape) -> int:
+    def _define_shape(self, key: tuple[Any, ...], shape: Shape) -> int:
         """Add the token that defines a shape, and return the number of the shape."""
         marks = [shape.marks] if shape.marks else []
         self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *marks))
-        return self._shapes.setdefault(key, len(self._shapes))
+        return self._shape_numbers.setdefault(key, len(self._shape_numbers))
 
-    def _open(self, shape_number: int, items: Iterator[Any]) -> Iterator[Any] | None:
+    def _begin_object(self, shape_number: int, items: Iterator[Any]) -> Iterator[Any] | None:
         """Add the token that begins an object, and return the items that are left to write.
 
         A small object of scalars fits into one token, and None is returned. The items of a large
@@ -346,7 +349,7 @@ class Writer:
         first_slice = [*islice(items, SLICE)]
         has_all_items = len(first_slice) < SLICE
         if has_all_items and (weight := _weight_as_run(first_slice)) is not None:
-            self._weight += weight
+            self._frame_weight += weight
             self._tokens.append((WHOLE, shape_number, first_slice))
             return None
         self._tokens.append((BEGIN, shape_number))
@@ -354,7 +357,7 @@ class Writer:
             return iter(first_slice)
         return self._add_slices_and_yield_others(first_slice, items)
 
-    def _add_slice(self, batch: list[Any]) -> bool:
+    def _try_add_slice(self, batch: list[Any]) -> bool:
         """Add some items of an object as one token, and return True. Return False if that is not possible.
 
         Here that token is a run. `ColumnWriter` overrides this method, and can also add objects, as a column.
@@ -362,7 +365,7 @@ class Writer:
         weight = _weight_as_run(batch)
         if weight is None:
             return False
-        self._weight += weight
+        self._frame_weight += weight
         self._tokens.append((RUN, batch))
         return True
 
@@ -373,8 +376,8 @@ class Writer:
         them one by one. This generator runs only while `write` asks it for an item, so the tokens stay in order.
         """
         while batch:
-            if self._add_slice(batch):
-                self._flush()
+            if self._try_add_slice(batch):
+                self._end_frame()
             else:
                 yield from batch
             batch = [*islice(rest, SLICE)]
@@ -387,12 +390,12 @@ class Writer:
             )
         return name
 
-    def _flush(self) -> None:
+    def _end_frame(self) -> None:
         if not self._tokens:
             return
         self.frames.append(frame_of(self._tokens))
         self._tokens.clear()
-        self._weight = 0
+        self._frame_weight = 0
 
 
 def _weight_as_run(items: list[Any]) -> int | None:
@@ -460,8 +463,8 @@ _UNFINISHED: Final = object()
 class Reader:
     """Decodes what a `Writer` has encoded, also for another version of the program.
 
-    An object is read in three steps. `_with_class` finds the class, once for each shape. `_begin_value` creates
-    and numbers the empty object, and `_complete` puts the items in.
+    An object is read in three steps. `_assign_class` finds the class, once for each shape. `_begin_value` creates
+    and numbers the empty object, and `_complete_value` puts the items in.
 
     If the data does not fit this program, the outcome depends on the options:
 
@@ -504,9 +507,9 @@ class Reader:
         self._is_only_checking = checked_writer is not None
         self._repeated_numbers: Container[int] = () if checked_writer is None else checked_writer.repeated
         """If the data is only checked, the numbers of the objects that occur again. No others are kept."""
-        self._objects: dict[int, Any] = {}
+        self._object_by_number: dict[int, Any] = {}
         """The objects that a `SAME` token may refer to, by number."""
-        self._count = 0
+        self._next_object_number = 0
         """The number of the next object with an identity. The data omits it, as both sides count in the same order."""
 
     def read(self, chunks: Iterable[bytes]) -> Iterator[Any]:  # noqa: C901 (one branch a token, in one loop for speed)
@@ -520,7 +523,7 @@ class Reader:
                     items.append(token)
                 elif token[0] == WHOLE:
                     shape, value, number = self._begin_value(token[1])
-                    items.append(self._complete(shape, value, number, token[2]))
+                    items.append(self._complete_value(shape, value, number, token[2]))
                 elif token[0] == BEGIN:
                     shape, value, number = self._begin_value(token[1])
                     stack.append((shape, value, number, items))
@@ -529,10 +532,10 @@ class Reader:
                         raise RecursionError
                 elif token[0] == END:
                     shape, value, number, outer_items = stack.pop()
-                    outer_items.append(self._complete(shape, value, number, items))
+                    outer_items.append(self._complete_value(shape, value, number, items))
                     items = outer_items
                 else:
-                    items += self._other(token)
+                    items += self._read_rare_token(token)
                 if not stack and items:  # an outermost value is complete
                     yield items.pop()
             if self._is_only_checking and stack:
@@ -541,7 +544,7 @@ class Reader:
         if stack:
             raise ValueError("the data is truncated in the middle of a value")
 
-    def _other(self, token: list[Any]) -> list[Any]:
+    def _read_rare_token(self, token: list[Any]) -> list[Any]:
         """Return the values of one of the rarer tokens."""
         if token[0] == RUN:
             return list(token[1])
@@ -550,7 +553,7 @@ class Reader:
                 raise RecursionError
             return [token[1]]
         if token[0] == SAME:
-            value = self._objects[token[1]]
+            value = self._object_by_number[token[1]]
             if value is _UNFINISHED:
                 raise ValueError("a msgspec.Struct contains itself; use a dataclass")
             if type(value) is Foreign and isinstance(value.shape, Shape):
@@ -566,12 +569,13 @@ class Reader:
         if token[0] != SHAPE:
             raise ValueError(f"unknown token {token[0]!r}")
         kind = BY_NAME[token[1]]
-        stored_shape = Shape(kind, *token[2:6])  # the class name, the fields, `has_identity` and the marks, if any
-        self.shapes.append(self._with_class(stored_shape))
+        shape = Shape(kind, *token[2:6])  # the class name, the fields, `has_identity` and the marks, if any
+        self._assign_class(shape)
+        self.shapes.append(shape)
         return []
 
-    def _with_class(self, shape: Shape) -> Shape:
-        """Find the class to use for the objects of a shape."""
+    def _assign_class(self, shape: Shape) -> None:
+        """Set the class to use for the objects of a shape. If there is none, set the shape's `problem` instead."""
         cls: Any = self._names.find(shape.name or shape.kind.name)
         if not cls and shape.name:
             cls = self._renamed(shape)
@@ -580,19 +584,20 @@ class Reader:
         has_suitable_kind = kind is shape.kind or {kind, shape.kind} == {OBJECT, STRUCT}
         if not has_suitable_kind:
             shape.problem = f"the application no longer has the class {shape.name or shape.kind.name}"
-            return shape
+            return
         assert kind is not None, "it equals a kind"
 
         is_built_in = shape.name is None
-        lost_field = None if is_built_in else _match_fields(cls, kind, shape)
-        if lost_field is not None and not self._is_lenient:  # a lenient reader drops the data silently
-            shape.problem = f"{cls.__name__} no longer has the field {lost_field}, which holds data"
+        if not is_built_in:
+            shape.dropped, shape.is_simple = _match_fields(cls, kind, shape)
+        lost_fields = _dropped_with_data(shape) if shape.dropped else []
+        if lost_fields and not self._is_lenient:  # a lenient reader drops the data silently
+            shape.problem = f"{cls.__name__} no longer has the field {lost_fields[0]}, which holds data"
             if not self._is_old:
-                return shape  # without a class, its objects become `Foreign`
+                return  # without a class, its objects become `Foreign`
             warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
         shape.cls = cls
         shape.kind = kind
-        return shape
 
     def _begin_value(self, shape_number: int) -> tuple[Shape, Any, int | None]:
         """Begin a value, so that its own items can refer to it.
@@ -603,36 +608,39 @@ class Reader:
             without its items. The number is None if no later token can refer to the object.
         """
         shape = self.shapes[shape_number]
-        value: Any = _UNFINISHED
+        value: Any
         if shape.cls is None:
             value = {} if self._is_lenient else Foreign(shape, [])
         elif shape.kind.fill is not None:  # the built-in base creates the object, so no code of the application runs
             value = BUILT_IN.get(shape.kind.name, object).__new__(shape.cls)  # type: ignore[call-overload]
+        else:
+            value = _UNFINISHED
+
         if not shape.has_identity:
             return shape, value, None
-        number = self._count
-        self._count += 1
+        number = self._next_object_number
+        self._next_object_number += 1
         if self._is_only_checking and number not in self._repeated_numbers:
             return shape, value, None
-        self._objects[number] = value
+        self._object_by_number[number] = value
         return shape, value, number
 
-    def _complete(self, shape: Shape, value: Any, number: int | None, items: list[Any]) -> Any:
+    def _complete_value(self, shape: Shape, value: Any, number: int | None, items: list[Any]) -> Any:
         """Finish a value that `_begin_value` has begun, now that its items are read."""
         if shape.is_simple:
             vars(value).update(zip(shape.fields, items, strict=False))
         elif shape.cls is None:  # no class can hold the object
             value = self._stand_in(shape, value, items, shape.problem)
         elif shape.name is None and not shape.fields:  # a built-in class, whose items are only its parts
-            value = _filled(shape, value, items)
+            value = _built_in_object(shape, value, items)
         else:
             try:
-                value = _object(shape, value, items, is_old=self._is_old)
+                value = _application_object(shape, value, items, is_old=self._is_old)
             except (ValueError, KeyError) as error:  # the class cannot hold this object's data
                 empty_stand_in: dict[str, Any] | Foreign = {} if self._is_lenient else Foreign(shape, [])
                 value = self._stand_in(shape, empty_stand_in, items, str(error))
         if number is not None:
-            self._objects[number] = value
+            self._object_by_number[number] = value
         return value
 
     def _stand_in(self, shape: Shape, empty: Any, items: list[Any], problem: str) -> Any:
@@ -648,11 +656,11 @@ class Reader:
         return empty
 
 
-def _match_fields(cls: Any, kind: Kind, shape: Shape) -> str | None:
-    """Set `dropped` and `is_simple` of a shape for this class. Return the first field whose data would be lost, if any.
+def _match_fields(cls: Any, kind: Kind, shape: Shape) -> tuple[tuple[str, ...], bool]:
+    """Return `Shape.dropped` and `Shape.is_simple` for reading the objects of a shape into this class.
 
     A stored field that the class does not declare is dropped if it has its default, or if the class has
-    no `__dict__` to keep it in. Data is lost only if a dropped field does not have its default.
+    no `__dict__` to keep it in.
     """
     declared = declared_fields(cls)
     slots = slots_of(cls)
@@ -660,14 +668,16 @@ def _match_fields(cls: Any, kind: Kind, shape: Shape) -> str | None:
     marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
     unknown = [name for name in shape.fields if name not in declared and name not in slots]
     has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
-    shape.dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
+    dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
     has_only_dict = kind is OBJECT and has_dict and not slots
-    # A declared field that is not stored needs its default, so such an object is not simple either.
-    shape.is_simple = has_only_dict and not shape.dropped and declared.keys() <= marks.keys()
-    for name in shape.dropped:
-        if marks[name] != DEFAULT:
-            return name
-    return None
+    is_simple = has_only_dict and not dropped and declared.keys() <= marks.keys()  # a missing field needs its default
+    return dropped, is_simple
+
+
+def _dropped_with_data(shape: Shape) -> list[str]:
+    """Return the dropped fields whose data is lost, because they are not marked as having their default."""
+    marks = dict(zip(shape.fields, shape.marks, strict=False))
+    return [name for name in shape.dropped if marks.get(name) != DEFAULT]
 
 
 def _thin_out(shape: Shape, items: list[Any]) -> None:
@@ -692,7 +702,7 @@ def _plain_stand_in(shape: Shape, fields: dict[str, Any], items: list[Any]) -> A
     return tuple(parts) if parts else fields
 
 
-def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
+def _built_in_object(shape: Shape, value: Any, parts: list[Any]) -> Any:
     """Return an object of a built-in class. Its kind either builds it from the parts, or fills the empty `value`."""
     if shape.kind.build is not None:
         return shape.kind.build(shape.cls, parts)
@@ -701,7 +711,7 @@ def _filled(shape: Shape, value: Any, parts: list[Any]) -> Any:
     return value
 
 
-def _object(shape: Shape, value: Any, items: list[Any], *, is_old: bool) -> Any:
+def _application_object(shape: Shape, value: Any, items: list[Any], *, is_old: bool) -> Any:
     """Return an instance of a class of the application.
 
     Raises:
