@@ -309,9 +309,8 @@ class ApplyWorker:
                 self._note_membership(entries)
                 self._applied = LogId(last.term, last.node_id, last.index)
             except Exception as error:
-                self._is_partly_applied = not isinstance(
-                    error, NeedsThread
-                )  # `NeedsThread` promises that nothing has changed
+                # `NeedsThread` promises that nothing has changed.
+                self._is_partly_applied = not isinstance(error, NeedsThread)
                 panic_if_machines_own(error, partial(_applying_text, entries))
                 raise  # the error is not the state machine's own, so it is not turned into `Panicked`
         if len(results) != len(entries):
