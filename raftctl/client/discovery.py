@@ -6,7 +6,8 @@ another cluster; it may be a balancer in front of members that cannot be reached
 unresponsive node would hold up every command for a whole timeout.
 
 A member's *home* is its own management URL, as the membership lists it. A *stranger* is a node of another
-cluster. A URL is *silent* if its request ended as `unreachable`.
+cluster. The *outcome* of asking a URL is an *answer*, which has a status, or an error. A URL is *silent* if that
+error is `unreachable`.
 
 `Discovery.observe` polls in rounds:
 
@@ -14,9 +15,9 @@ cluster. A URL is *silent* if its request ended as `unreachable`.
    once (`_ask_endpoints_and_members`). If nothing answers, this machine may itself be slow, so the round is
    repeated with the full timeout.
 2. Replies of another cluster become errors, and members that only such a reply named are dropped
-   (`_settle_cluster`). If that changes the expected cluster, the poll starts again.
+   (`_with_strangers_rejected`). If that changes the expected cluster, the poll starts again.
 3. If no member answers at its own URL, the endpoints may be balancers. Each endpoint is asked repeatedly
-   until it has led to every member (`_add_answers_behind_balancers`).
+   until it has led to every member (`_search_behind_balancers`).
 4. If the leader that the other nodes name does not answer, those nodes are asked again, because an election
    may have ended meanwhile.
 5. The leader and the nodes that the command acts on get the full timeout. Only for these nodes can a slow
@@ -29,7 +30,7 @@ last poll, and follow a redirect only to an address that an endpoint or a member
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping, Sequence
-from typing import Final, cast
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -48,26 +49,32 @@ from raftctl.config.endpoint_url import host_and_port
 from raftctl.errors import IS_IT_THERE, CtlError, or_error
 from raftctl.text import printable
 
-Answer = tuple[NodeStatus, Mapping[str, object]] | tuple[CtlError, None]
-"""The status of a node and its raw document, or the error."""
-
 _STATUS: Final = "/v1/status"
+_UNKNOWN_NODE: Final = 0
+"""Stands for the node at a URL whose id is not known. `ALL_NODES` contains it."""
 
 
-class _Poll(msgspec.Struct):
-    """A poll whose members are known. Rounds 4 and 5 change only `answers`.
+class _Answer(NamedTuple):
+    """The status of a node, and the document as the node sent it."""
+
+    status: NodeStatus
+    raw: Mapping[str, object]
+
+
+_Outcome = _Answer | CtlError
+
+
+class _Whereabouts(NamedTuple):
+    """Where the members are, as known after round 3.
 
     Attributes:
-        answers: The answer of each URL.
-        balancer_by_home: For each member that was found behind a balancer, the endpoint that led to it.
         members: The members of the latest membership.
-        missing_id_by_home: The members that had not answered by the end of round 3. If one answers later, its
-            entry is ignored.
+        balancer_by_home: For each member that was found behind a balancer, the endpoint that led to it.
+        missing_id_by_home: The members that have answered nowhere.
     """
 
-    answers: dict[str, Answer]
-    balancer_by_home: Mapping[str, str]
     members: Mapping[int, Address]
+    balancer_by_home: Mapping[str, str]
     missing_id_by_home: Mapping[str, int]
 
 
@@ -111,26 +118,123 @@ class Discovery:
         no node answers (this machine may be busy), for the leader that the other nodes name, and for the
         nodes in `full_timeout_for`.
         """
-        answers = self._ask_until_any_answers(is_thorough=full_timeout_for is ALL_NODES)
+        # Round 1
+        outcomes = self._ask_until_any_answers(is_thorough=full_timeout_for is ALL_NODES)
 
+        # Round 2
         earlier_id = self.identity.id
-        answers = self._settle_cluster(answers)
+        self._learn_cluster_and_strangers(outcomes)
         if self._may_have_polled_other_cluster(earlier_id):
             return self.observe(full_timeout_for=full_timeout_for)
+        outcomes = self._with_strangers_rejected(outcomes)
 
-        poll = self._locate_members(answers)
-        self._ask_again_if_leader_is_silent(poll)
-        self._wait_for_slow_nodes(poll, full_timeout_for)
-        return self._conclude(poll)
+        # Round 3
+        outcomes, whereabouts = self._locate_members(outcomes)
+        self._trust_addresses_of(whereabouts.members)
 
-    def _ask_until_any_answers(self, *, is_thorough: bool) -> dict[str, Answer]:
+        # Round 4
+        if self._http.has_time and _silent_leader(outcomes, whereabouts.members) is not None:
+            outcomes |= self._ask_direct_nodes_again(outcomes, whereabouts)
+            self._learn_cluster_and_strangers(outcomes)
+            outcomes = self._with_strangers_rejected(outcomes)
+
+        # Round 5
+        if self.may_wait:
+            slow_urls = self._urls_worth_full_timeout(outcomes, whereabouts, full_timeout_for)
+            outcomes |= self._ask_all(slow_urls, self._http.full_timeout_s)
+        self._learn_cluster_and_strangers(outcomes)  # a slow node may have turned out to be a stranger
+        outcomes = self._with_strangers_rejected(outcomes)
+
+        observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
+        self._remember(observed)
+        self._note_who_was_silent(outcomes, whereabouts)
+        return observed
+
+    # -- round 1: endpoints and members -------------------------------------------------------------
+
+    def _ask_until_any_answers(self, *, is_thorough: bool) -> dict[str, _Outcome]:
         """Poll with the short timeout, and then with the full one if no node answers. A thorough poll skips the first."""
         if is_thorough:
             return self._ask_endpoints_and_members(self._http.full_timeout_s)
-        answers = self._ask_endpoints_and_members(self._http.poll_timeout_s)
-        if self.may_wait and all(map(_is_silent, answers.values())):
+        outcomes = self._ask_endpoints_and_members(self._http.poll_timeout_s)
+        if self.may_wait and all(map(_is_silent, outcomes.values())):
             return self._ask_endpoints_and_members(self._http.full_timeout_s)
-        return answers
+        return outcomes
+
+    def _ask_endpoints_and_members(self, within_s: float) -> dict[str, _Outcome]:
+        """Ask the endpoints, and each member as soon as a reply names it. Return the outcomes, the endpoints' first.
+
+        A member that answered at an endpoint with another name is not awaited at its own address. A node is
+        left out if only an outdated membership, or the membership of another cluster, names it.
+        """
+
+        def ask(url: str) -> Reply | CtlError:
+            return self.get(url + _STATUS, within_s=within_s if url in self.endpoints else self._http.poll_timeout_s)
+
+        asked = list(dict.fromkeys(self.endpoints))
+        asking = ParallelCalls(ask)
+        asking.add(asked)
+        outcomes: dict[str, _Outcome] = {}
+        # Each reply may bring a newer membership, so `awaited` is worked out anew and can also shrink. `asked` only grows.
+        awaited = self.endpoints
+        while any(url not in outcomes for url in awaited):
+            if (arrival := asking.next()) is None:
+                break
+            replying_url, reply = arrival
+            outcomes[replying_url] = self._outcome_of(reply, replying_url)
+            awaited = self._urls_to_await(outcomes)
+            unasked = [url for url in awaited if url not in asked]
+            asking.add(unasked)
+            asked += unasked
+
+        reported = self._urls_to_report(outcomes)
+        return {url: outcomes[url] for url in asked if url in outcomes and url in reported}
+
+    def _urls_to_await(self, outcomes: Mapping[str, _Outcome]) -> list[str]:
+        """Return the endpoints, and the home of each member that has not answered anywhere so far."""
+        own_outcomes = _with_misplaced_as_errors(outcomes, self.identity.meant).values()
+        answering_ids = _answering_ids(own_outcomes)
+        id_by_home: Mapping[str, int] = _ids_by_home(_members(own_outcomes))
+        if answering_ids and not id_by_home:
+            # Nodes that know no members may have lost their disks, so try the members that were known earlier.
+            id_by_home = self.identity.former_members
+        return [*self.endpoints, *_homes_of_unheard_members(id_by_home, answering_ids)]
+
+    def _urls_to_report(self, outcomes: Mapping[str, _Outcome]) -> set[str]:
+        """Return the URLs that get a row.
+
+        These are each endpoint, each home that gave a status, and the home of each member that answered nowhere.
+        """
+        own_outcomes = _with_misplaced_as_errors(outcomes, self.identity.meant).values()
+        id_by_home = _ids_by_home(_members(own_outcomes))
+        homes_with_status = id_by_home.keys() & _statuses(outcomes).keys()
+        return {*self.endpoints, *homes_with_status, *_homes_of_unheard_members(id_by_home, _answering_ids(own_outcomes))}
+
+    # -- round 2: strangers -------------------------------------------------------------------------
+
+    def _learn_cluster_and_strangers(self, outcomes: Mapping[str, _Outcome]) -> None:
+        self._update_identity(_statuses(outcomes))
+        judged = _with_misplaced_as_errors(outcomes, self.identity.meant)
+        self.strangers = {
+            url: one for url, one in judged.items() if isinstance(one, CtlError) and one.code == "other_cluster"
+        }
+
+    def _update_identity(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
+        """Record the cluster that the endpoints belong to."""
+        self.identity.learn({url: statuses[url] for url in self.endpoints if url in statuses}, is_sure=is_sure)
+        self._http.cluster = self.identity.id
+
+    def _with_strangers_rejected(self, outcomes: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
+        """Return the outcomes without the answers of `strangers`.
+
+        A stranger at an endpoint or at a member's home gets an error, because a node of the expected cluster should
+        be there. Any other stranger is left out.
+        """
+        own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self.strangers]
+        expected_urls = {*self.endpoints, *_ids_by_home(_members(own_outcomes))}
+        left_out = self.strangers.keys() - expected_urls
+        judged = _with_misplaced_as_errors(outcomes, self.identity.meant)
+        return {url: outcome for url, outcome in judged.items() if url not in left_out}
 
     def _may_have_polled_other_cluster(self, earlier_id: str) -> bool:
         """Return whether round 1 may have asked the members of another cluster than the one that is now expected."""
@@ -141,162 +245,172 @@ class Discovery:
         # Round 1 had no id to go by. That matters only if the replies came from several clusters.
         return bool(self.strangers)
 
-    def _locate_members(self, answers: dict[str, Answer]) -> _Poll:
-        """Search behind balancers (round 3), which adds to `answers`. Then work out which members are missing."""
-        self._add_answer_that_names_leader(answers)
-        balancer_by_home = self._add_answers_behind_balancers(answers)
-        members = _members(answers.values())
-        self._trust_addresses_of(members)
+    # -- round 3: balancers -------------------------------------------------------------------------
 
-        id_by_home = _ids_by_url(members)
-        answering_ids = _answering_ids(answers.values())
-        missing_id_by_home = {home: node for home, node in id_by_home.items() if node not in answering_ids}
-        # A member that has answered at another URL need not answer at its own.
-        optional_homes = [home for home in id_by_home if home not in missing_id_by_home and home not in self.endpoints]
-        return _Poll(_without_silent(answers, among=optional_homes), balancer_by_home, members, missing_id_by_home)
+    def _locate_members(self, earlier: Mapping[str, _Outcome]) -> tuple[dict[str, _Outcome], _Whereabouts]:
+        """Search behind the endpoints if that is needed. Return the updated outcomes, and where the members are."""
+        outcomes, balancer_by_home = self._search_behind_balancers(self._search_for_membership(earlier))
+        members = _members(outcomes.values())
+        answering_ids = _answering_ids(outcomes.values())
+        missing_id_by_home: dict[str, int] = {}
+        for home, node in _ids_by_home(members).items():
+            if node not in answering_ids:
+                missing_id_by_home[home] = node
+            elif home in _silent_errors(outcomes) and home not in self.endpoints:
+                del outcomes[home]  # a member that has answered at another URL need not answer at its own
+        return outcomes, _Whereabouts(members, balancer_by_home, missing_id_by_home)
 
-    def _ask_again_if_leader_is_silent(self, poll: _Poll) -> None:
-        """Renew the answers of the nodes that have answered directly, because another node may lead by now (round 4).
+    def _search_for_membership(self, earlier: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
+        """If no node knows a leader, search behind the endpoints for one that does. Return the updated outcomes.
 
-        The reply of a different node behind a balancer is left out, because it would replace the first node's reply.
+        A balancer may also lead to blank and removed nodes, which do not know the members.
         """
-        if not self._http.has_time or _silent_leader(poll.answers, poll.members) is None:
-            return
-        direct = [url for url, answer in poll.answers.items() if not _is_silent(answer) and url not in poll.balancer_by_home]
-        again = self._ask_all(direct, self._http.poll_timeout_s)
-        renewed = {url: answer for url, answer in again.items() if not _are_of_different_nodes(poll.answers[url], answer)}
-        poll.answers = self._settle_cluster(poll.answers | renewed)
+        outcomes = dict(earlier)
+        if any(map(_knows_leader, _statuses(earlier).values())):
+            return outcomes
+        for url, first in _answers(earlier).items():
+            may_be_balancer = url in self.endpoints and not _names_address(first.status, url)
+            if not may_be_balancer:
+                continue
+            # The number of nodes behind the endpoint is unknown. `Search` allows more tries as it meets more nodes.
+            search = self._new_search(url, first.status, expected_nodes=1)
+            best = self._find_best_informed(search, url, first)
+            outcomes[url] = best
+            if search.is_balancer:
+                self.balancers.add(url)
+            if search.tries > 0:
+                outcomes |= self._ask_members_named_by(best.status, already_asked=outcomes)
+        return outcomes
 
-    def _wait_for_slow_nodes(self, poll: _Poll, full_timeout_for: Container[int]) -> None:
-        """Ask the leader and the nodes in `full_timeout_for` with the full timeout, if they are silent (round 5)."""
-        if not self.may_wait:
-            return
-        leader_url = _silent_leader(poll.answers, poll.members)
-        silent = [url for url, answer in poll.answers.items() if _is_silent(answer)]
-        if full_timeout_for is ALL_NODES:  # the endpoints have had the full timeout in round 1
-            silent = [url for url in silent if url not in self.endpoints]
-        # A URL without a known node id counts as node 0, which `ALL_NODES` includes.
-        wanted_by_caller = {url for url in silent if poll.missing_id_by_home.get(url, 0) in full_timeout_for}
-        slow = [url for url in silent if url == leader_url or url in wanted_by_caller]
-        poll.answers |= self._ask_all(slow, self._http.full_timeout_s)
+    def _find_best_informed(self, search: Search, endpoint: str, first: _Answer) -> _Answer:
+        """Return the answer with the newest membership behind an endpoint. Stop once that answer names a leader."""
+        best = first
+        while not _knows_leader(best.status) and (reply := search.next()) is not None:
+            outcome = self._outcome_of(reply, endpoint)
+            if isinstance(outcome, CtlError) or outcome.status.cluster != first.status.cluster:
+                continue
+            if outcome.status.membership.order >= best.status.membership.order:
+                best = outcome
+        return best
 
-    def _conclude(self, poll: _Poll) -> Observation:
-        """Return the result of a poll, and keep what later requests need of it."""
-        answers = self._settle_cluster(poll.answers)  # a slow node may have turned out to be a stranger
-        reports = _reports(answers, poll.missing_id_by_home, poll.members, poll.balancer_by_home)
-        observed = Observation(nodes=tuple(reports), balancers=tuple(sorted(self.balancers)))
-        self._remember(observed)
-        for url, answer in answers.items():
-            status, _raw = answer
-            was_asked_directly = url not in poll.balancer_by_home
-            had_time_to_answer = not isinstance(status, NoTimeLeftError)
-            if was_asked_directly and had_time_to_answer:
-                self.history.note(url, is_silent=_is_silent(answer))
-        return observed
+    def _ask_members_named_by(self, status: NodeStatus, *, already_asked: Container[str]) -> dict[str, _Outcome]:
+        """Return the outcomes of the other members in a node's membership, at the homes that were not asked yet."""
+        id_by_home = _ids_by_home(status.membership.nodes)
+        unasked = [home for home, node in id_by_home.items() if home not in already_asked and node != status.node_id]
+        return self._ask_all(unasked, self._http.poll_timeout_s)
 
-    def _add_answers_behind_balancers(self, answers: dict[str, Answer]) -> dict[str, str]:
-        """Search behind the endpoints for members, if no member answers at its own URL.
+    def _search_behind_balancers(self, earlier: Mapping[str, _Outcome]) -> tuple[dict[str, _Outcome], dict[str, str]]:
+        """Search behind the endpoints for members, if no member answers at its home.
 
-        Each answer that is found is stored in `answers` under the member's own URL. The result maps that URL
-        to the endpoint that led to the member.
+        Returns:
+            The updated outcomes, and the endpoint that led to each member that was found. Both list such a member
+            under its home.
         """
-        statuses = _statuses(answers)
+        outcomes = dict(earlier)
+        statuses = _statuses(earlier)
         if not statuses:
             self._errors_of_bypassed_homes.clear()  # no balancer answers either, so the next poll tries the homes again
-            return {}
-        id_by_home = _ids_by_url(_members(answers.values()))
+            return outcomes, {}
+        id_by_home = _ids_by_home(_members(earlier.values()))
         if any(url in id_by_home for url in statuses):
-            return {}
+            return outcomes, {}
 
         balancer_by_home: dict[str, str] = {}
         for endpoint, first in statuses.items():
-            for home in self._search_for_missing_members(endpoint, first, id_by_home, answers):
-                balancer_by_home[home] = endpoint
-        return balancer_by_home
+            outcome_by_home = self._search_for_missing_members(endpoint, first, id_by_home, outcomes)
+            outcomes |= outcome_by_home
+            balancer_by_home |= dict.fromkeys(_answers(outcome_by_home), endpoint)
+        return outcomes, balancer_by_home
 
     def _search_for_missing_members(
-        self, endpoint: str, first: NodeStatus, id_by_home: Mapping[str, int], answers: dict[str, Answer]
-    ) -> list[str]:
-        """Search behind one endpoint, whose first answer is `first`. Return the homes of the members that were found.
-
-        A member is missing if its home is silent, and it has answered nowhere else. In `answers`, the answer of a
-        member that is found replaces the error of its home.
-        """
-        answering_ids = _answering_ids(answers.values())
-        silent = {url for url, answer in answers.items() if _is_silent(answer)}
+        self, endpoint: str, first: NodeStatus, id_by_home: Mapping[str, int], outcomes: Mapping[str, _Outcome]
+    ) -> dict[str, _Outcome]:
+        """Search behind one endpoint, at which `first` has answered. Return new outcomes for the silent homes."""
+        answering_ids = _answering_ids(outcomes.values())
+        silent = _silent_errors(outcomes)
         home_of_missing = {node: home for home, node in id_by_home.items() if node not in answering_ids and home in silent}
 
-        search = self._search_behind(endpoint, first, expected_nodes=len(id_by_home))
-        found = self._find_members(search, endpoint, first, wanted=home_of_missing.keys())
+        search = self._new_search(endpoint, first, expected_nodes=len(id_by_home))
+        found = self._find_members(search, endpoint, first.cluster, wanted=home_of_missing.keys())
         if search.is_balancer:
             self.balancers.add(endpoint)
 
+        outcome_by_home: dict[str, _Outcome] = {}
         for node, home in home_of_missing.items():
             if node in found:
-                self._errors_of_bypassed_homes[home + _STATUS] = _error_of(answers[home])
-                answers[home] = found[node]
+                self._errors_of_bypassed_homes[home + _STATUS] = silent[home]
+                outcome_by_home[home] = found[node]
             elif search.is_balancer:
-                answers[home] = _not_found_behind(endpoint, search.tries, answers[home])
-        return [home_of_missing[node] for node in found]
+                why = f"{silent[home].message}; {endpoint} led to other nodes {search.tries} times"
+                outcome_by_home[home] = CtlError("unreachable", why, hint=IS_IT_THERE)
+        return outcome_by_home
 
-    def _search_behind(self, endpoint: str, first: NodeStatus, *, expected_nodes: int) -> Search:
+    def _find_members(self, search: Search, endpoint: str, cluster: str, wanted: Iterable[int]) -> dict[int, _Answer]:
+        """Return the answer of each wanted member that the endpoint leads to."""
+        still_wanted = set(wanted)
+        found: dict[int, _Answer] = {}
+        while still_wanted and (reply := search.next()) is not None:
+            outcome = self._outcome_of(reply, endpoint)
+            if isinstance(outcome, CtlError) or outcome.status.cluster != cluster:
+                continue
+            if outcome.status.node_id in still_wanted:
+                still_wanted.remove(outcome.status.node_id)
+                found[outcome.status.node_id] = outcome
+        return found
+
+    def _new_search(self, endpoint: str, first: NodeStatus, *, expected_nodes: int) -> Search:
         is_balancer = endpoint in self.balancers
         return Search(self._http, endpoint + _STATUS, expected_nodes, first_node=first.node_id, is_balancer=is_balancer)
 
-    def _find_members(self, search: Search, endpoint: str, first: NodeStatus, wanted: Iterable[int]) -> dict[int, Answer]:
-        """Return the answer of each wanted member that the endpoint leads to. `first` is the endpoint's first answer."""
-        still_wanted = set(wanted)
-        found: dict[int, Answer] = {}
-        while still_wanted and (reply := search.next()) is not None:
-            answer = self._answer(reply, endpoint)
-            status, _raw = answer
-            if isinstance(status, NodeStatus) and status.cluster == first.cluster and status.node_id in still_wanted:
-                still_wanted.remove(status.node_id)
-                found[status.node_id] = answer
-        return found
+    # -- rounds 4 and 5, and the end of a poll ------------------------------------------------------
 
-    def _add_answer_that_names_leader(self, answers: dict[str, Answer]) -> None:
-        """If no node that answered knows a leader, search behind the endpoints for a node that knows one.
+    def _ask_direct_nodes_again(self, outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> dict[str, _Outcome]:
+        """Return new outcomes of the URLs that are neither silent nor bypassed through a balancer.
 
-        A balancer may also lead to blank and removed nodes, which do not know the members. A better answer
-        replaces the endpoint's answer in `answers`, and the answers of the members that it names are added.
+        The reply of a different node behind a balancer is left out, because it would replace the first node's reply.
         """
-        statuses = _statuses(answers)
-        if any(map(_knows_leader, statuses.values())):
-            return
-        for endpoint, first in statuses.items():
-            may_be_balancer = endpoint in self.endpoints and not _names_address(first, endpoint)
-            if may_be_balancer:
-                self._search_for_node_that_knows_leader(endpoint, first, answers)
+        direct = [url for url, one in outcomes.items() if not _is_silent(one) and url not in whereabouts.balancer_by_home]
+        again = self._ask_all(direct, self._http.poll_timeout_s)
+        return {url: one for url, one in again.items() if not _are_of_different_nodes(outcomes[url], one)}
 
-    def _search_for_node_that_knows_leader(self, endpoint: str, first: NodeStatus, answers: dict[str, Answer]) -> None:
-        """Ask an endpoint again until it leads to a node that knows a leader. `first` is its first answer.
+    def _urls_worth_full_timeout(
+        self, outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts, full_timeout_for: Container[int]
+    ) -> list[str]:
+        """Return the silent URLs of the leader and of the nodes in `full_timeout_for`."""
+        leader_url = _silent_leader(outcomes, whereabouts.members)
+        urls = []
+        for url in _silent_errors(outcomes):
+            if full_timeout_for is ALL_NODES and url in self.endpoints:
+                continue  # it has had the full timeout in round 1
+            node = whereabouts.missing_id_by_home.get(url, _UNKNOWN_NODE)
+            if url == leader_url or node in full_timeout_for:
+                urls.append(url)
+        return urls
 
-        `answers` keeps the endpoint's answer with the newest membership. So a node with an older membership does
-        not end the search, even if it names a leader.
-        """
-        # The number of nodes behind the endpoint is unknown. `Search` allows more tries as it meets more nodes.
-        search = self._search_behind(endpoint, first, expected_nodes=1)
-        best = first
-        while not _knows_leader(best) and (reply := search.next()) is not None:
-            answer = self._answer(reply, endpoint)
-            status, _raw = answer
-            if isinstance(status, CtlError) or status.cluster != best.cluster:
-                continue
-            if status.membership.order >= best.membership.order:
-                best = status
-                answers[endpoint] = answer
-        if search.is_balancer:
-            self.balancers.add(endpoint)
-        has_asked_again = search.tries > 0
-        if has_asked_again:
-            answers |= self._ask_members_named_by(best, already_asked=answers)
+    def _remember(self, observed: Observation) -> None:
+        """Keep the URLs and the leader of a poll for later requests."""
+        self.urls = {
+            node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
+        }
+        self._home_by_id = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
+        # If only balancers lead to the members, a silent member will return behind them too.
+        answering_urls = {node.management for node in observed.nodes if node.status}
+        if answering_urls and answering_urls <= self.balancers:
+            any_balancer = min(answering_urls)
+            self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
+        self._leader = observed.leader_id
+        self.history.leader = self.urls.get(self._leader or 0)
+        self._has_polled = True
+        self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
 
-    def _ask_members_named_by(self, status: NodeStatus, *, already_asked: Container[str]) -> dict[str, Answer]:
-        """Return the answers of the other members in a node's membership, at the homes that were not asked yet."""
-        id_by_home = _ids_by_url(status.membership.nodes)
-        unasked = [home for home, node in id_by_home.items() if home not in already_asked and node != status.node_id]
-        return self._ask_all(unasked, self._http.poll_timeout_s)
+    def _note_who_was_silent(self, outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> None:
+        for url, outcome in outcomes.items():
+            was_asked_directly = url not in whereabouts.balancer_by_home
+            had_time_to_answer = not isinstance(outcome, NoTimeLeftError)
+            if was_asked_directly and had_time_to_answer:
+                self.history.note(url, is_silent=_is_silent(outcome))
+
+    # -- for requests that no poll precedes ---------------------------------------------------------
 
     def poll_for_balancer(self) -> bool:
         """Return whether an endpoint that answers is not a member's own URL, and so may be a balancer.
@@ -316,26 +430,6 @@ class Discovery:
         """Return the leader, if `url` is a balancer."""
         return self._leader if url in self.balancers else None
 
-    def _settle_cluster(self, answers: Mapping[str, Answer]) -> dict[str, Answer]:
-        """Decide which cluster is expected, record the `strangers`, and return the answers with those rejected.
-
-        A stranger at an endpoint or at a member's home gets an error, because a node of the expected cluster should
-        be there. Any other stranger is left out.
-        """
-        self._learn(_statuses(answers))
-        judged = _reject_foreign(answers, self.identity.meant)
-        self.strangers = {
-            url: why for url, (why, _raw) in judged.items() if isinstance(why, CtlError) and why.code == "other_cluster"
-        }
-        own_answers = [answer for url, answer in answers.items() if url not in self.strangers]
-        expected_urls = {*self.endpoints, *_ids_by_url(_members(own_answers))}
-        return {url: answer for url, answer in judged.items() if url not in self.strangers or url in expected_urls}
-
-    def _learn(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
-        """Record the cluster that the endpoints belong to."""
-        self.identity.learn({url: statuses[url] for url in self.endpoints if url in statuses}, is_sure=is_sure)
-        self._http.cluster = self.identity.id
-
     def learn_cluster(self) -> None:
         """Determine the cluster for a request that no poll precedes. The cluster that most endpoints report is chosen.
 
@@ -348,7 +442,7 @@ class Discovery:
         if self.identity.must_be_learned(len(self.endpoints)):
             statuses, has_majority = self._ask_until_majority()
             self._note_who_was_quick(statuses)
-            self._learn(statuses, is_sure=has_majority)
+            self._update_identity(statuses, is_sure=has_majority)
             self.strangers = misplaced(statuses, self.identity.meant)
         self.identity.check_is_one()
 
@@ -370,7 +464,7 @@ class Discovery:
         statuses: dict[str, NodeStatus] = {}
         while (arrival := asking.next(ALONE_S if statuses else None)) is not None:
             url, reply = arrival
-            status, _raw = self._answer(reply, url)
+            status = _status_or_error(self._outcome_of(reply, url))
             if isinstance(status, CtlError):
                 continue
             statuses[url] = status
@@ -380,7 +474,7 @@ class Discovery:
         return statuses, False
 
     def stranger(self, url: str, livez: Reply | None = None) -> CtlError | None:
-        """Return an error if the node belongs to another cluster, so that nothing is sent to the node. Thread-safe.
+        """Return an error if the node belongs to another cluster, or cannot be asked for its cluster. Thread-safe.
 
         Args:
             livez: The node's reply to a probe, which names the cluster. Nodes of 0.1.0 name the cluster only
@@ -396,95 +490,38 @@ class Discovery:
             cluster = cluster_id_of(reply)
         return self.identity.refusal(url, cluster)
 
-    def _trust_addresses_of(self, members: Mapping[int, Address]) -> None:
-        """Allow redirects to these members."""
-        self._trusted_addresses |= {
-            place for address in members.values() if (place := host_and_port(address.management)) is not None
-        }
-
-    def _ask_endpoints_and_members(self, within_s: float) -> dict[str, Answer]:
-        """Ask the endpoints, and each member as soon as a reply names it. Return the answers, the endpoints' first.
-
-        A member that answered at an endpoint with another name is not awaited at its own address. A node is
-        left out if only an outdated membership, or the membership of another cluster, names it.
-        """
-
-        def ask(url: str) -> Reply | CtlError:
-            return self.get(url + _STATUS, within_s=within_s if url in self.endpoints else self._http.poll_timeout_s)
-
-        asked = list(dict.fromkeys(self.endpoints))
-        asking = ParallelCalls(ask)
-        asking.add(asked)
-        answers: dict[str, Answer] = {}
-        # Each reply may bring a newer membership, so `awaited` is worked out anew and can also shrink. `asked` only grows.
-        awaited = self.endpoints
-        while any(url not in answers for url in awaited):
-            if (arrival := asking.next()) is None:
-                break
-            replying_url, reply = arrival
-            answers[replying_url] = self._answer(reply, replying_url)
-            awaited = self._urls_to_await(answers)
-            unasked = [url for url in awaited if url not in asked]
-            asking.add(unasked)
-            asked += unasked
-
-        reported = self._urls_to_report(answers)
-        return {url: answers[url] for url in asked if url in answers and url in reported}
-
-    def _urls_to_await(self, answers: Mapping[str, Answer]) -> list[str]:
-        """Return the endpoints, and the home of each member that has not answered anywhere so far."""
-        own_answers = _reject_foreign(answers, self.identity.meant).values()
-        answering_ids = _answering_ids(own_answers)
-        id_by_home: Mapping[str, int] = _ids_by_url(_members(own_answers))
-        if answering_ids and not id_by_home:
-            # Nodes that know no members may have lost their disks, so try the members that were known earlier.
-            id_by_home = self.identity.former_members
-        return [*self.endpoints, *_homes_of_unheard_members(id_by_home, answering_ids)]
-
-    def _urls_to_report(self, answers: Mapping[str, Answer]) -> set[str]:
-        """Return the URLs that get a row.
-
-        These are each endpoint, each home that gave a status, and the home of each member that answered nowhere.
-        """
-        own_answers = _reject_foreign(answers, self.identity.meant).values()
-        id_by_home = _ids_by_url(_members(own_answers))
-        homes_with_status = id_by_home.keys() & _statuses(answers).keys()
-        return {*self.endpoints, *homes_with_status, *_homes_of_unheard_members(id_by_home, _answering_ids(own_answers))}
+    # -- asking for statuses ------------------------------------------------------------------------
 
     @property
     def may_wait(self) -> bool:
         """Whether a node that did not answer within `poll_timeout_s` can be given more time."""
         return self._http.has_longer_timeout and self._http.has_time
 
-    def _ask_all(self, urls: Sequence[str], within_s: float) -> dict[str, Answer]:
+    def _ask_all(self, urls: Sequence[str], within_s: float) -> dict[str, _Outcome]:
         """Return the status of each node, or its error."""
         replies = call_all(lambda url: self.get(url + _STATUS, within_s=within_s), urls)
-        return {url: self._answer(reply, url) for url, reply in zip(urls, replies, strict=True)}
+        return {url: self._outcome_of(reply, url) for url, reply in zip(urls, replies, strict=True)}
 
     def statuses_at(self, urls: Sequence[str], *, is_poll: bool = False) -> dict[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none."""
         within_s = self._http.poll_timeout_s if is_poll else self._http.full_timeout_s
-        answers = self._ask_all([url.rstrip("/") for url in urls], within_s)
-        return {url: answers[url.rstrip("/")][0] for url in urls}
+        outcomes = self._ask_all([url.rstrip("/") for url in urls], within_s)
+        return {url: _status_or_error(outcomes[url.rstrip("/")]) for url in urls}
 
     def get(self, url: str, *, within_s: float | None = None) -> Reply | CtlError:
         """Send a GET request, unless the URL is known to be reachable only through a balancer. Return any error."""
         return self._errors_of_bypassed_homes.get(url) or or_error(self._http.send, "GET", url, within_s=within_s)
 
-    def _answer(self, reply: Reply | CtlError, url: str) -> Answer:
-        """Return the status in a reply, and the raw document.
-
-        In the status, the members' URLs are the URLs that requests go to. The raw document has the URLs as
-        the node sent them.
-        """
+    def _outcome_of(self, reply: Reply | CtlError, url: str) -> _Outcome:
+        """Return the answer in a reply, or why there is none."""
         if isinstance(reply, CtlError):
-            return reply, None
+            return reply
         try:
             raw = decoded(reply, dict[str, object], url)
             status = converted(raw, NodeStatus, url)
         except CtlError as error:
-            return error, None
-        return self._with_schemes_in_use(status), raw
+            return error
+        return _Answer(self._with_schemes_in_use(status), raw)
 
     def _with_schemes_in_use(self, status: NodeStatus) -> NodeStatus:
         """Return the status with `https` in its management URLs, if this client always uses TLS."""
@@ -498,21 +535,7 @@ class Discovery:
         membership = msgspec.structs.replace(status.membership, nodes=nodes)
         return msgspec.structs.replace(status, membership=membership, advertised=address(status.advertised))
 
-    def _remember(self, observed: Observation) -> None:
-        """Keep the URLs and the leader of a poll for later requests."""
-        self.urls = {
-            node.node_id: node.management for node in observed.nodes if node.node_id is not None and node.management
-        }
-        self._home_by_id = {node: address.management.rstrip("/") for node, address in observed.membership.nodes.items()}
-        # If only balancers lead to the members, a silent member will return behind them too.
-        answering_urls = {node.management for node in observed.nodes if node.status}
-        if answering_urls and answering_urls <= self.balancers:
-            any_balancer = min(answering_urls)
-            self.urls |= {node: any_balancer for node in self._home_by_id if observed.status(node) is None}
-        self._leader = observed.leader_id
-        self.history.leader = self.urls.get(self._leader or 0)
-        self._has_polled = True
-        self._has_old_nodes |= any(not status.checks_addressee for status in observed.statuses)
+    # -- where to send a request --------------------------------------------------------------------
 
     def leader(self) -> int:
         if self._leader is None:
@@ -524,7 +547,7 @@ class Discovery:
         return self._leader
 
     def leader_of(self, reply: Reply, replying_url: str) -> str:
-        """Return the URL of the leader that a 421 names, if that leader belongs to the cluster.
+        """Record the leader that a 421 names, and return its URL, if that leader belongs to the cluster.
 
         If the URL is not known yet, the node that sent the reply is asked for its membership, and only then
         are all nodes polled.
@@ -534,8 +557,8 @@ class Discovery:
         if leader is None:
             raise failure(reply, "the node")
         if not self._is_trusted(leader.management):
-            answers = self._ask_all([replying_url], self._http.poll_timeout_s)
-            self._trust_addresses_of(_members(answers.values()))
+            outcomes = self._ask_all([replying_url], self._http.poll_timeout_s)
+            self._trust_addresses_of(_members(outcomes.values()))
         if not self._is_trusted(leader.management):
             self.observe()
         url = self.urls.get(leader.id, self._http.with_scheme_in_use(leader.management or ""))
@@ -548,6 +571,12 @@ class Discovery:
         self._leader = leader.id
         self.urls[leader.id] = url.rstrip("/")
         return self._prefer_home(leader.id, self.urls[leader.id])
+
+    def _trust_addresses_of(self, members: Mapping[int, Address]) -> None:
+        """Allow redirects to these members."""
+        self._trusted_addresses |= {
+            place for address in members.values() if (place := host_and_port(address.management)) is not None
+        }
 
     def _is_trusted(self, url: str | None) -> bool:
         return url is not None and host_and_port(url) in self._trusted_addresses
@@ -576,7 +605,7 @@ class Discovery:
         if not home or home == url:
             return url
         if (node, home) not in self._answers_at_home:
-            status, _raw = self._ask_all([home], self._http.poll_timeout_s)[home]
+            status = _status_or_error(self._ask_all([home], self._http.poll_timeout_s)[home])
             self._answers_at_home[node, home] = self._is_status_of(node, status)
         return home if self._answers_at_home[node, home] else url
 
@@ -587,33 +616,30 @@ class Discovery:
         return self.identity.id in {"", status.cluster_id} and status.node_id == node
 
 
-def _statuses(answers: Mapping[str, Answer]) -> dict[str, NodeStatus]:
-    return {url: status for url, (status, _raw) in answers.items() if not isinstance(status, CtlError)}
+def _answers(outcomes: Mapping[str, _Outcome]) -> dict[str, _Answer]:
+    return {url: outcome for url, outcome in outcomes.items() if isinstance(outcome, _Answer)}
 
 
-def _reject_foreign(answers: Mapping[str, Answer], meant: tuple[str, str] | None) -> dict[str, Answer]:
-    """Replace the status of each node of another cluster with an error that says so."""
-    wrong = misplaced(_statuses(answers), meant)
-    return {url: (wrong[url], None) if url in wrong else answer for url, answer in answers.items()}
+def _statuses(outcomes: Mapping[str, _Outcome]) -> dict[str, NodeStatus]:
+    return {url: answer.status for url, answer in _answers(outcomes).items()}
 
 
-def _is_silent(answer: Answer) -> bool:
-    status, _raw = answer
-    return isinstance(status, CtlError) and status.code == "unreachable"
+def _status_or_error(outcome: _Outcome) -> NodeStatus | CtlError:
+    return outcome if isinstance(outcome, CtlError) else outcome.status
 
 
-def _without_silent(answers: Mapping[str, Answer], *, among: Container[str]) -> dict[str, Answer]:
-    return {url: answer for url, answer in answers.items() if not (url in among and _is_silent(answer))}
+def _with_misplaced_as_errors(outcomes: Mapping[str, _Outcome], meant: tuple[str, str] | None) -> dict[str, _Outcome]:
+    """Return the outcomes with an error for each node that is of another cluster, or has another node's id."""
+    return {**outcomes, **misplaced(_statuses(outcomes), meant)}
 
 
-def _error_of(silent: Answer) -> CtlError:
-    return cast("CtlError", silent[0])
+def _is_silent(outcome: _Outcome) -> bool:
+    return isinstance(outcome, CtlError) and outcome.code == "unreachable"
 
 
-def _not_found_behind(balancer: str, tries: int, silent: Answer) -> Answer:
-    """Return the answer of a silent member, with the addition that a balancer has not led to it either."""
-    why = f"{_error_of(silent).message}; {balancer} led to other nodes {tries} times"
-    return CtlError("unreachable", why, hint=IS_IT_THERE), None
+def _silent_errors(outcomes: Mapping[str, _Outcome]) -> dict[str, CtlError]:
+    """Return the error of each silent URL."""
+    return {url: outcome for url, outcome in outcomes.items() if isinstance(outcome, CtlError) and _is_silent(outcome)}
 
 
 def _knows_leader(status: NodeStatus) -> bool:
@@ -626,81 +652,73 @@ def _names_address(status: NodeStatus, url: str) -> bool:
     return host_and_port(url) in {host_and_port(address.management) for address in addresses}
 
 
-def _silent_leader(answers: Mapping[str, Answer], members: Mapping[int, Address]) -> str | None:
+def _silent_leader(outcomes: Mapping[str, _Outcome], members: Mapping[int, Address]) -> str | None:
     """Return the URL of the leader of the latest term, if it was polled and did not answer."""
-    answered = _statuses(answers).values()
+    answered = _statuses(outcomes).values()
     term = max((status.term for status in answered), default=0)
     for status in answered:
         address = members.get(status.leader or 0)
         if status.term != term or address is None:
             continue
         url = address.management.rstrip("/")
-        if url in answers and _is_silent(answers[url]):
+        if url in outcomes and _is_silent(outcomes[url]):
             return url
     return None
 
 
-def _members(answers: Iterable[Answer]) -> dict[int, Address]:
+def _members(outcomes: Iterable[_Outcome]) -> dict[int, Address]:
     """Return the members of the latest membership. A leader's membership takes precedence."""
-    statuses = [status for status, _raw in answers if not isinstance(status, CtlError)]
+    statuses = [outcome.status for outcome in outcomes if isinstance(outcome, _Answer)]
     ordered = sorted(statuses, key=lambda status: (status.leads, status.membership.order))
     return dict(ordered[-1].membership.nodes) if ordered else {}
 
 
-def _ids_by_url(members: Mapping[int, Address]) -> dict[str, int]:
+def _ids_by_home(members: Mapping[int, Address]) -> dict[str, int]:
     """Return the node id by management URL."""
     return {url: node_id for node_id, address in members.items() if (url := address.management.rstrip("/"))}
 
 
-def _answering_ids(answers: Iterable[Answer]) -> set[int]:
-    return {status.node_id for status, _raw in answers if not isinstance(status, CtlError)}
+def _answering_ids(outcomes: Iterable[_Outcome]) -> set[int]:
+    return {outcome.status.node_id for outcome in outcomes if isinstance(outcome, _Answer)}
 
 
 def _homes_of_unheard_members(id_by_home: Mapping[str, int], answering_ids: Container[int]) -> list[str]:
-    """Return the homes of the members that have answered nowhere. A home with the id 0 is left out."""
-    return [home for home, node in id_by_home.items() if node and node not in answering_ids]
+    """Return the homes of the members that have answered nowhere."""
+    return [home for home, node in id_by_home.items() if node != _UNKNOWN_NODE and node not in answering_ids]
 
 
-def _are_of_different_nodes(one: Answer, other: Answer) -> bool:
-    """Return whether both answers are statuses, and have different node ids."""
+def _are_of_different_nodes(one: _Outcome, other: _Outcome) -> bool:
+    """Return whether both outcomes are answers, and have different node ids."""
     return len(_answering_ids([one, other])) == 2
 
 
-def _reports(
-    answers: Mapping[str, Answer],
-    missing_id_by_home: Mapping[str, int],
-    members: Mapping[int, Address],
-    balancer_by_home: Mapping[str, str],
-) -> list[NodeReport]:
+def _reports(outcomes: Mapping[str, _Outcome], whereabouts: _Whereabouts) -> list[NodeReport]:
     """Return one row per node, members first.
 
     A row has no id if its endpoint is not a member's address and does not answer, or if the endpoint answers
     with the id of another node.
-
-    Args:
-        missing_id_by_home: The id of each member that has not answered, by its home.
-        balancer_by_home: The balancer through which the answer of a URL came.
     """
-
-    def row_of(url: str, answer: Answer) -> NodeReport:
-        status, raw = answer
-        node_id = missing_id_by_home.get(url) if isinstance(status, CtlError) else status.node_id
-        raft = members[node_id].raft if node_id is not None and node_id in members else ""
-        if isinstance(status, CtlError):
-            error = NodeError(_code(status), status.message, status.hint, str(status.measured.get("cause", "")))
-            return NodeReport(node_id=node_id, management=url, raft=raft, error=error)
-        return NodeReport(node_id=node_id, management=balancer_by_home.get(url, url), raft=raft, status=status, raw=raw)
-
     # Several URLs may lead to one node. Its first row with a status stays.
     by_id: dict[int, NodeReport] = {}
     without_id: list[NodeReport] = []
-    for url, answer in answers.items():
-        row = row_of(url, answer)
+    for url, outcome in outcomes.items():
+        row = _row(url, outcome, whereabouts)
         if row.node_id is None:
             without_id.append(row)
         elif row.node_id not in by_id or by_id[row.node_id].status is None:
             by_id[row.node_id] = row
     return [by_id[node_id] for node_id in sorted(by_id)] + without_id
+
+
+def _row(url: str, outcome: _Outcome, whereabouts: _Whereabouts) -> NodeReport:
+    members = whereabouts.members
+    node_id = whereabouts.missing_id_by_home.get(url) if isinstance(outcome, CtlError) else outcome.status.node_id
+    raft = members[node_id].raft if node_id is not None and node_id in members else ""
+    if isinstance(outcome, CtlError):
+        error = NodeError(_code(outcome), outcome.message, outcome.hint, str(outcome.measured.get("cause", "")))
+        return NodeReport(node_id=node_id, management=url, raft=raft, error=error)
+    reached_at = whereabouts.balancer_by_home.get(url, url)
+    return NodeReport(node_id=node_id, management=reached_at, raft=raft, status=outcome.status, raw=outcome.raw)
 
 
 def _code(error: CtlError) -> str:
