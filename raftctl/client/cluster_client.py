@@ -394,58 +394,44 @@ class HttpClusterClient:
     ) -> Reply:
         """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
 
-        The first try can miss the node in three ways:
-
-            cause                              how the first try ends                 the second try
-            a balancer chose another node      a refusal, or `unreachable`            names the leader
-            the nodes began a new cluster      an error, after meeting a stranger     is for the new cluster
-            a node was too slow for its probe  `unreachable`, with a new silent URL   gives it the full timeout
-
-        Only a poll can confirm the first two causes. That poll also updates the leader and the cluster in
-        `Discovery`, which is why the same call can succeed the second time.
+        A poll between the tries updates the leader and the cluster in `Discovery`, which is why the same call can
+        succeed the second time.
 
         The second try is safe, because no node has carried out the request: each node has either refused it
         or was not reached.
         """
-        self._nodes.learn_cluster()
-        silent_before = set(self._nodes.history.unanswered)
-        cluster_id = self._nodes.identity.id
-        try:
-            reply = self._send_to_first_able_node(method, path, body, headers)
-            if self._is_final_reply(reply):
-                return reply
-        except CtlError as error:
-            is_worth_second_try = self._poll_and_judge_error(error, cluster_id, silent_before)
-            if not is_worth_second_try:
-                raise
-        return self._send_to_first_able_node(method, path, body, headers)
-
-    def _is_final_reply(self, reply: Reply) -> bool:
-        """Return whether a second try would not help. After a refusal, this may poll the nodes to look for a balancer."""
-        is_refused = reply.status == 421 or cannot_serve(reply)
-        if not is_refused:
-            return True
-        may_be_behind_balancer = self._nodes.poll_for_balancer()
-        return not may_be_behind_balancer
-
-    def _poll_and_judge_error(self, error: CtlError, cluster_id: str, silent_before: set[str]) -> bool:
-        """Poll the nodes if that may help a request that no node has served. Return whether to try again.
-
-        Args:
-            cluster_id: The cluster that the first try was for.
-            silent_before: The endpoints that were known to be silent before the first try.
-        """
         nodes = self._nodes
-        if error.code not in {"other_cluster", "unreachable"}:
-            return False
-        has_met_other_cluster = error.code == "other_cluster" or nodes.identity.has_refused
-        if has_met_other_cluster:
+        nodes.learn_cluster()
+        silent_before = set(nodes.history.unanswered)
+        cluster_id_before = nodes.identity.id
+
+        def send() -> Reply:
+            return self._send_to_first_able_node(method, path, body, headers)
+
+        first = or_error(send)
+        if not isinstance(first, CtlError):
+            # A balancer may have chosen a node that refuses. The second try then names the leader.
+            is_refused = first.status == 421 or cannot_serve(first)
+            if not is_refused:
+                return first
+            may_be_behind_balancer = nodes.poll_for_balancer()
+            return send() if may_be_behind_balancer else first
+
+        is_unreachable = first.code == "unreachable"
+        has_met_stranger = first.code == "other_cluster" or (is_unreachable and nodes.identity.has_refused)
+        if has_met_stranger:
             nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
-            return nodes.identity.id != cluster_id
-        # A URL that fell silent during the first try may have had only the short timeout; see `_probe`.
-        may_be_slow = nodes.may_wait and bool(nodes.history.unanswered - silent_before)
-        may_be_behind_balancer = nodes.poll_for_balancer()  # this also finds the leader for the second try
-        return may_be_behind_balancer or may_be_slow
+            if nodes.identity.id != cluster_id_before:
+                return send()
+        elif is_unreachable:
+            # A node may have been too slow for its first probe, and its second probe gets the full timeout.
+            newly_silent = nodes.history.unanswered - silent_before
+            may_be_slow = nodes.may_wait and bool(newly_silent)
+            # Or a redirect may have named a leader that can be reached only through a balancer.
+            may_be_behind_balancer = nodes.poll_for_balancer()
+            if may_be_slow or may_be_behind_balancer:
+                return send()
+        raise first
 
     def _send_to_first_able_node(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
@@ -466,7 +452,7 @@ class HttpClusterClient:
         selector = EndpointSelector(urls, self._nodes.history, self._probe)
         # The probe checks a node's cluster. A single endpoint gets no probe, so it is checked here before a change.
         is_unprobed_change = method != "GET" and len(urls) == 1
-        refusal_to_report: Reply | None = None
+        refusals: list[Reply] = []
         while (url := selector.next()) is not None:
             if is_unprobed_change:
                 self._require_expected_cluster(url)
@@ -483,13 +469,13 @@ class HttpClusterClient:
                 return self._send_and_record(method, leader_url, path, body, headers)
             if _is_unconfirmed_read(method, reply):
                 self._nodes.history.move_to_end(url)
-                refusal_to_report = reply
+                refusals.append(reply)
             elif cannot_serve(reply):
-                refusal_to_report = _more_informative(refusal_to_report, reply)
+                refusals.append(reply)
             else:
                 return reply
-        if refusal_to_report is not None:
-            return refusal_to_report
+        if refusals:
+            return _most_informative(method, refusals)
         raise _no_answer([*self._errors_of_strangers(), *selector.silent.values()])
 
     def _require_expected_cluster(self, url: str) -> None:
@@ -600,21 +586,20 @@ def _is_unconfirmed_read(method: str, reply: Reply) -> bool:
     return method == "GET" and reply.status >= 500 and code_of(reply) == GAVE_UP
 
 
-def _more_informative(earlier: Reply | None, latest: Reply) -> Reply:
-    """Return which of two refusals to report. `no_leader` says more than the error of a stopped node."""
-    return latest if earlier is None or code_of(latest) == "no_leader" else earlier
+def _most_informative(method: str, refusals: Sequence[Reply]) -> Reply:
+    """Return the refusal to report. One about the whole cluster says more than the error of a stopped node."""
+    about_cluster = [one for one in refusals if _is_unconfirmed_read(method, one) or code_of(one) == "no_leader"]
+    return about_cluster[-1] if about_cluster else refusals[0]
 
 
 def _no_answer(errors: Sequence[CtlError]) -> CtlError:
     """Return the one error to report for a request that no node has answered, given the error of each URL."""
-    if len(errors) == 1:
+    is_any_node_silent = any(not isinstance(error, NoTimeLeftError) and error.code != "other_cluster" for error in errors)
+    if len(errors) == 1 or not is_any_node_silent:
         return errors[0]
-    without_time = [error for error in errors if isinstance(error, NoTimeLeftError)]
-    of_silent_nodes = [error for error in errors if not isinstance(error, NoTimeLeftError) and error.code != "other_cluster"]
-    if not of_silent_nodes:
-        return errors[0]
-    if without_time:
-        return without_time[0]  # that node may be healthy, so "no node answers" would be wrong
+    for error in errors:
+        if isinstance(error, NoTimeLeftError):
+            return error  # that node may be healthy, so "no node answers" would be wrong
     return no_node_answers([(error.message, error.hint) for error in errors], check_with=Command("status"))
 
 
