@@ -5,8 +5,8 @@ This is the only module that imports grpcio.
 If a user is given, a login exchanges the password for a token, which all members accept. A login needs a leader, but
 raftctl must also work without one. So a login that gives no token does not stop a call, unless the password is wrong:
 
-1. The call is sent with the token if there is one, and otherwise without (`_optional_token`).
-2. If etcd denies the call for lack of a valid token, it is repeated once, after a login (`_needed_token`).
+1. The call is sent with the token if there is one, and otherwise without.
+2. If etcd denies the call for lack of a valid token, it is repeated once, after a login.
 3. If it is denied again because there is still no token, the login's error is reported (`_root_cause`).
 """
 
@@ -86,12 +86,9 @@ The gRPC status alone is ambiguous: etcd reports missing permissions with three 
 class _NoToken(NamedTuple):
     """Why a login gave no token, although the password was not refused.
 
-        situation                              error   the next login at this member
-        authentication is not enabled          None    when a call needs the token
-        the member is down, or is a learner    set     when a call needs the token
-        the member did not finish the login    set     the same, but not before `retry_at`
-
-    A call needs the token if it was denied without one, or if it is a stream, which is not repeated.
+    Attributes:
+        error: What went wrong, or None if authentication is not enabled.
+        retry_at: No further login is tried at this member before this monotonic time.
     """
 
     error: CtlError | None
@@ -168,7 +165,8 @@ class Channels:
             CtlError: The stream broke off.
         """
         call = self._channel(url).unary_stream(f"/etcdserverpb.{method}")
-        token = self._needed_token(url)
+        self._log_in_if_due(url)
+        token = self._token
         try:
             yield from call(b"", timeout=self._limit_s(url, within_s), metadata=_metadata(token))
         except self._grpc.RpcError as error:
@@ -197,24 +195,25 @@ class Channels:
             except self._grpc.RpcError as error:
                 raise self._error(error, url, limit_s, is_change=is_change) from None
 
-        first_token = self._optional_token(url)
+        # Many versions of etcd report their status without a login, so a fruitless login is repeated only on a denial.
+        if url not in self._no_token_at:
+            self._log_in_if_due(url)
+        first_token = self._token
         try:
             return send(first_token)
         except CtlError as error:
             if self._login is None or not _may_need_new_token(error, first_token):
                 raise
-            # A token expires after some idle minutes. Another thread may have replaced this one already.
-            if first_token and self._login.token == first_token:
-                self.log_out()
-        return self._send_after_denial(url, send)
 
-    def _send_after_denial(self, url: str, send: Callable[[str], bytes]) -> bytes:
-        """Repeat a denied call, after a login if there is no token."""
-        token = self._needed_token(url)
+        # A token expires after some idle minutes. Another thread may have replaced this one already.
+        if first_token and self._token == first_token:
+            self.log_out()
+        self._log_in_if_due(url)
+        second_token = self._token
         try:
-            return send(token)
+            return send(second_token)
         except CtlError as error:
-            raise self._root_cause(url, token, error) from None
+            raise self._root_cause(url, second_token, error) from None
 
     def _root_cause(self, url: str, token: str, error: CtlError) -> CtlError:
         """Return the login's error if a call was denied for lack of a token, otherwise `error`.
@@ -234,29 +233,12 @@ class Channels:
             raise CtlError("no_time", f"{url} was not asked, because --timeout has expired", hint="use a longer --timeout")
         return min(within_s, left_s)
 
-    def _optional_token(self, url: str) -> str:
-        """Return the token for a call that may succeed without one, or "" if there is none.
-
-        Without a leader no client can log in, but many versions of etcd report their status without a login.
-        So a login that gave no token is not repeated for such a call.
-        """
-        if url not in self._no_token_at:
-            self._log_in_unless_done(url)
-        return self._token
-
-    def _needed_token(self, url: str) -> str:
-        """Return the token for a call that needs one, or "" if there is none. An earlier login may be repeated."""
-        no_token = self._no_token_at.get(url)
-        if no_token is None or time.monotonic() >= no_token.retry_at:
-            self._log_in_unless_done(url)
-        return self._token
-
     @property
     def _token(self) -> str:
         """The current token, which is valid on all members, or "" if there is none."""
         return "" if self._login is None else self._login.token
 
-    def _log_in_unless_done(self, url: str) -> None:
+    def _log_in_if_due(self, url: str) -> None:
         """Log in if there is a user without a token, and remember why if that gives no token.
 
         Raises:
@@ -265,14 +247,18 @@ class Channels:
         login = self._login
         if login is None or login.token:
             return
-        no_token = self._log_in(login, url)
-        if no_token is None:
-            self._no_token_at.clear()
+        last_attempt = self._no_token_at.get(url)
+        if last_attempt is not None and time.monotonic() < last_attempt.retry_at:
+            return
+        outcome = self._request_token(login, url)
+        if isinstance(outcome, _NoToken):
+            self._no_token_at[url] = outcome
         else:
-            self._no_token_at[url] = no_token
+            login.token = outcome
+            self._no_token_at.clear()
 
-    def _log_in(self, login: Login, url: str) -> _NoToken | None:
-        """Give `login` a token and return None, or return why there is no token.
+    def _request_token(self, login: Login, url: str) -> str | _NoToken:
+        """Return a new token, or why there is none.
 
         A learner cannot handle a login. So if the member at `url` is a learner, the other endpoints that have a
         channel are asked in turn, and those that are learners or down are skipped.
@@ -291,8 +277,7 @@ class Channels:
                 if is_learner or is_substitute_down:
                     continue
                 return self._judge_login_error(error, url, candidate, limit_s)
-            login.token = text(decode(reply), 2)
-            return None
+            return text(decode(reply), 2)
         message = f"{url} is a learner, which cannot handle a login"
         return _NoToken(CtlError("not_an_endpoint", message, hint="name a voter: --endpoint URL"))
 

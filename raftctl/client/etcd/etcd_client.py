@@ -173,22 +173,24 @@ class EtcdClient:
         - The lowest revision of the members works under load. But etcd cannot reliably hash the revision at which it
           last compacted: it has that hash only if it was cached before the compaction, and loses it at a restart.
         """
-
-        def attempt(before: _Positions, *, prefers_present: bool) -> dict[int, DigestReply | CtlError]:
-            revision = _revision_to_hash(at, before, prefers_present=prefers_present)
-            replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
-            stayed_at_rest = before.is_at_rest and self._positions(nodes).resting_at == before.resting_at
-            return _comparable(replies, is_at_rest=stayed_at_rest)
-
-        first_positions = self._positions(nodes)
-        prefers_present = first_positions.is_at_rest
-        hashes = attempt(first_positions, prefers_present=prefers_present)
-        for _retry in range(_TRIES_MAX - 1):
-            if not any(map(_is_unavailable, hashes.values())):
+        positions = self._positions(nodes)
+        prefers_present = positions.is_at_rest
+        for attempt in range(1, _TRIES_MAX + 1):
+            revision = _revision_to_hash(at, positions, prefers_present=prefers_present)
+            hashes = self._ask_for_hashes(nodes, revision, positions, wait_s)
+            if attempt == _TRIES_MAX or not any(map(_is_unavailable, hashes.values())):
                 break
+            positions = self._positions(nodes)
             prefers_present = not prefers_present
-            hashes = attempt(self._positions(nodes), prefers_present=prefers_present)
         return hashes
+
+    def _ask_for_hashes(
+        self, nodes: Sequence[int], revision: int, before: _Positions, wait_s: float
+    ) -> dict[int, DigestReply | CtlError]:
+        """Make one attempt of `digests`. `before` has the members' positions just before the attempt."""
+        replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
+        stayed_at_rest = before.is_at_rest and self._positions(nodes).resting_at == before.resting_at
+        return _comparable(replies, is_at_rest=stayed_at_rest)
 
     def _digest(self, node: int, *, revision: int, wait_s: float) -> DigestReply:
         reply = self._ask(node, "Maintenance/HashKV", encode({1: revision}), max(wait_s, self._request_timeout_s))
@@ -242,8 +244,9 @@ class EtcdClient:
             if previous is None:
                 applied = models.LogId(reported.term, 0, reported.applied)
                 yield _event("status", state=current.state, term=current.term, applied=applied)
-                previous = current._replace(alarms=frozenset())  # so that alarms from before are reported too
-            yield from _changes(previous, current)
+                yield from _alarm_changes(frozenset(), current.alarms)
+            else:
+                yield from _changes(previous, current)
             previous = current
             time.sleep(_POLL_S)
 
@@ -256,13 +259,13 @@ class EtcdClient:
         added.
         """
         leader = self._leader()
-        again = poll(_SETTLED_S, every_s=1.0)
+        wait_for_retry = poll(_SETTLED_S, every_s=1.0)
         members = self.members()
         while (added := _member_at(peer_url, members)) is None:
             try:
                 self.add_urls([peer_url], as_learner=True)
             except CtlError as error:
-                if error.code not in _TEMPORARY_ERRORS or not again():
+                if error.code not in _TEMPORARY_ERRORS or not wait_for_retry():
                     raise
             members = self.members()
         initial = initial_cluster_of(members, {added.id: name})
@@ -276,7 +279,9 @@ class EtcdClient:
 
     def set_voters(self, voters: Sequence[int], *, retain: bool, expect: Expect | None, wait_s: float) -> ActionReply:  # noqa: ARG002 (etcd demotes no voter)
         """Promote the learners among `voters`."""
-        leader = self._leader_as_planned(expect)
+        if expect is not None:
+            self._require_unchanged_members()
+        leader = self._leader()
         for node in sorted({*voters} & {*leader.membership.learners}):
             self._change("Cluster/MemberPromote", encode({1: self._poller.members[node].id}), wait_s)
         return _agreed("change_voters", leader)
@@ -284,8 +289,10 @@ class EtcdClient:
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> ActionReply:
         """Remove a member. If the member leads, transfer leadership first."""
         request = encode({1: self._poller.members[node].id})
-        self._leader_as_planned(expect)  # raises if the members have changed
-        leader = self._move_leadership_off(node)
+        if expect is not None:
+            self._require_unchanged_members()
+        self._move_leadership_off(node)
+        leader = self._leader()
         self._change("Cluster/MemberRemove", request, wait_s)
         return _agreed("remove_member", leader)
 
@@ -437,8 +444,8 @@ class EtcdClient:
         sizes = {"size_bytes": bytes_after, "size_bytes_before": bytes_before}
         return _done("defragment", self._leader(), message, node=node, effective=sizes)
 
-    def _move_leadership_off(self, node: int) -> NodeStatus:
-        """Transfer leadership from `node` to another voter, if there is one, and return the leader.
+    def _move_leadership_off(self, node: int) -> None:
+        """If `node` leads, transfer leadership to another voter, if there is one.
 
         Raises:
             CtlError: `not_observed` if the transfer is not observed in time.
@@ -447,13 +454,12 @@ class EtcdClient:
         observed = self._last_poll or self.observe()
         others = observed.up_without(node)
         if leader.node_id != node or not others:
-            return leader
+            return
         self.transfer_leader(best_successor(observed, others), expect=None, wait_s=self._call_s)
-        again = poll(_ELECTED_S)
-        while (new_leader := self.observe().leader) is None or new_leader.node_id == node:
-            if not again():
+        wait_for_retry = poll(_ELECTED_S)
+        while self.observe().leader_id in {None, node}:
+            if not wait_for_retry():
                 raise CtlError("not_observed", f"no other member became leader within {_ELECTED_S:g} s", hint=see("status"))
-        return new_leader
 
     def _require_others_in_step(self, node: int) -> None:
         """Append an entry, and refuse to defragment `node` if that entry reveals that another member is stalled."""
@@ -476,9 +482,9 @@ class EtcdClient:
 
     def _await_defragmented(self, node: int) -> None:
         """Wait until a member has caught up after its defragmentation."""
-        again = poll(_ELECTED_S)
+        wait_for_retry = poll(_ELECTED_S)
         while (lag := self.observe().lag(node)) is None or lag > CAUGHT_UP_LAG:
-            if not again():
+            if not wait_for_retry():
                 raise CtlError("not_observed", f"node {node} is defragmented, but has not caught up", hint=see("status"))
 
     def clear_alarms(self, alarms: Container[tuple[int | None, str]]) -> ActionReply:
@@ -535,23 +541,17 @@ class EtcdClient:
             raise CtlError("no_leader", "etcd has no leader", hint=see("doctor"))
         return leader
 
-    def _leader_as_planned(self, expect: Expect | None) -> NodeStatus:
-        """Return the leader for a change of members.
-
-        etcd has no conditional changes. So if there is an `expect`, whatever it holds, the members are polled again
-        and compared with those of the last poll.
+    def _require_unchanged_members(self) -> None:
+        """Poll the members again just before they are changed, because etcd has no conditional changes.
 
         Raises:
             CtlError: `precondition_failed` if the members have changed since the last poll.
         """
-        planned = self._leader()
-        if expect is None:
-            return planned
+        planned = self._leader().membership
         self.observe(full_timeout_for=ALL_NODES)
-        present = self._leader()
-        if present.membership.differs_from(planned.membership):
+        present = self._leader().membership
+        if present.differs_from(planned):
             raise CtlError("precondition_failed", "the members have changed since the plan", hint="run the command again")
-        return present
 
     def _read_from_leader(self, method: str, request: bytes = b"") -> bytes:
         return self._channels.read(self._poller.urls[self._leader().node_id], method, request, within_s=self._call_s)
@@ -588,8 +588,12 @@ def _changes(previous: _Watched, current: _Watched) -> Iterator[RawEvent]:
         yield _event("term", term=current.term)
     if (current.leader, current.term, current.state) != (previous.leader, previous.term, previous.state):
         yield _event("leader", leader=current.leader, term=current.term, state=current.state)
-    for code in sorted(current.alarms ^ previous.alarms):
-        is_raised = code in current.alarms
+    yield from _alarm_changes(previous.alarms, current.alarms)
+
+
+def _alarm_changes(previous: frozenset[str], current: frozenset[str]) -> Iterator[RawEvent]:
+    for code in sorted(current ^ previous):
+        is_raised = code in current
         yield _event("alarm", code=code, detail="etcd has raised it" if is_raised else "it was cleared", raised=is_raised)
 
 

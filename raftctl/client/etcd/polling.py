@@ -103,6 +103,10 @@ class _Answers:
     def foreign(self) -> list[Reply]:
         return [reply for reply in self.replies if reply.cluster_id != self.expected_cluster_id]
 
+    def add(self, replies: Sequence[Reply], failed: Mapping[str, NodeError]) -> None:
+        self.replies += replies
+        self.failed |= failed
+
     def not_asked(self, urls: Sequence[str]) -> list[str]:
         asked = {host_and_port(url) for url in self.failed} | {host_and_port(reply.url) for reply in self.replies}
         return [url for url in urls if host_and_port(url) not in asked]
@@ -153,11 +157,11 @@ class Poller:
         expected_cluster_id = self.identity.choose_among([reply.cluster_id for reply in replies])
         answers = _Answers(expected_cluster_id, replies, failed)
         if self._needs_remembered_members(answers):
-            self._ask_also(answers, answers.not_asked(self.identity.urls), within_s)
+            answers.add(*self._ask(answers.not_asked(self.identity.urls), within_s))
         listed = _newest_members(answers.own)
         while urls := self._next_urls(answers, listed):
-            self._ask_also(answers, urls, within_s)
-        return self._observation(answers, listed)
+            answers.add(*self._ask(urls, within_s))
+        return self._conclude(answers, listed)
 
     def _needs_remembered_members(self, answers: _Answers) -> bool:
         """Return whether to ask the members that were last seen, because the endpoints may not show the whole cluster."""
@@ -179,39 +183,24 @@ class Poller:
         untried = [answers.not_asked(self.urls_of(member)) for member in members if member.id not in answered]
         return [urls[0] for urls in untried if urls]
 
-    def _ask_also(self, answers: _Answers, urls: Sequence[str], within_s: float) -> None:
-        replies, failed = self._ask(urls, within_s)
-        answers.replies += replies
-        answers.failed |= failed
-
-    def _observation(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
+    def _conclude(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
         """Remember what a finished poll has found, and return it as an observation. `listed` is the newest member list."""
         split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and len(listed) > 1}
-        replies = [reply for reply in answers.own if reply.member_id not in split_off]
-        reply_by_id = _best_replies(replies)
+        in_cluster = [reply for reply in answers.own if reply.member_id not in split_off]
+        reply_by_id = _best_replies(in_cluster)
 
         number_of_id = self.numbering.of(listed)
-        self._store_members_and_urls(listed, number_of_id, reply_by_id)
-        # A member is shown with its first client URL, which should be the one that has just answered.
-        members = [self._with_stored_url_first(member) for member in listed]
-
-        view = _view(replies, members, number_of_id)
-        rows = self._rows(answers, members, view, reply_by_id=reply_by_id, split_off=split_off)
-        went_back_from = self._update_identity(members, [reply.status for reply in replies])
-        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
-
-    def _store_members_and_urls(
-        self, listed: Sequence[Member], number_of_id: Mapping[int, int], reply_by_id: Mapping[int, Reply]
-    ) -> None:
-        """Update `members` and `urls`."""
         self.members = {number_of_id[member.id]: member for member in listed}
-        self.urls |= {
-            number_of_id[member_id]: reply.url for member_id, reply in reply_by_id.items() if member_id in number_of_id
-        }
+        for member_id, reply in reply_by_id.items():
+            if member_id in number_of_id:
+                self.urls[number_of_id[member_id]] = reply.url
+        # A member is shown with its first client URL, which should be the one that has just answered.
+        members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
 
-    def _with_stored_url_first(self, member: Member) -> Member:
-        """Return the member with its client URLs in the order of `urls_of`."""
-        return msgspec.structs.replace(member, client_urls=self.urls_of(member))
+        view = _view(in_cluster, members, number_of_id)
+        rows = self._rows(answers, members, view, reply_by_id=reply_by_id, split_off=split_off)
+        went_back_from = self._update_identity(members, [reply.status for reply in in_cluster])
+        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
 
     def _rows(
         self,
@@ -282,8 +271,8 @@ class Poller:
         """Return the client URLs of a member. The URL at which the member answered comes first, and loopback
         URLs come last.
         """
-        number = self.numbers.get(member.id, 0)  # 0 for a member that the last poll did not list
-        answered_at = self.urls.get(number)
+        number = self.numbers.get(member.id)
+        answered_at = None if number is None else self.urls.get(number)
         return tuple(sorted(member.client_urls, key=lambda url: (url != answered_at, has_loopback_host(url))))
 
     def status_at(self, url: str, within_s: float) -> Status:
@@ -322,13 +311,16 @@ class Poller:
     def _reply_with_members(self, status: Status, url: str, within_s: float) -> Reply:
         """Ask for the member list at the URL that has reported `status`, and return both as one reply."""
         member_id = status.header.member
-        # A learner cannot list the members. Its empty listing has no members, and the member id 0.
-        listing = b"" if status.is_learner else self.channels.read(url, "Cluster/MemberList", within_s=within_s)
-        members = members_of(listing)
+        members: tuple[Member, ...] = ()
+        is_balancer = False
+        if not status.is_learner:  # a learner cannot list the members
+            listing = self.channels.read(url, "Cluster/MemberList", within_s=within_s)
+            members = members_of(listing)
+            # A balancer shows itself by sending the two calls to different members.
+            lister_id = header_of(listing).member
+            is_balancer = bool(lister_id) and lister_id != member_id
         own_urls = [one for member in members if member.id == member_id for one in member.client_urls]
         sightings.note(f"{status.header.cluster:x}", own_urls)  # the endpoint may differ from the member's own URLs
-        # A balancer shows itself by sending the two calls to different members.
-        is_balancer = header_of(listing).member not in {0, member_id}
         return Reply(url, status, members, is_balancer=is_balancer)
 
     def _answering_row(self, reply: Reply, member: Member, view: _View) -> NodeReport:
