@@ -48,6 +48,8 @@ _PROBE: Final = "/livez"
 _POLLS: Final = ("/v1/status", _PROBE)
 REASON_CHARACTERS_MAX: Final = 500
 """The length limit of a reason, which must still fit into the headers when it is percent-encoded."""
+_POLL_SHARE_MAX: Final = 0.5
+"""The share of the time left that a poll may take, because another request follows the poll."""
 _ENOUGH_S: Final = 0.1
 """A timeout shorter than this proves nothing: connecting and asking take two round trips, perhaps on a busy machine."""
 
@@ -75,10 +77,10 @@ class _Limits(NamedTuple):
     is_cut_short: bool
 
 
-class _Ending:
-    """How a request has ended, as the words before the duration in the line of --verbose: `200 in` for `200 in 3 ms`."""
+class _VerboseLine:
+    """The line that --verbose prints for a request: `METHOD URL -> OUTCOME 3 ms`."""
 
-    words = "interrupted, after"
+    outcome = "interrupted, after"
 
 
 @dataclass(kw_only=True, repr=False)
@@ -120,11 +122,8 @@ class Http:
 
     @property
     def full_timeout_s(self) -> float:
-        """The timeout of a status poll that the next step depends on.
-
-        It is at most half of the time left, because another request follows the poll.
-        """
-        return min(self.request_timeout_s, self.deadline.left_s / 2)
+        """The timeout of a status poll that the next step depends on."""
+        return min(self.request_timeout_s, self.deadline.left_s * _POLL_SHARE_MAX)
 
     @property
     def has_time(self) -> bool:
@@ -171,7 +170,7 @@ class Http:
         with (
             self.changes.track(method, url) as note_reply,
             self._translated_errors(method, url, is_cut_short=limits.is_cut_short),
-            self._traced(method, url) as ending,
+            self._traced(method, url) as line,
         ):
             reply = self._transport.send(
                 method,
@@ -183,7 +182,7 @@ class Http:
                 tls=tls,
                 most_s=limits.hard_s,
             )
-            ending.words = f"{reply.status} in"
+            line.outcome = f"{reply.status} in"
             note_reply(reply.status)
         self._extend_deadline_by_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
         if url.endswith(_POLLS):
@@ -199,26 +198,25 @@ class Http:
         """Return the limits of a request that starts `left_s` before the deadline. The options are those of `send`."""
         wanted_s = self.request_timeout_s if within_s is None else within_s
         reply_s = min(wanted_s + wait_s, left_s)
-        is_deadline_near = left_s < self.request_timeout_s
-        is_too_short_for_any_node = is_deadline_near and reply_s < _ENOUGH_S
         return _Limits(
             connect_s=min(wanted_s, left_s),
             reply_s=reply_s,
             hard_s=math.inf if self.deadline.is_default else left_s,
-            is_cut_short=is_too_short_for_any_node or self._is_too_short_for_slow_node(url, reply_s, left_s),
+            is_cut_short=self._is_cut_short(url, reply_s, left_s),
         )
 
-    def _is_too_short_for_slow_node(self, url: str, timeout_s: float, left_s: float) -> bool:
-        """Return whether the deadline has shortened the timeout of a poll that this node has answered before.
-
-        The node was up a moment ago, so its silence may only mean that it is slow.
-        """
-        if url not in self._answered_polls or timeout_s >= self.request_timeout_s:
+    def _is_cut_short(self, url: str, timeout_s: float, left_s: float) -> bool:
+        """Return whether the deadline has shortened a timeout so much that a healthy node may miss it."""
+        if timeout_s >= self.request_timeout_s:
             return False
-        # The timeout is shorter than usual, either by the caller's choice or because of the deadline. The deadline
-        # caps a poll at half of the time left (`full_timeout_s`), so it is the cause if the timeout reaches that cap.
-        deadline_cap_s = left_s / 2
-        return timeout_s >= deadline_cap_s
+        is_deadline_near = left_s < self.request_timeout_s
+        if is_deadline_near and timeout_s < _ENOUGH_S:
+            return True
+        if url not in self._answered_polls:
+            return False
+        # The node was up a moment ago, and may only be slow. With 1 s left, the deadline caps a poll at 0.5 s. A timeout
+        # of 0.5 s is then due to the deadline, while one of 0.3 s is the caller's own choice.
+        return timeout_s >= left_s * _POLL_SHARE_MAX
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""
@@ -229,22 +227,22 @@ class Http:
         return CtlError("out_of_time", f"{method} {url} was not sent: {over}", hint=f"use a longer {option}")
 
     @contextmanager
-    def _traced(self, method: str, url: str) -> Iterator[_Ending]:
+    def _traced(self, method: str, url: str) -> Iterator[_VerboseLine]:
         """With --verbose, print a line such as `GET URL -> 200 in 3 ms`, however the request ends.
 
-        If the request succeeds, the caller sets the words of the ending, here `200 in`.
+        If the request succeeds, the caller sets the outcome, here `200 in`.
         """
         begun = time.monotonic()
-        ending = _Ending()
+        line = _VerboseLine()
         try:
-            yield ending
+            yield line
         except (NotSentError, NoReplyError) as error:
-            ending.words = f"{printable(str(error))}, after"
+            line.outcome = f"{printable(str(error))}, after"
             raise
         finally:
             if self.verbose:
                 took_ms = (time.monotonic() - begun) * 1000
-                sys.stderr.write(f"{method} {url} -> {ending.words} {took_ms:.0f} ms\n")
+                sys.stderr.write(f"{method} {url} -> {line.outcome} {took_ms:.0f} ms\n")
 
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
         all_headers = {**_DEFAULT_HEADERS, **(headers or {})}
@@ -279,11 +277,11 @@ class Http:
         """
         url = self.with_scheme_in_use(url)
         tls = None if is_plain(url) else self._context
-        with self._translated_errors("GET", url), self._traced("GET", url) as ending:
+        with self._translated_errors("GET", url), self._traced("GET", url) as line:
             yield from self._transport.stream(
                 url, self._headers(url, headers), connect_timeout_s=self.request_timeout_s, silent_s=silent_s, tls=tls
             )
-            ending.words = "the stream ended, after"
+            line.outcome = "the stream ended, after"
 
     def close(self) -> None:
         """Close the pooled connections."""

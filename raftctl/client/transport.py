@@ -188,7 +188,7 @@ class _Exchange(Generic[T]):
     - After `timeout_s`. This is a `NoReplyError`.
 
     A thread cannot be killed, so the worker could still send a request that was reported as not sent. `_lock` prevents
-    that: either the worker sets `_has_sent` first, or the caller sets `is_abandoned` first and the worker stops.
+    that: either the worker sets `_began_sending` first, or the caller sets `is_abandoned` first and the worker stops.
     """
 
     transport: Transport
@@ -213,43 +213,50 @@ class _Exchange(Generic[T]):
         self._lock = threading.Lock()
         self._began_connecting = False
         """Whether this request began to open a new connection, instead of using one from the pool."""
-        self._has_sent = False
+        self._began_sending = False
         self.is_abandoned = False
         self.certificate = b""
 
     def run(self, work: Callable[[], T]) -> T:
         """Return the result of `work`, which runs on a thread, or abandon it at the deadline."""
-        result: Future[T] = Future()
+        future: Future[T] = Future()
 
-        def finish() -> None:
+        def run_worker() -> None:
             try:
                 with self.translating():
-                    result.set_result(work())
+                    future.set_result(work())
             except BaseException as error:  # noqa: BLE001 (raised in the caller)
-                result.set_exception(error)
+                future.set_exception(error)
 
         begun = time.monotonic()
         try:
-            in_background(finish)
+            in_background(run_worker)
             with contextlib.suppress(TimeoutError):
-                return result.result(self.connect_timeout_s)
-            self._require_sending_has_begun()
-            return self._await_reply(result, begun)
+                return future.result(self.connect_timeout_s)
+            self._abandon_if_still_connecting()
+            return self._await_reply(future, begun)
         finally:
             self.is_abandoned = True  # a worker that still runs must stop, also after Ctrl-C
 
-    def _require_sending_has_begun(self) -> None:
-        """Give up a request that is still connecting. `_trace` takes the same lock, and then keeps it from being sent."""
+    def _abandon_if_still_connecting(self) -> None:
+        """On the caller's thread, give up the request unless `_begin_sending` came first."""
         with self._lock:
-            if not self._has_sent:
+            if not self._began_sending:
                 self.is_abandoned = True
                 raise self._connect_timed_out()
 
-    def _await_reply(self, result: Future[T], begun: float) -> T:
+    def _begin_sending(self) -> None:
+        """On the worker's thread, let the request go out unless the caller has given it up, or wants only a handshake."""
+        with self._lock:
+            if self.is_abandoned or self.only_handshake:
+                raise NotSentError("abandoned")
+            self._began_sending = True
+
+    def _await_reply(self, future: Future[T], begun: float) -> T:
         """Wait until `timeout_s` after `begun`. This takes a loop, because `timeout_s` grows while a large body arrives."""
         while True:
             with contextlib.suppress(TimeoutError):
-                return result.result(begun + self.timeout_s - time.monotonic())
+                return future.result(begun + self.timeout_s - time.monotonic())
             if time.monotonic() >= begun + self.timeout_s:
                 raise NoReplyError(no_answer(self.timeout_s))
 
@@ -269,7 +276,7 @@ class _Exchange(Generic[T]):
             response = self._pool.handle_request(request)
         except (httpx.NetworkError, httpx.RemoteProtocolError):
             # The server may have closed a kept connection just now. A GET can safely be repeated (RFC 9112, 9.3.1).
-            has_reused_connection = self._has_sent and not self._began_connecting
+            has_reused_connection = self._began_sending and not self._began_connecting
             if method != "GET" or not has_reused_connection:
                 raise
             response = self._pool.handle_request(request)
@@ -292,13 +299,12 @@ class _Exchange(Generic[T]):
             # Without close_notify, anyone on the network path could truncate a reply.
             connection.suppress_ragged_eofs = False
             self.certificate = info["return_value"].get_extra_info("ssl_object").getpeercert(True)
-        elif event.endswith("send_request_headers.started") and info["request"].method == b"CONNECT":
-            _bracket_ipv6(info["request"])
         elif event.endswith("send_request_headers.started"):
-            with self._lock:
-                if self.is_abandoned or self.only_handshake:
-                    raise NotSentError("abandoned")
-                self._has_sent = True
+            is_for_proxy = info["request"].method == b"CONNECT"
+            if is_for_proxy:
+                _bracket_ipv6(info["request"])
+            else:
+                self._begin_sending()
 
     @contextlib.contextmanager
     def translating(self) -> Iterator[None]:
@@ -317,7 +323,7 @@ class _Exchange(Generic[T]):
             return ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})")
         is_invalid_url = not isinstance(error, httpx.HTTPError)
         could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
-        failed_before_sending = self._began_connecting and not self._has_sent
+        failed_before_sending = self._began_connecting and not self._began_sending
         is_timeout = isinstance(error, httpx.TimeoutException)
         if is_invalid_url or could_not_connect or failed_before_sending:
             return self._connect_timed_out() if is_timeout else self._not_sent(error)
