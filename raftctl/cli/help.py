@@ -89,7 +89,9 @@ class Command(TyperCommand):
         return [metavars.get(piece, piece) for piece in pieces]
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        if not _write_etcd_text(ctx, formatter):
+        if text := _description_on_etcd(ctx):
+            _write_description(formatter, text)
+        else:
             super().format_help_text(ctx, formatter)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
@@ -139,14 +141,16 @@ class Group(TyperGroup):
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
         if not _path(ctx):
             return  # the program's own help has no description, because it needs every line of the screen
-        if not _write_etcd_text(ctx, formatter):
+        if text := _description_on_etcd(ctx):
+            _write_description(formatter, text)
+        else:
             super().format_help_text(ctx, formatter)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
         return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        _write_commands(self, ctx, formatter, _summarised(ctx))
+        _write_commands(self, ctx, formatter, summarises_all=False)
         if _path(ctx):
             _write_parameters(self, ctx, formatter)
 
@@ -154,23 +158,16 @@ class Group(TyperGroup):
         _write_footer(ctx, formatter)
 
 
-def _summarised(ctx: Any) -> set[Listed]:
-    """Return the kinds of commands that the help of a group shows with a summary."""
-    if help_describes_etcd(ctx):
-        return {Listed.WITH_SUMMARY, Listed.ON_ETCD}
-    return {Listed.WITH_SUMMARY}
-
-
-def _write_commands(group: Any, ctx: Any, formatter: Any, summarised: Collection[Listed]) -> None:
-    """Write the commands of a group by panel.
-
-    Args:
-        summarised: The kinds of commands that get a summary. If `Listed.BY_NAME` is not among them, the names of
-            those commands follow each panel in one line.
-    """
+def _write_commands(group: Any, ctx: Any, formatter: Any, *, summarises_all: bool) -> None:
+    """Write the commands of a group by panel. With `summarises_all`, those listed only by name get a summary too."""
     is_etcd = help_describes_etcd(ctx)
+    summarised = {Listed.WITH_SUMMARY}
+    if is_etcd:
+        summarised.add(Listed.ON_ETCD)
+    if summarises_all:
+        summarised.add(Listed.BY_NAME)
     with_summary = _commands_of_kinds(ctx, summarised)
-    names_only = [name for name in _commands_of_kinds(ctx, {Listed.BY_NAME}) if name not in with_summary]
+    names_only = [] if summarises_all else list(_commands_of_kinds(ctx, {Listed.BY_NAME}))
     name_width = max(map(len, with_summary), default=0)
     formatter.write_paragraph()
     for panel in (*PANELS, None):  # None is for the commands that have no panel
@@ -297,17 +294,18 @@ def _short_help(path: str, command: Any, *, is_etcd: bool) -> str:
     return str(command.get_short_help_str())
 
 
-def _write_etcd_text(ctx: Any, formatter: Any) -> bool:
-    """Write the description of a command on etcd, and return whether the command has a separate description for etcd."""
+def _description_on_etcd(ctx: Any) -> str:
+    """Return the text that replaces a command's description in the help for etcd, or "" if the usual one applies."""
     path = _path(ctx)
-    text = _etcd_variant(ctx).text
     if help_describes_etcd(ctx) and not works_on_etcd(path):
-        text = f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
-    if text:
-        formatter.write_paragraph()
-        with formatter.indentation():
-            formatter.write_text(text)
-    return bool(text)
+        return f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
+    return _etcd_variant(ctx).text
+
+
+def _write_description(formatter: Any, text: str) -> None:
+    formatter.write_paragraph()
+    with formatter.indentation():
+        formatter.write_text(text)
 
 
 def _as_typed(piece: str) -> str:
@@ -407,7 +405,7 @@ def topic_page(topic: str, root: Any, ctx: Any) -> str:
     if topic == "json":
         return _JSON_PAGE
     if topic == "commands":
-        _write_commands(root, ctx, formatter, {Listed.BY_NAME, *_summarised(ctx)})
+        _write_commands(root, ctx, formatter, summarises_all=True)
     elif topic == "options":
         formatter.write("Every command accepts these options, before or after its name.\n")
         records = [one.get_help_record(ctx) for one in root.get_params(ctx) if _is_common(one)]
