@@ -31,7 +31,7 @@ KINDS: Final = ("election", "members", "action", "start")
 MARK: Final = " # "
 """Separates a typed command from the id of its invocation."""
 _AGREED: Final = frozenset({"leader_elected", "leader_changed", "membership_committed"})
-"""The events that all nodes record, and that have a place in the log: elections and changes of members."""
+"""The events that all nodes record, and that have a place in the Raft log: elections and changes of members."""
 _ON_ONE_NODE: Final = ("/snapshot", "/purge-log", "/runtime-config")
 """The requests whose command line may not say on which nodes the command acts."""
 _CAUSES: Final = {
@@ -97,6 +97,15 @@ class _Line(msgspec.Struct, frozen=True):
     moved: list[int] = []
     readmitted: list[int] = []
 
+    @property
+    def position(self) -> tuple[int, int]:
+        """The place of an agreed event in the Raft log. An election has the index 0, and so comes first in its term."""
+        return self.term, self.index
+
+    @property
+    def is_by_leader(self) -> bool:
+        return self.node == self.leader
+
 
 class _Request(NamedTuple):
     """The lines of one request. `end` is None if the node has recorded no outcome."""
@@ -153,11 +162,11 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
     ends = {line.id: line for line in lines if line.event == "end"}
     requests = [_Request(line, ends.get(line.id)) for line in lines if line.event == "begin"]
-    in_log_order = _agreed_events(lines, requests)
+    in_raft_order = _agreed_events(lines, requests)
     others = [*map(_action, _by_command(requests)), *_local_events(lines), *_changes_of_access(lines)]
     others.sort(key=lambda event: event.at)
-    # Unlike a sort by time, the merge keeps the order of the log even where a wrong clock contradicts it.
-    return list(heapq.merge(others, in_log_order, key=lambda event: event.at))
+    # Unlike a sort by time, the merge keeps the order of the Raft log even where a wrong clock contradicts it.
+    return list(heapq.merge(others, in_raft_order, key=lambda event: event.at))
 
 
 def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list[Event]:
@@ -214,13 +223,13 @@ def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
 
 
 def _one_line_per_event(lines: Sequence[_Line]) -> list[_Line]:
-    """Return one line for each election and change of members, in the order of the log."""
+    """Return one line for each election and change of members, in the order of the Raft log."""
     by_position: dict[tuple[int, int], _Line] = {}
     # The first line of an event wins: that of the leader, or else the earliest one of a follower.
-    leaders_first = sorted(lines, key=lambda line: (line.node != line.leader, line.at))
+    leaders_first = sorted(lines, key=lambda line: (not line.is_by_leader, line.at))
     for line in leaders_first:
         if line.event in _AGREED:
-            by_position.setdefault((line.term, line.index), line)
+            by_position.setdefault(line.position, line)
     return [by_position[position] for position in sorted(by_position)]
 
 
@@ -245,10 +254,10 @@ def _pairs_in_known_order(logs: Sequence[Sequence[_Line]]) -> Iterator[tuple[_Li
     for log in logs:
         yield from itertools.pairwise(log)
     records = [line for log in logs for line in log if line.event in _AGREED]
-    leader_records = {(line.term, line.index): line for line in _one_line_per_event(records) if line.node == line.leader}
+    leader_records = {line.position: line for line in _one_line_per_event(records) if line.is_by_leader}
     yield from itertools.pairwise(leader_records.values())
     for line in records:
-        if leader_record := leader_records.get((line.term, line.index)):
+        if leader_record := leader_records.get(line.position):
             yield leader_record, line
 
 
@@ -283,16 +292,16 @@ def _readable(log: Iterable[Mapping[str, object]]) -> Iterator[_Line]:
             yield msgspec.convert(raw, _Line)
 
 
-def _with_operator(event: Event, asked: _Line | None) -> Event:
+def _with_operator(event: Event, request: _Line | None) -> Event:
     """Return the event with the operator who asked for it.
 
     The name of a token is preferred, because the node has verified it. The user name is only what raftctl
     reported.
     """
-    if asked is None:
+    if request is None:
         return event
-    who = asked.who or asked.operator or "anonymous"
-    return msgspec.structs.replace(event, who=who, reason=asked.reason or None, run=asked.run or None)
+    who = request.who or request.operator or "anonymous"
+    return msgspec.structs.replace(event, who=who, reason=request.reason or None, run=request.run or None)
 
 
 def _election(line: _Line) -> Event:

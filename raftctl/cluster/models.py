@@ -373,35 +373,36 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         """The word for data that is not intact. A failed read proves no damage."""
         return "unreadable" if self.has_alarm("state_unreadable") else "damaged"
 
-    def _is_before(self, minor: int) -> bool:
-        """Return whether the node runs a release before 0.`minor`. Other modules ask for a capability by its name."""
+    def _is_before(self, release: str) -> bool:
+        """Return whether the node runs a release before this one. Other modules ask for a capability by its name."""
+        minor = int(release.removeprefix("0."))
         earlier_releases = tuple(f"0.{earlier}." for earlier in range(1, minor))
         return self.version.startswith(earlier_releases)
 
     @property
     def reads_settings_with_engine(self) -> bool:
         """Whether the node reads node.toml at every start of its engine, and not only when its process starts."""
-        return not self._is_before(2)
+        return not self._is_before("0.2")
 
     @property
     def probes_raft_addresses(self) -> bool:
         """Whether the node asks its peers at their raft addresses, and not at their management addresses."""
-        return not self._is_before(2)
+        return not self._is_before("0.2")
 
     @property
     def checks_addressee(self) -> bool:
         """Whether the node refuses a request that names another node."""
-        return not self._is_before(3)
+        return not self._is_before("0.3")
 
     @property
     def streams_backups(self) -> bool:
         """Whether the node sends a backup without writing a snapshot to its disk. Only the key-value store does."""
-        return self.kv is not None and not self._is_before(3)
+        return self.kv is not None and not self._is_before("0.3")
 
     @property
     def can_discard(self) -> bool:
         """Whether the node's version can delete retired data before the node has caught up."""
-        return not self._is_before(5)
+        return not self._is_before("0.5")
 
     @property
     def file_bytes(self) -> int:
@@ -410,7 +411,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
 
     @property
     def reports_file_size(self) -> bool:
-        return not self._is_before(4)
+        return not self._is_before("0.4")
 
     @property
     def has_checkpoint(self) -> bool:
@@ -423,7 +424,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
             return self.application != other.application
         # Release 0.4 does not report its application, and hashes the application's state in another way.
         only_one_reports = bool(self.application or other.application)
-        only_one_is_old = self._is_before(5) != other._is_before(5)
+        only_one_is_old = self._is_before("0.5") != other._is_before("0.5")
         return only_one_reports and only_one_is_old
 
     def sends_file_to(self, target: NodeStatus) -> bool:
@@ -434,9 +435,9 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         if has_no_database_file:
             return False
         lacks_page_checksums = self.has_alarm("state_unchecked")
-        if self._is_before(5) and lacks_page_checksums:
+        if self._is_before("0.5") and lacks_page_checksums:
             return False
-        if self._is_before(4) or target._is_before(4):  # the file's format changed with release 0.4
+        if self._is_before("0.4") or target._is_before("0.4"):  # the file's format changed with release 0.4
             return self.version == target.version
         return True
 

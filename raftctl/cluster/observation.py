@@ -430,9 +430,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         # The membership names two incarnations while the second replaces the first. Meanwhile only the first counts.
         if incarnations and status.incarnation != incarnations[0]:
             return Absence.NOT_ADMITTED
-        is_stalled = bool(self.stall(node_id))
-        if self.leads(node_id):
-            return Absence.STALLED if is_stalled else None
+        if not self.leads(node_id) and (why := self._absence_of_follower(node_id, status)) is not None:
+            return why
+        return Absence.STALLED if self.stall(node_id) else None
+
+    def _absence_of_follower(self, node_id: int, status: NodeStatus) -> Absence | None:
         replication = self.replication(node_id)
         flow = replication.state if replication is not None else None
         if status.takes_no_part or flow == Flow.REVERTED:
@@ -441,7 +443,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return Absence.UNREACHED
         if status.recovering is not None:
             return Absence.RECOVERING
-        return Absence.STALLED if is_stalled else None
+        return None
 
     @property
     def absences(self) -> dict[int, Absence]:
@@ -468,13 +470,13 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         reached_at = host_and_port(report.management)
         if stored is None or advertised is None or stored == reached_at:
             return None
-        is_outdated = _are_apart(_joined(*stored), _joined(*advertised))
+        is_outdated = _certainly_differ(_joined(*stored), _joined(*advertised))
         return address.management if is_outdated else None
 
     def listens_elsewhere(self, node_id: int, raft: str) -> bool:
         """Return whether the node answers, and advertises a raft address that certainly differs from `raft`."""
         status = self.status(node_id)
-        return status is not None and bool(status.advertised.raft) and _are_apart(raft, status.advertised.raft)
+        return status is not None and bool(status.advertised.raft) and _certainly_differ(raft, status.advertised.raft)
 
     def is_new_incarnation(self, status: NodeStatus) -> bool:
         """Return whether the node's data directory is new, so that the configuration names a different incarnation."""
@@ -590,7 +592,7 @@ def _joined(host: str, port: int) -> str:
     return f"{host}:{port}"
 
 
-def _are_apart(one: str, other: str) -> bool:
+def _certainly_differ(one: str, other: str) -> bool:
     """Return whether two `HOST:PORT` addresses certainly differ: they have different ports or different IP addresses.
 
     A host name may resolve to any address, so a different name proves nothing.
