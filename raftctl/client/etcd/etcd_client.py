@@ -175,14 +175,15 @@ class EtcdClient:
         """
         positions = self._positions(nodes)
         prefers_present = positions.is_at_rest
-        for attempt in range(1, _TRIES_MAX + 1):
+        tries_left = _TRIES_MAX
+        while True:
             revision = _revision_to_hash(at, positions, prefers_present=prefers_present)
             hashes = self._ask_for_hashes(nodes, revision, positions, wait_s)
-            if attempt == _TRIES_MAX or not any(map(_is_unavailable, hashes.values())):
-                break
+            tries_left -= 1
+            if tries_left == 0 or not any(map(_is_unavailable, hashes.values())):
+                return hashes
             positions = self._positions(nodes)
             prefers_present = not prefers_present
-        return hashes
 
     def _ask_for_hashes(
         self, nodes: Sequence[int], revision: int, before: _Positions, wait_s: float
