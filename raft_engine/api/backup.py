@@ -87,19 +87,7 @@ class Backup:
         self._trailer_at = len(self._header) + size_bytes
         checksum = BackupChecksum()
         checksum.update(self._header)
-        pacer = Pacer()
-
-        def read_at(offset: int, count: int) -> bytes:
-            if abandoned.is_set():
-                raise Stopped("the backup was abandoned")
-            piece = snapshot.read(offset, count)
-            checksum.update(piece)
-            pacer.pause()
-            return piece
-
-        # Reading the chunks verifies them, and `read_at` adds them to the checksum.
-        for _chunk in read_chunks(read_at, size_bytes, "the snapshot"):
-            pass
+        _verify_and_hash(snapshot, size_bytes, checksum, abandoned)
         assert checksum.size_bytes == self._trailer_at, "every byte was read once"
         self._trailer = checksum.end()
         self.size_bytes = checksum.size_bytes
@@ -160,7 +148,32 @@ class Backup:
         self.close()
 
 
+def _verify_and_hash(snapshot: HeldSnapshot, size_bytes: int, checksum: BackupChecksum, abandoned: threading.Event) -> None:
+    """Read a snapshot once, to verify its chunks and to add its bytes to `checksum`."""
+    pacer = Pacer()
+
+    def read_and_hash(offset: int, count: int) -> bytes:
+        if abandoned.is_set():
+            raise Stopped("the backup was abandoned")
+        piece = snapshot.read(offset, count)
+        checksum.update(piece)
+        pacer.pause()
+        return piece
+
+    for _verified_chunk in read_chunks(read_and_hash, size_bytes, "the snapshot"):
+        pass
+
+
 _AnyBackup = TypeVar("_AnyBackup", Backup, BackupStream)
+
+
+class _Label(NamedTuple):
+    """The part of a backup's description that is known before its data is chosen."""
+
+    backup_id: str
+    taken_at: str
+    names: ClusterNames
+    is_confirmed: bool
 
 
 class _UnheldSnapshot:
@@ -206,20 +219,30 @@ class BackupMaker:
                 With None, the backup may lack some of those writes.
             cover: Returns once a snapshot covers everything that is applied.
         """
-        describe = await self._begin(backup_id, confirm)
+        taken_at = _timestamp()
+        if confirm is not None:
+            await confirm()
+        label = _Label(backup_id, taken_at, self.names(), is_confirmed=confirm is not None)
+
         outcome = await cover()
         if not outcome.observed:
             raise Refused(
                 Refusal(RefusalCode.TIMED_OUT, outcome.detail, hint="try again, because the snapshot is still in progress")
             )
-        abandoned = threading.Event()  # set if the caller is cancelled, which ends the verification in the thread
 
-        def work() -> Backup:
-            meta, snapshot = self._hold_newest()
-            with on_error(snapshot.close):
-                return Backup(describe(meta.last_log_id, meta.membership), snapshot, meta.size_bytes, abandoned)
+        abandoned = threading.Event()
+        try:
+            return await self._open_in_thread(partial(self._back_up_newest, label, abandoned))
+        except asyncio.CancelledError:
+            abandoned.set()  # ends the verification in the thread
+            raise
 
-        return await self._open_in_thread(work, abandoned)
+    def _back_up_newest(self, label: _Label, abandoned: threading.Event) -> Backup:
+        """Return a backup of the newest snapshot. This blocks while the snapshot is verified."""
+        meta, snapshot = self._hold_newest()
+        with on_error(snapshot.close):
+            description = self._describe(label, meta.last_log_id, meta.membership)
+            return Backup(description, snapshot, meta.size_bytes, abandoned)
 
     async def stream(
         self,
@@ -238,7 +261,11 @@ class BackupMaker:
                 membership.
             skip_damaged: Whether to leave out damaged keys. The description then lists those keys.
         """
-        describe = await self._begin(backup_id, confirm)
+        taken_at = _timestamp()
+        if confirm is not None:
+            await confirm()
+        label = _Label(backup_id, taken_at, self.names(), is_confirmed=confirm is not None)
+
         if store.last_applied == BEFORE_LOG:
             raise Refused(
                 Refusal(RefusalCode.BLANK, f"node {self.me.node_id} has applied nothing yet, so there is nothing to back up")
@@ -250,39 +277,32 @@ class BackupMaker:
         else:
             view, membership = await _view_with_membership(store, membership_after)
             left_out = None
-        description = msgspec.structs.replace(describe(view.last_applied, membership), left_out=left_out)
-        work = partial(BackupStream, description, store, view)
-        return await self._open_in_thread(work, abandoned=threading.Event())  # a stream has no long work to abandon
+        description = msgspec.structs.replace(self._describe(label, view.last_applied, membership), left_out=left_out)
+        return await self._open_in_thread(partial(BackupStream, description, store, view))
 
-    async def _begin(
-        self, backup_id: str, confirm: Callable[[], Awaitable[object]] | None
-    ) -> Callable[[LogId, StoredMembership], BackupDescription]:
-        """Wait for `confirm`, and return the function that describes the backup."""
-        taken_at = Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
-        if confirm is not None:
-            await confirm()
-        names = self.names()
+    def _describe(self, label: _Label, last_log_id: LogId, membership: StoredMembership) -> BackupDescription:
+        return BackupDescription(
+            cluster=label.names.cluster,
+            cluster_id=label.names.cluster_id,
+            node_id=self.me.node_id,
+            incarnation=self.me.incarnation,
+            taken_at=label.taken_at,
+            last_log_id=last_log_id,
+            current=label.is_confirmed,
+            id=label.backup_id,
+            membership=membership,
+            state_machine=kind_of(self.state_machine),
+            program=f"raft_engine {__version__}",
+        )
 
-        def describe(last_log_id: LogId, membership: StoredMembership) -> BackupDescription:
-            return BackupDescription(
-                cluster=names.cluster,
-                cluster_id=names.cluster_id,
-                node_id=self.me.node_id,
-                incarnation=self.me.incarnation,
-                taken_at=taken_at,
-                last_log_id=last_log_id,
-                current=confirm is not None,
-                id=backup_id,
-                membership=membership,
-                state_machine=kind_of(self.state_machine),
-                program=f"raft_engine {__version__}",
-            )
-
-        return describe
-
-    async def _open_in_thread(self, work: Callable[[], _AnyBackup], abandoned: threading.Event) -> _AnyBackup:
+    async def _open_in_thread(self, work: Callable[[], _AnyBackup]) -> _AnyBackup:
         """Return the backup that `work` makes, and remember to close it when the engine stops."""
-        backup = await _make_in_thread(work, abandoned)
+        making = asyncio.ensure_future(in_thread(work))
+        try:
+            backup = await asyncio.shield(making)
+        except asyncio.CancelledError:
+            making.add_done_callback(_close_unwanted)  # the thread goes on, and may still make the backup
+            raise
         self._open = [backup, *(other for other in self._open if not other.is_closed)]
         if self._engine_stopped.is_set():
             await in_thread(backup.close)
@@ -308,7 +328,8 @@ class BackupMaker:
             try:
                 return meta, self.snapshots.hold(meta)
             except StorageError:
-                if self.snapshots.newest() == meta:
+                was_replaced = self.snapshots.newest() != meta
+                if not was_replaced:
                     raise
         raise StorageError("the snapshot was removed just as the backup was starting", path="the snapshot")
 
@@ -340,17 +361,8 @@ def kind_of(state_machine: StateMachine) -> str:
     return str(getattr(machine, "backup_kind", f"{kind.__module__}.{kind.__qualname__}"))
 
 
-async def _make_in_thread(work: Callable[[], _AnyBackup], abandoned: threading.Event) -> _AnyBackup:
-    """Return the result of `work`. If the caller is cancelled, set `abandoned` and close the
-    result.
-    """
-    making = asyncio.ensure_future(in_thread(work))
-    try:
-        return await asyncio.shield(making)
-    except asyncio.CancelledError:
-        abandoned.set()
-        making.add_done_callback(_close_unwanted)
-        raise
+def _timestamp() -> str:
+    return Files().utc_now().isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _close_unwanted(making: asyncio.Future[_AnyBackup]) -> None:

@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
-from typing import IO, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES, write_behind
 from raft_engine.errors import Fatal, RaftError, SnapshotDeferred, StorageError
@@ -40,7 +40,7 @@ PART_BYTES: Final = 4 * 1024 * 1024
 AHEAD_BYTES: Final = 3 * PART_BYTES
 BEHIND_BYTES: Final = 4 * PART_BYTES
 """How many bytes are kept in memory ahead of and behind the start of the latest read."""
-_LOOK_EVERY_S: Final = 0.25
+_ASK_STORE_EVERY_S: Final = 0.25
 _ROW_BYTES: Final = 10
 """The usual size of the headers of a key."""
 _IDEMPOTENCY_KEY_BYTES: Final = 64
@@ -61,6 +61,37 @@ class _Piece(NamedTuple):
     @property
     def end(self) -> int:
         return self.offset + len(self.data)
+
+
+class _Spool:
+    """A temporary file with the bytes of the backup from `begins_at` on. All offsets are positions in the backup."""
+
+    def __init__(self, directory: Path, begins_at: int) -> None:
+        self._file = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
+        self._directory = directory
+        self._begins_at = begins_at
+
+    def append(self, piece: _Piece) -> None:
+        """Append a piece. After every `WRITE_BEHIND_BYTES`, start writing to the disk, and check the free space."""
+        self._file.write(piece.data)
+        self._file.flush()
+        bytes_until_next_check = WRITE_BEHIND_BYTES - piece.offset % WRITE_BEHIND_BYTES
+        if len(piece.data) >= bytes_until_next_check:
+            write_behind(self._file.fileno())
+            require_space(Files(), self._directory, size_bytes=0, written_bytes=piece.offset - self._begins_at)
+
+    def read(self, offset: int, end: int) -> bytes:
+        """Return the part of a range that is in this file."""
+        if end <= self._begins_at:
+            return b""
+        begin = max(offset, self._begins_at)
+        try:
+            return os.pread(self._file.fileno(), end - begin, begin - self._begins_at)
+        except OSError as error:
+            raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
+
+    def close(self) -> None:
+        self._file.close()
 
 
 class BackupStream:
@@ -90,10 +121,7 @@ class BackupStream:
         """How many bytes have been encoded."""
         self._reader_at = 0
         """The highest offset at which a read has begun."""
-        self._spool: IO[bytes] | None = None
-        """The temporary file, which holds the bytes from `_spooled_from` on."""
-        self._spooled_from = 0
-        self._spool_directory = Path()
+        self._spool: _Spool | None = None
         self._failure: RaftError | None = None
         self._thread = threading.Thread(target=self._run, args=(view,), name="kv-backup", daemon=True)
         self._thread.start()
@@ -107,9 +135,10 @@ class BackupStream:
             StorageError, Fatal: The store cannot be read, or the backup is closed.
         """
         with self._changed:
-            kept_from = self._pieces[0].offset if self._pieces else offset
-            if not kept_from <= offset <= self._encoded_bytes:
+            was_dropped = bool(self._pieces) and offset < self._pieces[0].offset
+            if was_dropped or offset > self._encoded_bytes:
                 raise PartGoneError(f"byte {offset} is no longer kept, because a backup must be read in order", path=_NAME)
+
             end = offset + min(count, PART_BYTES)
             self._reader_at = max(self._reader_at, offset)
             self._changed.notify_all()
@@ -118,7 +147,9 @@ class BackupStream:
                 raise self._failure
             if self.is_closed:
                 raise StorageError("it was closed", path=_NAME)
-            data = b"".join([*self._from_memory(offset, end), self._from_spool(offset, end)])
+
+            from_spool = b"" if self._spool is None else self._spool.read(offset, end)
+            data = b"".join([*self._from_memory(offset, end), from_spool])
             expected_bytes = min(end, self._encoded_bytes) - offset
             if len(data) != expected_bytes:  # pieces were dropped while this call was waiting
                 raise PartGoneError("another reader has already read past this part of the backup", path=_NAME)
@@ -134,16 +165,6 @@ class BackupStream:
         for piece in self._pieces:
             if piece.offset < end and piece.end > offset:
                 yield memoryview(piece.data)[max(0, offset - piece.offset) : end - piece.offset]
-
-    def _from_spool(self, offset: int, end: int) -> bytes:
-        """Return the part of a range that is in the temporary file."""
-        if self._spool is None or end <= self._spooled_from:
-            return b""
-        begin = max(offset, self._spooled_from)
-        try:
-            return os.pread(self._spool.fileno(), end - begin, begin - self._spooled_from)
-        except OSError as error:
-            raise StorageError(f"it cannot be read: {error.strerror}", path=_NAME) from error
 
     def close(self) -> None:
         """Release the view, the memory and the file. May be called repeatedly."""
@@ -161,12 +182,13 @@ class BackupStream:
     def _run(self, view: View) -> None:
         try:
             checksum = BackupChecksum()
-            for piece in self._encode(view):
-                checksum.update(piece)
-                self._wait_for_reader()
+            for data in self._encode(view):
+                checksum.update(data)
+                if self._spool is None:
+                    self._wait_for_reader_or_open_spool()
                 if self.is_closed:
                     return
-                self._add(piece)
+                self._add(data)
             trailer = checksum.end()
             with self._changed:  # together, so that the reader of the last byte learns that the file has ended
                 self._add(trailer)
@@ -184,56 +206,38 @@ class BackupStream:
         meta = SnapshotMeta(last, self.description.membership, new_snapshot_id(last, secrets.randbits(32)))
         return chain([encode_header(self.description)], encode_snapshot(meta, encode_state(view)))
 
-    def _wait_for_reader(self) -> None:
-        """Block while the encoding is far enough ahead of the reader.
-
-        If the store wants its view back meanwhile, open the temporary file instead. Nothing waits
-        from then on.
-        """
+    def _wait_for_reader_or_open_spool(self) -> None:
+        """Block while the encoding is far ahead of the reader. If the store wants its view back, open the spool instead."""
         with self._changed:
-            while self._spool is None and self._encoded_bytes >= self._reader_at + AHEAD_BYTES and not self.is_closed:
-                if self._open_spool_if_wanted():
+            while self._encoded_bytes >= self._reader_at + AHEAD_BYTES and not self.is_closed:
+                directory = self._store.spool_directory()  # None unless the store wants its view back
+                if directory is not None and self._has_space_for_rest(directory):
+                    self._spool = _Spool(directory, begins_at=self._encoded_bytes)
                     return
-                self._changed.wait(_LOOK_EVERY_S)
+                self._changed.wait(_ASK_STORE_EVERY_S)
 
-    def _open_spool_if_wanted(self) -> bool:
-        """Open the temporary file if the store wants its view back and there is space. Return whether it was opened."""
-        directory = self._store.spool_directory()
-        if directory is None:  # the store names a directory only while the open views cost too much space
-            return False
+    def _has_space_for_rest(self, directory: Path) -> bool:
         try:
             require_space(Files(), directory, self.size_bytes - self._encoded_bytes)
         except SnapshotDeferred:
             return False
-        self._spool = tempfile.TemporaryFile(dir=directory)  # noqa: SIM115 (closed by `close`)
-        self._spool_directory = directory
-        self._spooled_from = self._encoded_bytes
         return True
 
-    def _add(self, piece: bytes) -> None:
-        """Append an encoded piece to the temporary file or to memory, and wake the reader."""
+    def _add(self, data: bytes) -> None:
+        """Append encoded bytes to the spool or to memory, and wake the reader."""
+        piece = _Piece(self._encoded_bytes, data)
         if self._spool is not None:
-            self._write_to_spool(self._spool, piece)
+            self._spool.append(piece)  # before taking the lock, so that a read does not wait for this write
         with self._changed:
             if self._spool is None:
                 self._keep_in_memory(piece)
-            self._encoded_bytes += len(piece)
-            self.size_bytes = max(self.size_bytes, self._encoded_bytes + 1)  # the estimate must show that more follows
+            self._encoded_bytes = piece.end
+            self.size_bytes = max(self.size_bytes, piece.end + 1)  # the estimate must show that more follows
             self._changed.notify_all()
 
-    def _keep_in_memory(self, piece: bytes) -> None:
+    def _keep_in_memory(self, piece: _Piece) -> None:
         """Append a piece, and drop the older ones that end far behind the reader."""
-        self._pieces.append(_Piece(self._encoded_bytes, piece))
+        self._pieces.append(piece)
         keep_from = self._reader_at - BEHIND_BYTES
         while len(self._pieces) > 1 and self._pieces[0].end <= keep_from:
             self._pieces.popleft()
-
-    def _write_to_spool(self, spool: IO[bytes], piece: bytes) -> None:
-        """Append a piece. After every `WRITE_BEHIND_BYTES`, start writing to the disk, and check the free space."""
-        spool.write(piece)
-        spool.flush()
-        bytes_until_next_check = WRITE_BEHIND_BYTES - self._encoded_bytes % WRITE_BEHIND_BYTES
-        if len(piece) >= bytes_until_next_check:
-            write_behind(spool.fileno())
-            spooled_bytes = self._encoded_bytes - self._spooled_from
-            require_space(Files(), self._spool_directory, size_bytes=0, written_bytes=spooled_bytes)
