@@ -7,7 +7,7 @@ sent.
     await session.write(b"5")
 
 A client opens a session, whose id is the index of the entry that opened it. The client numbers its
-writes. Each write also reports its *floor*, the number below which the client has received all results.
+writes (`serial`). Each write also reports its *floor*, the number below which the client has received all results.
 
 The results that the client may still request are part of the replicated state and of every snapshot, so
 any later leader answers a repeated write with the original result. Writes of a dropped session are
@@ -42,6 +42,8 @@ SESSIONS_MAX: Final = 10_000
 RESULTS_MAX: Final = 1024
 """The number of results kept for one session, which limits the writes that a client may have in
 progress."""
+_RESERVED: Final = None
+"""Stands in the session table for the result of a write that is still being applied."""
 
 
 class Expired(msgspec.Struct, frozen=True):
@@ -115,7 +117,7 @@ class SessionTable:
             return True, Expired(session)
         # `keep` may follow only at the end of a batch, and nodes batch differently. Reserve the place now, so that
         # every node reaches `results_max` at the same write.
-        state.results[serial] = None
+        state.results[serial] = _RESERVED
         return False, None
 
     def keep(self, session: int, serial: int, result: object) -> None:
@@ -178,11 +180,14 @@ class ExactlyOnce:
     def _check(self, data: bytes) -> None:
         """Let the wrapped machine check the data that it will get."""
         assert isinstance(self.inner, ChecksWrites), "`check` is set only if the wrapped machine has one"
-        if data != OPEN:
-            numbered = split_data(data)
-            if numbered is not None:
-                _session, _serial, _floor, data = numbered
+        if data == OPEN:
+            return
+        numbered = split_data(data)
+        if numbered is None:
             self.inner.check(data)
+        else:
+            _session, _serial, _floor, inner_data = numbered
+            self.inner.check(inner_data)
 
     def applied(self) -> LogId:
         """Return `BEFORE_LOG`, because the sessions do not survive a restart.
@@ -239,19 +244,12 @@ class ExactlyOnce:
         Raises:
             Damaged: The snapshot does not begin with a session table.
         """
-        # A snapshot is the table's length, the table, and the wrapped state. Chunks may end anywhere, so `head`, the
-        # bytes read so far, may already include the start of the wrapped state.
-        rest = iter(chunks)
-        head = _read_at_least(rest, b"", _LENGTH.size, last_log_id)
-        (table_bytes,) = _LENGTH.unpack_from(head)
-        table_end = _LENGTH.size + table_bytes
-        head = _read_at_least(rest, head, table_end, last_log_id)
+        table, inner_chunks = _split_snapshot(iter(chunks), last_log_id)
         try:
-            self.table.replace(head[_LENGTH.size : table_end])
+            self.table.replace(table)
         except ValueError as error:
             raise Damaged(str(error), path=f"snapshot {last_log_id}") from error
-
-        self.inner.restore(prefixed(head[table_end:] or None, rest), last_log_id)
+        self.inner.restore(inner_chunks, last_log_id)
 
 
 _FROM_INNER: Final = object()
@@ -337,6 +335,20 @@ def prefixed(first: bytes | None, rest: Iterator[bytes]) -> Iterator[bytes]:
 
 def _blank(entry: Entry) -> Entry:
     return make_entry(entry.term, entry.node_id, entry.index, EntryKind.BLANK, b"")
+
+
+def _split_snapshot(chunks: Iterator[bytes], last_log_id: LogId) -> tuple[bytes, Iterator[bytes]]:
+    """Return the session table of a snapshot, and the chunks of the wrapped state.
+
+    A snapshot is the table's length, the table, and the wrapped state. A chunk may end anywhere.
+    """
+    head = _read_at_least(chunks, b"", _LENGTH.size, last_log_id)
+    (table_length,) = _LENGTH.unpack_from(head)
+    table_end = _LENGTH.size + table_length
+    head = _read_at_least(chunks, head, table_end, last_log_id)
+    table = head[_LENGTH.size : table_end]
+    start_of_state = head[table_end:]
+    return table, prefixed(start_of_state or None, chunks)
 
 
 def _read_at_least(chunks: Iterator[bytes], head: bytes, size: int, last_log_id: LogId) -> bytes:

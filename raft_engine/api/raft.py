@@ -308,39 +308,42 @@ class Raft(Writes, EngineView):
             Fatal: The engine has stopped.
         """
         check_addressable("add_learners", add_learners or (), self._running.transport)
-        takes_two_changes = _promotes_new_learner(add_learners or (), voters or (), add_voters)
-        if blocking and takes_two_changes:
-            # The first change only adds the learners, and waits until they have caught up.
-            deadline = asyncio.get_running_loop().time() + wait_s
-            joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
-            if not joined.observed:
-                return joined
-            joined_at = joined.effective["log_id"]
-            assert isinstance(joined_at, LogId), joined_at
-            # The second change, below, is the rest of the request. It needs the membership that the first one made.
-            add_learners = None
-            expect = Expectation(membership_log_id=joined_at)
-            wait_s = max(0.0, deadline - asyncio.get_running_loop().time())
-        outcome = await self._ask(
-            lambda ticket: MembershipChangeRequested(
-                ticket,
-                wait_s * 1000,
-                voters=None if voters is None else _ids(voters),
-                retain=retain,
-                add_learners=dict(add_learners or {}),
-                remove_learners=_ids(remove_learners),
-                blocking=blocking,
-                add_voters=_ids(add_voters),
-                remove_voters=_ids(remove_voters),
-                remove_members=_ids(remove_members),
-                set_addresses={NodeId(node_id): address for node_id, address in (set_addresses or {}).items()},
-                expect=expect,
-            ),
-            wait_s,
-            change_refused,
-        )
-        assert isinstance(outcome, TriggerOutcome), outcome
-        return outcome
+
+        async def change(learners: Mapping[PeerId, NodeAddress], expected: Expectation, within_s: float) -> TriggerOutcome:
+            outcome = await self._ask(
+                lambda ticket: MembershipChangeRequested(
+                    ticket,
+                    within_s * 1000,
+                    voters=None if voters is None else _ids(voters),
+                    retain=retain,
+                    add_learners=dict(learners),
+                    remove_learners=_ids(remove_learners),
+                    blocking=blocking,
+                    add_voters=_ids(add_voters),
+                    remove_voters=_ids(remove_voters),
+                    remove_members=_ids(remove_members),
+                    set_addresses={NodeId(node_id): address for node_id, address in (set_addresses or {}).items()},
+                    expect=expected,
+                ),
+                within_s,
+                change_refused,
+            )
+            assert isinstance(outcome, TriggerOutcome), outcome
+            return outcome
+
+        takes_two_changes = blocking and _promotes_new_learner(add_learners or (), voters or (), add_voters)
+        if not takes_two_changes:
+            return await change(add_learners or {}, expect, wait_s)
+
+        # First add only the learners, and wait until they have caught up. Then make the rest of the change.
+        deadline = asyncio.get_running_loop().time() + wait_s
+        joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
+        if not joined.observed:
+            return joined
+        joined_at = joined.effective["log_id"]
+        assert isinstance(joined_at, LogId), joined_at
+        remaining_s = max(0.0, deadline - asyncio.get_running_loop().time())
+        return await change(learners={}, expected=Expectation(membership_log_id=joined_at), within_s=remaining_s)
 
     def forget(self, ticket: Ticket) -> None:
         """Cancel the callback of the request with this `ticket`. A write still continues."""
@@ -528,13 +531,14 @@ class Raft(Writes, EngineView):
 
         `record` runs on the engine's loop, and must not block. Its exceptions are logged. None ends the calls.
         """
-        if record is not None:
-            function("record", record)
+        if record is None:
+            self._loop.record_with(lambda _event, _facts: None)
+            return
+        checked_record = function("record", record)
 
         def guarded(event: str, facts: dict[str, object]) -> None:
             try:
-                if record is not None:
-                    record(event, facts)
+                checked_record(event, facts)
             except Exception:
                 logger.exception("the function passed to record_with failed on %s", event)
 

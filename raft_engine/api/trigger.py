@@ -140,16 +140,24 @@ class Trigger:
             Refused: There is no snapshot, or `strict` is set and the snapshot ends before `upto`.
             StorageFailed: The entries were purged, but a spare file could not be deleted.
         """
+
+        def request(ticket: Ticket) -> Event:
+            return PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect)
+
         log = self._get_log_store()
+        if isinstance(log, SegmentLog):
+            return await self._purge_and_free_space(log, request, wait_s)
+        return await self._trigger(request, wait_s)
+
+    async def _purge_and_free_space(
+        self, log: SegmentLog, request: Callable[[Ticket], Event], wait_s: float
+    ) -> TriggerOutcome:
+        """Purge the log, delete the spare files that it keeps for reuse, and report the bytes that both have freed."""
         deadline = time.monotonic() + wait_s
-        removed_before = log.removed_bytes if isinstance(log, SegmentLog) else 0
-        outcome = await self._trigger(
-            lambda ticket: PurgeLogRequested(ticket, LogIndex(upto), strict, wait_s * 1000, expect), wait_s
-        )
-        if not isinstance(log, SegmentLog):
-            return outcome
-        # Space is freed in two ways. `free_space` deletes the files that were kept for reuse, and the purge
-        # itself removes the other segments, which the log counts in `removed_bytes`.
+        removed_before = log.removed_bytes
+        outcome = await self._trigger(request, wait_s)
+
+        # Purged segments are removed in the background. `free_space` also waits for that, so they are counted after it.
         purged_upto = cast("int", outcome.effective["upto"])
         removal_wait_s = min(deadline - time.monotonic(), WAIT_S)
         spare_bytes = await in_thread(log.free_space, purged_upto, removal_wait_s)
