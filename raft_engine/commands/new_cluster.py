@@ -22,6 +22,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+from collections.abc import Callable
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -67,6 +68,13 @@ SUMMARY: Final = "Start a new cluster from a stopped node, or prepare the node t
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f]{32}")
 
 
+class _Replaced(NamedTuple):
+    """The result of replacing a node's data. `old_data_name` is empty if there was no old data."""
+
+    old_data_name: str
+    has_left_keys_out: bool = False
+
+
 def add_options(command: argparse.ArgumentParser) -> None:
     add_config(command)
     what = command.add_mutually_exclusive_group(required=True)
@@ -110,27 +118,26 @@ def run(options: argparse.Namespace) -> int:
             return DONE
         if directory.was_interrupted:
             say(f"completed an interrupted command first (data that it moved aside: {directory.retired or 'none'})")
+
+        replace_data: Callable[[], _Replaced]
         if plan is not None:
             check_plan(site, plan, identity)
-        members = None  # those of the cluster to join, if they can be found
-        if options.join is not None:
+            replace_data = partial(_follow, site, kind, plan, identity)
+        elif options.join is not None:
             members = members_of(options.join, site.directory, identity, _tls_of(config))
             _check_id_is_free(site, options.join, members)
-        if not _may_move_aside(options, site, identity):
-            return report_unconfirmed(options)
-
-        has_left_keys_out = False
-        if plan is not None:
-            old_data_name, has_left_keys_out = _follow(site, kind, plan, identity)
-        elif options.join is not None:
-            old_data_name = _join_and_advise(site, options.join, members)
+            replace_data = partial(_join_and_advise, site, options.join, members)
         else:
-            old_data_name = _restore(site, kind, options.backup, identity, _tls_of(config), replaces=options.replace)
-        _audit(options, site, old_data_name)
-    _name_old_data(site, old_data_name)
+            replace_data = partial(_restore, site, kind, options.backup, identity, config, replaces=options.replace)
+
+        if not _ask_to_move_aside(options, site, identity):
+            return report_unconfirmed(options)
+        replaced = replace_data()
+        _audit(options, site, replaced.old_data_name)
+    _print_old_data_path(site, replaced.old_data_name)
     if here().is_service:
         say(f"to start the node: sudo systemctl start {SERVICE}")
-    if has_left_keys_out:
+    if replaced.has_left_keys_out:
         say("another node may have these keys intact: see docs/disaster.md#every-copy-is-damaged")
         return DAMAGED
     return DONE
@@ -145,11 +152,13 @@ def _is_done(options: argparse.Namespace, plan: RecoveryPlan | None, identity: I
     if plan is not None:
         return has_followed(plan, identity)
     if options.join is not None:
-        return has_joined(options.join, identity) or (was_interrupted and identity.cluster_id == options.join)
+        has_data_of_cluster = has_joined(options.join, identity)
+        was_just_prepared_for_it = was_interrupted and identity.cluster_id == options.join
+        return has_data_of_cluster or was_just_prepared_for_it
     return False  # a backup is restored again each time, because the data may have changed
 
 
-def _may_move_aside(options: argparse.Namespace, site: Site, identity: Identity | None) -> bool:
+def _ask_to_move_aside(options: argparse.Namespace, site: Site, identity: Identity | None) -> bool:
     """Return whether the node has nothing to lose, or the operator agrees."""
     if identity is None or not identity.has_promised:
         return True
@@ -162,7 +171,7 @@ def _report_done(options: argparse.Namespace, site: Site, directory: Locked, clu
     if directory.was_interrupted:
         _audit(options, site, directory.retired)
         say(f"completed the interrupted command: {state}; start it")
-        _name_old_data(site, directory.retired)
+        _print_old_data_path(site, directory.retired)
     else:
         old_data = f"; its old data is in {directory.retired}" if directory.retired else ""
         say(f"{state} already; nothing was changed{old_data}")
@@ -173,16 +182,18 @@ def _audit(options: argparse.Namespace, site: Site, old_data_name: str) -> None:
     note_change(site.directory, site.node_id, "new-cluster", **asked, retired=old_data_name)
 
 
-def _name_old_data(site: Site, old_data_name: str) -> None:
+def _print_old_data_path(site: Site, old_data_name: str) -> None:
     if old_data_name:
         print(site.directory / old_data_name)
         back = command_line("raft-engine restore --config node.toml --retired", old_data_name)
         say(f"the old data is kept; to go back: {back}")
 
 
-def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None, tls: NodeTls, *, replaces: bool) -> str:
-    """Begin a cluster with a backup, and return the name of the old data, or "" if there was none."""
-    check = partial(refuse_second_cluster, site, identity, tls=tls)
+def _restore(
+    site: Site, kind: StateKind, backup: str, identity: Identity | None, config: NodeConfig, *, replaces: bool
+) -> _Replaced:
+    """Begin a cluster with a backup, and say what to do next."""
+    check = partial(refuse_second_cluster, site, identity, tls=_tls_of(config))
     with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read_bytes:
         begun = begin_with_backup(site, kind, read_bytes, backup, identity, replaces=replaces, check=check)
     about = begun.description
@@ -195,17 +206,10 @@ def _restore(site: Site, kind: StateKind, backup: str, identity: Identity | None
     if here().is_service:  # only a service has the same paths on the other machines as on this one
         join_command = command_line(join_command)
     say(f"on each other machine: {join_command}")
-    return begun.retired
+    return _Replaced(old_data_name=begun.retired)
 
 
-class _Followed(NamedTuple):
-    """The result of a recovery plan on this node. `old_data_name` is empty if there was no old data."""
-
-    old_data_name: str
-    has_left_keys_out: bool
-
-
-def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> _Followed:
+def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity | None) -> _Replaced:
     """Carry out a recovery plan, and list the damaged keys that it leaves out."""
     left_out: list[LeftOut] = []
 
@@ -222,7 +226,7 @@ def _follow(site: Site, kind: StateKind, plan: RecoveryPlan, identity: Identity 
         say("then run: raftctl recover finish")
     else:
         say(f"node {site.node_id} is empty, and waits to be added to cluster {plan.new_cluster_id}; start it")
-    return _Followed(old_data_name, has_left_keys_out=bool(left_out))
+    return _Replaced(old_data_name, has_left_keys_out=bool(left_out))
 
 
 def _check_id_is_free(site: Site, cluster_id: str, members: Membership | None) -> None:
@@ -244,8 +248,8 @@ def _check_id_is_free(site: Site, cluster_id: str, members: Membership | None) -
     )
 
 
-def _join_and_advise(site: Site, cluster_id: str, members: Membership | None) -> str:
-    """Empty the node for another cluster, and return the name of the old data. `members` is None if they are unknown."""
+def _join_and_advise(site: Site, cluster_id: str, members: Membership | None) -> _Replaced:
+    """Empty the node for another cluster, and say how to add it. `members` is None if they are unknown."""
     old_data_name = join(site, cluster_id)
     node_id = site.node_id
     member = f"{node_id}={site.address.raft},{site.address.management}"
@@ -261,4 +265,4 @@ def _join_and_advise(site: Site, cluster_id: str, members: Membership | None) ->
         say(f"start it, then: raftctl rejoin-node {node_id}")
     else:
         say(f"start it, then: {add}; or repeat raftctl recover finish")
-    return old_data_name
+    return _Replaced(old_data_name)
