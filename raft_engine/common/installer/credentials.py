@@ -3,9 +3,7 @@
 The machine remembers every credential that it has ever had. If it is sent a credential that it once had and has
 since removed, the sender must have an older copy of the files. This test needs no clock and no counter in the files.
 
-The machine learns of revocations from before its installation through the `# revoked:` comments in the tokens
-file. Versions before 0.5 wrote no such comment for a token. So if a line dates from those versions and the machine
-lacks it, the token may have been revoked, and is reported too.
+The machine learns of revocations from before its installation through the `# revoked:` comments in the tokens file.
 
 The machine's *history* is stored as one list with two kinds of string. A *name*, such as
 "admin credential 1a2b3c4d of alice", stands for a credential that the machine has had, or a certificate that it
@@ -53,26 +51,28 @@ class _Update(NamedTuple):
     """The planned change of one credential file.
 
     Attributes:
+        setting: The setting that names the file, such as "tls.ca".
         path: Where the file is to be.
-        present: The text of the file that is in use, which may have another path.
-        text: The text that the file is to have.
-        old: The names of the credentials in `present`.
-        new: The names of the credentials in `text`.
+        old_text: The text of the file that is in use, which may have another path.
+        new_text: The text that the file is to have.
+        old_names: The names of the credentials in `old_text`.
+        new_names: The names of the credentials in `new_text`.
     """
 
+    setting: str
     path: Path
-    present: str
-    text: str
-    old: set[str]
-    new: set[str]
+    old_text: str
+    new_text: str
+    old_names: set[str]
+    new_names: set[str]
 
     @property
     def added(self) -> set[str]:
-        return self.new - self.old
+        return self.new_names - self.old_names
 
     @property
     def dropped(self) -> set[str]:
-        return self.old - self.new
+        return self.old_names - self.new_names
 
 
 def file_names(node: int) -> dict[str, str]:
@@ -113,7 +113,7 @@ def _certificates_in(text: str) -> dict[str, bytes]:
 
 def _history_in(text: str) -> set[str]:
     """Return what a file adds to the history: its credentials, and what its `# revoked:` comments record."""
-    revoked_names = credentials_in(text, REVOKED)
+    revoked_names = credentials_in(text, prefix=REVOKED)
     revoked_ids = revoked_in(text)
     return credentials_in(text) | revoked_names | revoked_ids
 
@@ -126,76 +126,75 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
         remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
     """
     report = changes.report
-    # What the new files bring is kept apart until the end. Otherwise every new credential would seem to return.
     history = set(remembered)
-    added_to_history = set[str]()
+    new_texts = []
     for setting, sent in intended(request, report.settings).items():
         update = _update_of(setting, sent, report.settings, in_use)
-        path = update.path
         if setting == "tls.ca":
             _check_shares_authority(update)
-        if text_of(path) != update.text and not _may_replace(path):
-            report.problems.append(f"{setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself")
+        if problem := _why_not_replace(update):
+            report.problems.append(problem)
             continue
-
-        history |= _history_in(update.present)
-        added_to_history |= _history_in(update.text)
-        if setting == "security.tokens":
-            report.revocations = sorted(_revoked_ids_in_force(history, update.present))
-            report.clients = [str(client) for client in clients_in(update.text)]
-        report.revoked += sorted(_returning(setting, update, history))
-
-        if changes.put(path, update.text, _difference(update)):
-            report.changes_credentials = True
-    return CredentialHistory(before=sorted(history), after=sorted(history | added_to_history))
-
-
-def _returning(setting: str, update: _Update, history: set[str]) -> set[str]:
-    """Return the names of all that an update would bring back after it was removed, revoked or superseded."""
-    removed = _removed_earlier(update, history)
-    if setting == "security.tokens":
-        return removed | _admitted_despite_revocation(update, history) | _possibly_revoked_before_0_5(update)
-    if setting == "tls.ca" and (dropped := _dropped_latest_authority(update)) is not None:
-        return removed | {f"list of CAs without the newer {dropped}"}
-    return removed
+        history |= _history_in(update.old_text)
+        _put_update(update, history, changes)
+        new_texts.append(update.new_text)
+    history_after = history.union(*map(_history_in, new_texts))
+    return CredentialHistory(before=sorted(history), after=sorted(history_after))
 
 
 def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings) -> _Update:
     """Compare the text that was `sent` for a setting with the file that the machine uses for it."""
     path = ETC / str(settings[setting])
-    present = text_of(ETC / str(in_use.get(setting, path)))
-    text = _tokens_file(sent, present) if setting == "security.tokens" else sent
-    return _Update(path, present, text, old=credentials_in(present), new=credentials_in(text))
+    old_text = text_of(ETC / str(in_use.get(setting, path)))
+    new_text = _tokens_file(sent, old_text) if setting == "security.tokens" else sent
+    return _Update(setting, path, old_text, new_text, credentials_in(old_text), credentials_in(new_text))
 
 
-def _removed_earlier(update: _Update, history: set[str]) -> set[str]:
-    """Return the credentials that an update adds, although the machine once had them and has removed them."""
-    if not update.old:  # the present file is empty or lost, so what it lacks was not removed on purpose
-        return set()
-    return update.added & history
+def _tokens_file(sent: str, present: str) -> str:
+    """Return the intended tokens file: the one that was sent, plus the present clients that it does not mention.
+
+    Copies of a directory may list the same lines in different orders. The present file then stays as it is.
+    """
+    only_on_machine = unknown_to(sent, present)
+    text = with_clients(sent, only_on_machine)
+    ids = [one.id for one in clients_in(text)]
+    order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles
+    has_same_lines = sorted(text.splitlines()) == sorted(present.splitlines())
+    return present if has_same_lines and not order_matters else text
 
 
 def _check_shares_authority(update: _Update) -> None:
     """Refuse a new list of CAs that has no CA in common with the machine's list, if the machine has one."""
-    if update.old and update.old.isdisjoint(update.new):
+    if update.old_names and update.old_names.isdisjoint(update.new_names):
         raise InstallError(
             f"{update.path} has another CA, so these files are outdated, or are for another cluster of the same name; "
             "if the machine has only missed a change of the CA, delete that file"
         )
 
 
-def _dropped_latest_authority(update: _Update) -> str | None:
-    """Return the name of the machine's youngest CA if the new list of CAs lacks it, or else None."""
-    if not update.dropped:
+def _why_not_replace(update: _Update) -> str | None:
+    """Return a problem if the file must change, but is outside /etc/raft and does not belong to the service.
+
+    The service can edit its own node.toml. Without this check, it could make root overwrite any file by naming it there.
+    """
+    path = update.path
+    if text_of(path) == update.new_text or path.parent.resolve().is_relative_to(ETC.resolve()):
         return None
-    latest = _latest_authority(update.present)
-    return None if latest in update.new else latest
+    if path.exists() and SERVICE_USER in {path.owner(), path.group()}:
+        return None
+    return f"{update.setting} is {path}, which the user {SERVICE_USER} does not own; replace it yourself"
 
 
-def _revoked_ids_in_force(history: set[str], present: str) -> set[str]:
-    """Return the ids that the machine knows as revoked, except those that its tokens file `present` admits."""
-    revoked_ids = {one for one in history if ID.fullmatch(one)}
-    return revoked_ids - {one.id for one in clients_in(present)}
+def _put_update(update: _Update, history: set[str], changes: Changes) -> None:
+    """Add the change of one file, and report the credentials that it would bring back."""
+    report = changes.report
+    if update.setting == "security.tokens":
+        report.revocations = sorted(_revoked_ids_in_force(history, update.old_text))
+        report.clients = [str(client) for client in clients_in(update.new_text)]
+    report.revoked += sorted(_returning(update, history))
+    is_changed = changes.put(update.path, update.new_text, _difference(update))
+    if is_changed:
+        report.changes_credentials = True
 
 
 def _difference(update: _Update) -> str:
@@ -204,47 +203,51 @@ def _difference(update: _Update) -> str:
     return ", ".join(added + removed)
 
 
-def _tokens_file(sent: str, present: str) -> str:
-    """Return the intended tokens file: the one that was sent, plus the present clients that it does not mention.
-
-    Copies of a directory may list the same lines in different orders. The present file then stays as it is.
-    """
-    text = with_clients(sent, unknown_to(sent, present))
-    ids = [one.id for one in clients_in(text)]
-    order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles
-    has_same_lines = sorted(text.splitlines()) == sorted(present.splitlines())
-    return present if has_same_lines and not order_matters else text
+# -- credentials that would return -----------------------------------------------------------------
 
 
-def _may_replace(path: Path) -> bool:
-    """Return whether the file is in /etc/raft, or belongs to the service's user or group.
+def _returning(update: _Update, history: set[str]) -> set[str]:
+    """Return the names of all that an update would bring back after it was removed, revoked or superseded."""
+    is_tokens_file = update.setting == "security.tokens"
+    revoked = _admitted_despite_revocation(update, history) if is_tokens_file else set[str]()
+    if not update.old_names:  # the machine's file is empty or lost, so what it lacks was not removed on purpose
+        return revoked
 
-    The service can edit its own node.toml. Without this check, it could make root overwrite any file by naming it there.
-    """
-    if path.parent.resolve().is_relative_to(ETC.resolve()):
-        return True
-    return path.exists() and SERVICE_USER in {path.owner(), path.group()}
+    once_had = update.added & history
+    if is_tokens_file:
+        possibly_revoked = _clients_from_before_0_5(update.new_text) - update.old_names
+        return revoked | once_had | possibly_revoked
+    if update.setting == "tls.ca" and update.dropped:
+        latest = _latest_authority(update.old_text)
+        if latest not in update.new_names:
+            return once_had | {f"list of CAs without the newer {latest}"}
+    return once_had
 
 
 def _admitted_despite_revocation(update: _Update, history: set[str]) -> set[str]:
     """Return the names of the revoked clients that a new tokens file admits."""
-    revoked_on_machine = _revoked_ids_in_force(history, update.present)
+    revoked_on_machine = _revoked_ids_in_force(history, update.old_text)
     # A merge of two copies can leave both a client's line and its revocation in the new file.
-    revoked_by_update = revoked_in(update.text) - revoked_in(update.present)
+    revoked_by_update = revoked_in(update.new_text) - revoked_in(update.old_text)
     revoked_ids = revoked_on_machine | revoked_by_update
-    revoked_lines = [str(client) for client in clients_in(update.text) if client.id in revoked_ids]
+    revoked_lines = [str(client) for client in clients_in(update.new_text) if client.id in revoked_ids]
     return credentials_in("\n".join(revoked_lines))
 
 
-def _possibly_revoked_before_0_5(update: _Update) -> set[str]:
-    """Return the names of the clients from before version 0.5 that a new tokens file has, and the machine lacks.
+def _revoked_ids_in_force(history: set[str], present: str) -> set[str]:
+    """Return the ids that the machine knows as revoked, except those that its tokens file `present` admits."""
+    ever_revoked = {name_or_id for name_or_id in history if ID.fullmatch(name_or_id)}
+    admitted_now = {client.id for client in clients_in(present)}
+    return ever_revoked - admitted_now
 
-    Those versions revoked a token by deleting its line. Their lines are above the comment `NEW_BELOW`.
+
+def _clients_from_before_0_5(tokens: str) -> set[str]:
+    """Return the names of the clients above the comment `NEW_BELOW`, which a version before 0.5 has written.
+
+    Those versions revoked a token just by deleting its line. So if the machine lacks such a client, it may be revoked.
     """
-    if not update.old:  # an empty or lost file shows no deletion
-        return set()
-    lines_from_before_0_5, _, _ = update.text.partition(NEW_BELOW)
-    return credentials_in(lines_from_before_0_5) - update.old
+    lines_above, _, _ = tokens.partition(NEW_BELOW)
+    return credentials_in(lines_above)
 
 
 def _latest_authority(text: str) -> str:

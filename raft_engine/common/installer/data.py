@@ -112,13 +112,13 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
     """Refuse another data directory, unless it has the node's latest data or the node has none."""
     if _is_same(old, new):
         return
-    _check_only_for_node(request, new)
+    _refuse_foreign_files(request, new)
     if not _has_data(request, old):
         return
     has_latest_data = not is_running and is_copy(new, of=old)  # a running node outdates every copy
     if not has_latest_data:
         copy = shlex.join(["sudo", "cp", "-aT", str(old), str(new)])
-        clear = f"move the files in {new} away, " if (new / "lock").exists() else ""
+        clear = f"move the files in {new} away, " if _was_opened_by_node(new) else ""
         raise InstallError(
             f"data_dir leads to {new}, but the node's latest data is in {old}; correct data_dir, or get the latest "
             "copy of node.toml if a colleague has moved the data; to move it yourself, take one node at a "
@@ -126,12 +126,16 @@ def check_move(request: Request, old: Path, new: Path, *, is_running: bool) -> N
         )
 
 
-def _check_only_for_node(request: Request, target: Path) -> None:
+def _refuse_foreign_files(request: Request, target: Path) -> None:
     """Refuse a directory that holds other files than a node's, because the service will become the owner of all of them."""
-    if _has_data(request, target) or (target / "lock").exists():  # a node has opened the directory
+    if _has_data(request, target) or _was_opened_by_node(target):
         return
     if _names_in(target):
         raise InstallError(f"{target} holds other files; set data_dir to a directory that only the node uses")
+
+
+def _was_opened_by_node(directory: Path) -> bool:
+    return (directory / "lock").exists()
 
 
 def _names_in(directory: Path) -> set[str]:
@@ -141,7 +145,7 @@ def _names_in(directory: Path) -> set[str]:
 
 def why_data_is_elsewhere(request: Request, target: Path) -> str:
     """Return a sentence if the node's data is in the default directory and not in `target`, or else an empty string."""
-    with suppress(InstallError):  # the data of another node is not missed
+    with suppress(InstallError):  # `_has_data` raises for another node's data, which does not matter here
         if not _has_data(request, target) and _has_data(request, _DEFAULT_DIRECTORY):
             return (
                 f"data_dir leads to {target}, but the node's data is in {_DEFAULT_DIRECTORY}; "
@@ -185,45 +189,36 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
     target = directory_of(settings)
     if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))
+
     source = _callers_data_directory(request)
     target_has_data = _has_data(request, target)
-    changes.report.has_data = target_has_data
-    unmoved_data = None if target_has_data else _find_foreground_data(request, source)
-    if unmoved_data is None:
-        if is_new:
-            _put_first_directory(request, source, target, changes)
-        return
+    foreground_data = None if target_has_data else _find_foreground_data(request, source)
+    is_move_interrupted = is_new and (target / _INCOMING).exists()
+    changes.report.has_data = target_has_data or foreground_data is not None or is_move_interrupted
 
-    belongs_to_caller = unmoved_data == source
-    if not (is_new and belongs_to_caller and _is_empty_except_incoming(target)):
-        raise _cannot_move(unmoved_data, target)
-    _put_move(source, target, changes, cleanup)
+    if foreground_data is not None:
+        may_move = is_new and foreground_data == source and _is_empty_except_incoming(target)
+        if not may_move:
+            raise _cannot_move(foreground_data, target)
+        require_space(target, _SPACE_BYTES + _size_of(source))
+        _lock(source, cleanup)
+        changes.add(f"move the data from {source} to {target}", partial(_move, source, target))
+    elif is_move_interrupted:  # the data has left `source`, but `_finish_move` has not run to its end
+        require_space(target, _SPACE_BYTES)
+        changes.add(f"move the data from {source} to {target}", partial(_finish_move, target))
+    elif is_new:
+        require_space(target, _SPACE_BYTES)
+        _refuse_foreign_files(request, target)
+    if is_new:
+        put_access(target, changes)
+
+
+def _size_of(directory: Path) -> int:
+    return sum(file.lstat().st_size for file in directory.rglob("*"))
 
 
 def _is_empty_except_incoming(target: Path) -> bool:
     return _names_in(target) <= {_INCOMING}
-
-
-def _put_move(source: Path, target: Path, changes: Changes, cleanup: ExitStack) -> None:
-    """Add the changes that give a new service the directory `target`, with the data in `source`."""
-    moved_bytes = sum(file.lstat().st_size for file in source.rglob("*"))
-    require_space(target, _SPACE_BYTES + moved_bytes)
-    _lock(source, cleanup)
-    changes.report.has_data = True
-    changes.add(f"move the data from {source} to {target}", partial(_move, source, target))
-    put_access(target, changes)
-
-
-def _put_first_directory(request: Request, source: Path, target: Path, changes: Changes) -> None:
-    """Add the changes that give a new service the directory `target`, and finish an interrupted move from `source`."""
-    require_space(target, _SPACE_BYTES)
-    is_move_interrupted = (target / _INCOMING).exists()
-    if is_move_interrupted:
-        changes.report.has_data = True
-        changes.add(f"move the data from {source} to {target}", partial(_finish_move, target))
-    else:
-        _check_only_for_node(request, target)
-    put_access(target, changes)
 
 
 def _folder_name(request: Request) -> str:

@@ -7,9 +7,6 @@ Until then, it survives a crash or a reboot with what it has.
 
 The *record* (record.py) is a file in which the installer notes what it has installed on the machine. The functions
 named `put_…` change nothing themselves, but add to `Changes`, which `install` carries out once all checks have passed.
-
-An *invocation* is systemd's id of one start of the service. A change that needs a restart stores the current one in
-`Record.outdated`. So a node whose invocation differs from that has been restarted since the change.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ from contextlib import ExitStack
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from raft_engine.common.installer.credentials import put_credentials
 from raft_engine.common.installer.data import check_node, directory_of, put_data
@@ -81,8 +78,8 @@ def install(request: Request) -> Report:
         if request.rolls_back:
             return roll_back(request, record, service)
         changes = _plan(request, record, service, cleanup)
-        if changes.report.revoked and not request.allows_revoked:
-            names = ", ".join(changes.report.revoked)
+        if changes.report.returning and not request.allows_revoked:
+            names = ", ".join(changes.report.returning)
             raise InstallError(f"the {names} may have been revoked; use the latest copy of the files, or --allow-revoked")
         _check_approved(request, changes.report)
         if not request.dry_run:
@@ -122,11 +119,18 @@ def _current_record(request: Request, service: Service) -> Record:
         check_node(request, known_settings.get("cluster"), known_settings.get("node_id"), SETTINGS_FILE)
     record = _with_interrupted_writes(record, present)
     # Once the node works after a restart with the latest change, there is nothing left to roll back.
-    was_restarted = service.invocation != record.outdated
-    works_after_restart = request.is_up and service.is_running and was_restarted
+    works_after_restart = request.is_up and service.is_running and not _started_before_change(service, record)
     if works_after_restart or not request.keeps_previous:
         return replace(record, previous=None)
     return record
+
+
+def _started_before_change(service: Service, record: Record) -> bool:
+    """Return whether the node has not been restarted since the last change that needs a restart.
+
+    An *invocation* is systemd's id of one start of the service. Such a change stores the current one in `Record.outdated`.
+    """
+    return service.invocation == record.outdated
 
 
 def _with_interrupted_writes(record: Record, present: Settings) -> Record:
@@ -152,6 +156,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     5. Start the service, and set the timers.
 
     Both records describe step 3. So step 2 is planned after it, and inserted at its place.
+    Each call that gets `changes` also fills in its part of the report, which later calls read.
     """
     changes = Changes()
     report = changes.report
@@ -162,39 +167,74 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     _put_user(changes)
     unfinished_at = len(changes.actions)  # the place for step 2
 
-    # Step 3. These calls also fill in `report`, whose `settings`, `revoked`, `has_data` and `problems` are read below.
+    # Step 3.
     new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
     credentials = put_credentials(request, present, record.credentials, changes)
-    report.replaces += [f"bring back the {one}" for one in report.revoked]
+    report.replaces += [f"bring back the {one}" for one in report.returning]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
-    may_run = _may_run(request, report)
-    report.starts = may_run and service.is_to_start(request)
-    software_differs = current_environment() != software.wanted.resolve()
-    will_switch = _put_software(request, record, software, changes, software_differs=software_differs)
+    decision = _decide(request, service, software, has_problems=bool(report.problems), has_data=report.has_data)
+    report.starts = decision.starts
+    if decision.software_differs:
+        _check_and_report_version(request, software, report, will_switch=decision.switches)
+    if decision.switches:
+        switch(software.wanted, software.built, changes, repairs_half_switch=not record.is_complete)
 
     # Steps 2 and 4.
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
     restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
-    gets_other_software = will_switch and software_differs
     final_record = replace(record_with_settings, credentials=credentials.after, is_complete=True)
-    if restart_settings or gets_other_software:
+    if restart_settings or decision.replaces_software:
         final_record = _awaiting_restart(request, final_record, service, present, restart_settings)
     unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
     _put_records(unfinished_record, final_record, service, changes, unfinished_at)
 
     # Step 5.
-    _put_service(request, final_record, service, changes, may_run=may_run)
+    if decision.starts:
+        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, final_record))
+    if decision.enables:
+        changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
     put_timers(request, changes)
 
-    report.needs_restart = _needs_restart(service, final_record, report, software_differs=software_differs)
+    report.needs_restart = _needs_restart(service, final_record, report, software_differs=decision.software_differs)
     return changes
 
 
-def _may_run(request: Request, report: Report) -> bool:
-    """Return whether the node may run. A node that the cluster does not have may run only if it has no data."""
-    return not report.problems and (request.is_member or not report.has_data)
+class _Decision(NamedTuple):
+    """What an installation does with the service and its software.
+
+    Attributes:
+        starts: Whether to start the service.
+        enables: Whether to enable the service at boot.
+        software_differs: Whether the intended software differs from the present one.
+        switches: Whether the units and links of the intended software are installed now.
+    """
+
+    starts: bool
+    enables: bool
+    software_differs: bool
+    switches: bool
+
+    @property
+    def replaces_software(self) -> bool:
+        return self.switches and self.software_differs
+
+
+def _decide(request: Request, service: Service, software: Software, *, has_problems: bool, has_data: bool) -> _Decision:
+    software_differs = current_environment() != software.wanted.resolve()
+    if has_problems:
+        return _Decision(starts=False, enables=False, software_differs=software_differs, switches=False)
+    may_run = request.is_member or not has_data  # a node that the cluster does not have must not run on old data
+    starts = may_run and service.is_to_start(request)
+    precedes_start = starts or request.switches
+    waits_for_restart = software_differs and not precedes_start
+    return _Decision(
+        starts=starts,
+        enables=may_run and not service.is_enabled,
+        software_differs=software_differs,
+        switches=not waits_for_restart,
+    )
 
 
 def _awaiting_restart(
@@ -208,16 +248,7 @@ def _awaiting_restart(
 
 def _needs_restart(service: Service, record: Record, report: Report, *, software_differs: bool) -> bool:
     """Return whether the node is running with other software or settings than the intended ones."""
-    started_before_change = service.invocation == record.outdated
-    return service.is_running and (software_differs or bool(report.at_restart) or started_before_change)
-
-
-def _put_service(request: Request, record: Record, service: Service, changes: Changes, *, may_run: bool) -> None:
-    """Add the changes that start the service, and enable it at boot."""
-    if changes.report.starts:
-        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, record))
-    if may_run and not service.is_enabled:
-        changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
+    return service.is_running and (software_differs or bool(report.at_restart) or _started_before_change(service, record))
 
 
 def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
@@ -239,19 +270,6 @@ def _put_user(changes: Changes) -> None:
     if not run("id", "-u", SERVICE_USER, check=False):
         useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)
         changes.add(f"create the user {SERVICE_USER}", useradd)
-
-
-def _put_software(request: Request, record: Record, software: Software, changes: Changes, *, software_differs: bool) -> bool:
-    """Add the switch to the intended software, unless it must wait for the node's restart. Return whether it was added."""
-    report = changes.report
-    # A switch to the present software only updates its units and links, so it need not wait.
-    may_switch_now = not software_differs or request.switches or report.starts
-    will_switch = may_switch_now and not report.problems
-    if software_differs:
-        _check_and_report_version(request, software, report, will_switch=will_switch)
-    if will_switch:
-        switch(software.wanted, software.built, changes, repairs_half_switch=not record.is_complete)
-    return will_switch
 
 
 def _put_records(unfinished: Record, final: Record, service: Service, changes: Changes, unfinished_at: int) -> None:

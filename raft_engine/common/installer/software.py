@@ -72,27 +72,31 @@ def borrow_packages(environment: Path) -> bool:
 
 
 def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
-    """Return the intended software. An environment that is missing, or does not start, is built.
-
-    If broken software cannot be replaced, that is only a problem in the report, so that revocations still arrive.
-    """
+    """Return the intended software. An environment that is missing, or does not start, is built."""
     report = changes.report
     present = current_environment()
-    is_known_to_start = request.is_tried  # the plan has already tried the present software
-    breakage = why_broken(present) if present and not is_known_to_start else ""
-    report.is_broken = bool(breakage)
-    working = None if breakage else present
-    try:
-        software = _installed(request, working) or _new(request, changes, cleanup)
-    except InstallError as error:
-        if present is None or not breakage:  # only a failure to replace broken software is tolerated
-            raise
-        report.problems.append(f"the software in {present} does not start ({breakage}); {error}")
-        software = Software(present, present, starts=False)
+    was_tried_by_plan = request.is_tried
+    if present and not was_tried_by_plan and (breakage := why_broken(present)):
+        report.is_broken = True
+        software = _replace_broken(request, present, breakage, changes, cleanup)
+    else:
+        software = _find_installed(request, working=present) or _build_new(request, changes, cleanup)
     report.version = version_in(software.built)
     if software.starts and not (software.built / _SHIPPED_UNITS / SERVICE_UNIT).exists():
         raise InstallError(f"{software.built / _SHIPPED_UNITS} has no units; install the package without pip's option -e")
     return software
+
+
+def _replace_broken(request: Request, broken: Path, breakage: str, changes: Changes, cleanup: ExitStack) -> Software:
+    """Return software that starts, or else the `broken` environment.
+
+    A failure is only a problem in the report, so that revocations still arrive on the machine.
+    """
+    try:
+        return _find_installed(request, working=None) or _build_new(request, changes, cleanup)
+    except InstallError as error:
+        changes.report.problems.append(f"the software in {broken} does not start ({breakage}); {error}")
+        return Software(wanted=broken, built=broken, starts=False)
 
 
 def _places(request: Request) -> list[Path]:
@@ -103,7 +107,7 @@ def _places(request: Request) -> list[Path]:
     return [OPT / request.environment, OPT / f"{request.environment}-rebuilt"]
 
 
-def _installed(request: Request, working: Path | None) -> Software | None:
+def _find_installed(request: Request, working: Path | None) -> Software | None:
     """Return the requested software if it is there and starts. `working` is the current environment, if that starts."""
     if not request.environment:  # the request keeps the current software
         return Software(working, working) if working else None
@@ -117,7 +121,7 @@ def _installed(request: Request, working: Path | None) -> Software | None:
     return None
 
 
-def _new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
+def _build_new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     """Build the requested software beside the current one.
 
     A dry run builds it in another place, which `cleanup` removes. Only that shows whether the wheels are
@@ -154,10 +158,12 @@ def _platform() -> str:
 def _wheel_of_pip() -> Path:
     """Return the wheel of pip that comes with Python. Running pip from there saves installing it."""
     ensurepip = importlib.util.find_spec("ensurepip")
-    places = [sysconfig.get_config_var("WHEEL_PKG_DIR"), Path(ensurepip.origin or "").parent] if ensurepip else []
-    for place in filter(None, places):
-        if wheel := next(Path(place).rglob("pip-*.whl"), None):
-            return wheel
+    if ensurepip:
+        of_distribution = sysconfig.get_config_var("WHEEL_PKG_DIR")  # set where the wheels are packaged separately
+        bundled = Path(ensurepip.origin or "").parent
+        for directory in filter(None, [of_distribution, bundled]):
+            if wheel := next(Path(directory).rglob("pip-*.whl"), None):
+                return wheel
     raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
 
 
@@ -242,7 +248,8 @@ def _put_units(wanted: Path, built: Path, changes: Changes) -> None:
         installed = UNITS / unit.name
         shipped_texts = {text_of(environment / _SHIPPED_UNITS / unit.name) for environment in environments}
         installed_text = text_of(installed)
-        if not installed_text or installed_text in shipped_texts:
-            changes.put(installed, text_of(unit))
-        else:
+        was_edited = bool(installed_text) and installed_text not in shipped_texts
+        if was_edited:
             changes.report.kept.append(f"{installed} differs from {wanted / _SHIPPED_UNITS / unit.name}")
+        else:
+            changes.put(installed, text_of(unit))
