@@ -109,6 +109,16 @@ def node_ids(certificate: Certificate, domain: str) -> frozenset[int]:
 # -- files -----------------------------------------------------------------------------------------
 
 
+class _CertificateFile(NamedTuple):
+    """The certificates of a file, and whether OpenSSL can use the file as it is."""
+
+    certificates: tuple[Certificate, ...]
+    is_regular: bool
+
+
+_NO_FILE: Final = _CertificateFile((), is_regular=True)
+
+
 def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Credentials:
     """Read and check the files.
 
@@ -120,24 +130,19 @@ def read_credentials(cert: Path | None, key: Path | None, ca: Path | None) -> Cr
     """
     if cert is None and key is not None:
         raise TlsFileError(f"{key} is a key without a certificate", "also name the certificate file")
-    chain: tuple[Certificate, ...] = ()
-    authorities: tuple[Certificate, ...] = ()
-    irregular: set[Path] = set()
+    chain = _NO_FILE
     if cert is not None:
-        chain, is_regular = _read_certificate_file(cert)
+        as_stored = _read_certificate_file(cert)
         key = key or cert
         _check_key(key)
-        ordered = _with_leaf_first(chain)
-        is_leaf_misplaced = ordered[0] != chain[0]
-        if is_leaf_misplaced:
-            chain = ordered
-        if is_leaf_misplaced or not is_regular:
-            irregular.add(cert)
-    if ca is not None:
-        authorities, is_regular = _read_certificate_file(ca)
-        if not is_regular:
-            irregular.add(ca)
-    return Credentials(cert, key, ca, chain, authorities, frozenset(irregular))
+        chain = _with_leaf_first(as_stored)
+    authorities = _NO_FILE if ca is None else _read_certificate_file(ca)
+    irregular: set[Path] = set()
+    if cert is not None and not chain.is_regular:
+        irregular.add(cert)
+    if ca is not None and not authorities.is_regular:
+        irregular.add(ca)
+    return Credentials(cert, key, ca, chain.certificates, authorities.certificates, frozenset(irregular))
 
 
 def _check_key(key: Path) -> None:
@@ -146,12 +151,14 @@ def _check_key(key: Path) -> None:
         raise TlsFileError(f"{key} {why}", hint)
 
 
-def _with_leaf_first(chain: tuple[Certificate, ...]) -> tuple[Certificate, ...]:
-    """Return the chain with this side's own certificate first. That is the one that has signed no other in the chain.
-
-    The sort is stable, so a chain that already begins with such a certificate keeps it in front.
-    """
-    return tuple(sorted(chain, key=lambda one: _has_signed_another(one, chain)))
+def _with_leaf_first(file: _CertificateFile) -> _CertificateFile:
+    """Return a chain with this side's own certificate first. That is the *leaf*, which has signed no other in the chain."""
+    chain = file.certificates
+    leaves = [one for one in chain if not _has_signed_another(one, chain)]
+    if not leaves or leaves[0] == chain[0]:
+        return file
+    issuers = [one for one in chain if one not in leaves]
+    return _CertificateFile((*leaves, *issuers), is_regular=False)
 
 
 def _has_signed_another(one: Certificate, chain: tuple[Certificate, ...]) -> bool:
@@ -170,8 +177,7 @@ def why_exposed(key: Path) -> str:
     return f"other users can read or change {key} ({_owner_and_mode(key)})" if excess else ""
 
 
-def _read_certificate_file(path: Path) -> tuple[tuple[Certificate, ...], bool]:
-    """Return the certificates of a file, and whether OpenSSL can read the file as it is."""
+def _read_certificate_file(path: Path) -> _CertificateFile:
     data = _content(path)
     try:
         found = read_certificates(data)
@@ -180,7 +186,7 @@ def _read_certificate_file(path: Path) -> tuple[tuple[Certificate, ...], bool]:
     if not found:
         why, hint = why_no_certificate(path, data)
         raise TlsFileError(f"{path} {why}", hint)
-    return found, is_readable_by_openssl(data)
+    return _CertificateFile(found, is_regular=is_readable_by_openssl(data))
 
 
 def _content(path: Path) -> bytes:
@@ -290,7 +296,9 @@ def _load_authorities(context: ssl.SSLContext, own: Credentials) -> None:
         else:
             context.load_verify_locations(own.ca)
     except OSError as error:
-        raise TlsFileError(f"{own.ca} cannot be used: {_reason(error)}", "it must hold certificates in PEM form") from error
+        raise TlsFileError(
+            f"{own.ca} cannot be used: {_error_text(error)}", "it must hold certificates in PEM form"
+        ) from error
 
 
 def _load_certificate_and_key(context: ssl.SSLContext, own: Credentials) -> None:
@@ -306,7 +314,7 @@ def _load_certificate_and_key(context: ssl.SSLContext, own: Credentials) -> None
                 f"{own.key} is not the key of {own.cert}", "use the key that was created with this certificate"
             ) from error
         files = f"{own.cert} with {own.key}" if own.key != own.cert else str(own.cert)
-        raise TlsFileError(f"{files} cannot be used: {_reason(error)}", "create a new certificate and key") from error
+        raise TlsFileError(f"{files} cannot be used: {_error_text(error)}", "create a new certificate and key") from error
 
 
 @contextlib.contextmanager
@@ -327,7 +335,7 @@ def _regular_chain(own: Credentials, cert: Path) -> Iterator[Path]:
             copy.flush()
         except OSError as error:
             raise TlsFileError(
-                f"{cert} has an unusual order, encoding or line end, and a corrected copy cannot be written: {_reason(error)}",
+                f"{cert} has an unusual order, encoding or line end, and a corrected copy cannot be written: {_error_text(error)}",
                 "set TMPDIR, or put the certificate before its intermediates, in ASCII, each -----BEGIN on a new line",
             ) from error
         yield Path(copy.name)
@@ -335,17 +343,17 @@ def _regular_chain(own: Credentials, cert: Path) -> Iterator[Path]:
 
 def is_about_another_key(error: OSError) -> bool:
     """Return whether a certificate could not be loaded because the key belongs to another certificate."""
-    return _reason(error) in _OF_ANOTHER_KEY
+    return _error_text(error) in _OF_ANOTHER_KEY
 
 
-def _reason(error: OSError) -> str:
+def _error_text(error: OSError) -> str:
     """Return OpenSSL's name for an error, such as KEY_VALUES_MISMATCH, or else the text of the error."""
     return str(getattr(error, "reason", None) or error.strerror or error)
 
 
 # -- errors ----------------------------------------------------------------------------------------
 
-_OF_VERIFY_CODE: Final = {
+_REASON_BY_VERIFY_CODE: Final = {
     9: "not_yet_valid",
     10: "expired",
     2: "unknown_authority",
@@ -358,7 +366,7 @@ _OF_VERIFY_CODE: Final = {
     64: "wrong_name",
 }
 """The reason for each of OpenSSL's X509_V_ERR numbers, with which this side refuses a certificate."""
-_OF_ALERT: Final = {
+_REASON_BY_ALERT: Final = {
     "ALERT_CERTIFICATE_EXPIRED": "expired",
     "ALERT_BAD_CERTIFICATE": "not_yet_valid",  # a client also sends this alert for a name that the certificate lacks
     "ALERT_UNKNOWN_CA": "unknown_authority",
@@ -408,10 +416,10 @@ def explain(
     """
     now = time.time()
     if isinstance(error, ssl.SSLCertVerificationError):
-        reason = _OF_VERIFY_CODE.get(error.verify_code, "other")
+        reason = _REASON_BY_VERIFY_CODE.get(error.verify_code, "other")
         return _explain_refusal_by_this_side(reason, error.verify_message, other, own or Credentials(), host, theirs, now)
     openssl_name = str(getattr(error, "reason", None) or "")
-    for alert, reason in _OF_ALERT.items():
+    for alert, reason in _REASON_BY_ALERT.items():
         if openssl_name.endswith(alert):
             return _explain_refusal_by_other_side(reason, other, own or Credentials(), now)
     if openssl_name == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
@@ -469,7 +477,8 @@ def _describe_date_fault(fault: _DateFault, other: str, own: Credentials, theirs
     """
     if theirs is None:
         return f"the certificate of {other}, or one that vouches for it, {fault.wording}; {_clock(now)}"
-    trust_path = path_in_use((theirs, *own.chain[1:]), own.authorities, now)
+    own_intermediates = own.chain[1:]
+    trust_path = path_in_use((theirs, *own_intermediates), own.authorities, now)
     suspect = fault.suspect_in(trust_path)
     if suspect.is_valid_at(now):  # then the fault is in an intermediate that only `other` has
         first_unknown = trust_path.certificates[-1].issuer
