@@ -14,51 +14,15 @@ module judges one round, and `lifecycle/copied_directory.py` does the asking. Th
 A *boot* is one start of a node on its directory, and the *lineage* lists the directory's latest boots,
 newest first. They tell a copy from its original.
 
-The answers are sufficient when all of the following hold in one round of questions:
-
-- All current voters have answered. These are the voters of the newest configuration that any answer
-  reports as committed, and the voters of every later configuration.
-- Each of these answers is reliable (see the table below), and so is the answer of any leader that one of
-  those voters follows, or candidate that it has voted for in its current term.
-- Each voter has dialed the asking node's configured address and reached the asking process there. So
-  the voter no longer counts any earlier process of the asking node.
-- Those leaders and candidates have answered too. This matters because a removed leader may still lead.
-  If it is gone, the node waits until no voter follows it.
-- Unless the directory was moved (see below), all these answers have the same term.
-
-A directory counts as *moved* if its last run stopped cleanly. Any other copy may have been taken from a
-running node, which the code calls `was_running`.
-
-An answering node may itself be on a copy, and may then lack the same votes and entries as
-the asking node. The table shows which answers are reliable:
-
-    the answering node is    the asking node was moved    the asking node is on any other copy
-    on no copy               yes                          yes
-    moved                    yes                          no
-    on any other copy        no                           no
-
-Moved nodes accept each other's answers, because a cluster that was moved as a whole could otherwise
-never start. The model violates safety without this table, or without the rule about terms (its variants
-"originals only" and "same term").
-
-The node does not wait for the voters of earlier configurations, which may be gone for good.
-Whatever was committed under those configurations is held by the voters of the configuration that
-followed them. The node also does not wait for its own earlier incarnations, which it is replacing.
+A directory counts as *moved* if its last run stopped cleanly. Any other copy may have been taken from a running node.
 
 With sufficient answers, the node asks once more and *claims its place*. Before a voter answers a
 claim, it durably records that the copy has superseded the original directory. The node uses only
 the answers to the claim, not the answers from earlier rounds. Learners are notified too, because
 they may become voters.
 
-The node then takes the highest term among the answers, and treats its vote in that term as used. It
-recovers up to the highest log end among the answers, as after a planned wipe. Meanwhile it votes
-only for candidates that hold that entry. The node neither campaigns nor serves reads until its own
-log holds either that entry or a committed entry of a later term.
+There are two special cases:
 
-There are three special cases:
-
-- An answering node that is itself recovering reports the entry that it is recovering up to as the
-  end of its log.
 - A node that was the only voter waits three seconds for other members to connect. If none does, it
   continues alone.
 - If some voter can never answer again, an operator decides with
@@ -78,7 +42,7 @@ import msgspec
 
 from raft_engine.types.bootstrap import Recollection
 from raft_engine.types.hard_state import HardState, Recovery
-from raft_engine.types.ids import NOBODY, Lineage, NodeId, PeerId, why_not_descended
+from raft_engine.types.ids import NOBODY, Boot, Lineage, NodeId, PeerId, why_not_descended
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import Membership, StoredMembership
 from raft_engine.types.vote import Vote
@@ -105,7 +69,8 @@ def voters_to_ask(me: PeerId, own_configs: Known, answers: Mapping[PeerId, Recol
     to be committed, and the voters of all later configurations.
 
     An earlier configuration may name nodes that no longer exist. Entries committed under such a
-    configuration are held by the voters of its successor.
+    configuration are held by the voters of its successor. This node's own earlier incarnations are not asked
+    either, because it is replacing them.
     """
     voters = {voter for membership in _configs_in_force(own_configs, answers) for voter in membership.voters()}
     return {voter for voter in voters if voter.node_id != me.node_id}
@@ -156,23 +121,21 @@ def judge(
         was_running: Whether the copy may have been taken from a running node. If not, the node had
             been shut down cleanly.
     """
-    if outdated := _why_outdated(me, own_configs, lineage, answers, was_running=was_running):
+    was_moved = not was_running
+    if outdated := _why_outdated(me, own_configs, lineage, answers, was_moved=was_moved):
         return Verdict(outdated=outdated)
-    if waits_for := _what_is_missing(me, own_configs, lineage, answers, was_running=was_running):
+    if waits_for := _what_is_missing(me, own_configs, lineage, answers, was_moved=was_moved):
         return Verdict(waits_for=waits_for)
     return Verdict(hard_state=_confirmed_hard_state(me, hard_state, last, answers))
 
 
 def _why_outdated(
-    me: PeerId, own_configs: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
+    me: PeerId, own_configs: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_moved: bool
 ) -> str:
     """Return why this copy must never participate, or "" if no answer shows that."""
     for peer, answer in sorted(answers.items()):
-        # This directory must descend from the last boot of this node that the peer saw participate.
-        # That is the newest boot that the peer knows (`known`), unless that boot is an unconfirmed copy.
-        # Only then is `took_part` set, to the last boot before it that participated.
-        reported_boot = answer.took_part or answer.known
-        if reported_boot is None or not _is_reliable(answer, was_running=was_running):
+        reported_boot = _last_participating_boot(answer)
+        if reported_boot is None or not _is_reliable(answer, was_moved=was_moved):
             continue
         if why := why_not_descended(lineage, reported_boot, me.node_id):
             return f"node {peer.node_id} reports: {why}"
@@ -181,12 +144,30 @@ def _why_outdated(
     return ""
 
 
+def _last_participating_boot(answer: Recollection) -> Boot | None:
+    """Return the last boot of this node that the answering node saw participate. This directory must descend from it."""
+    if answer.took_part is not None:  # set only if `known`, the newest boot, is an unconfirmed copy
+        return answer.took_part
+    return answer.known
+
+
 def _what_is_missing(
-    me: PeerId, own_configs: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_running: bool
+    me: PeerId, own_configs: Known, lineage: Lineage, answers: Mapping[PeerId, Recollection], *, was_moved: bool
 ) -> str:
     """Return what the node must still wait for, or "" if the answers suffice.
 
-    The module's docstring lists the conditions in the same order.
+    The answers are sufficient when all of the following hold in one round of questions:
+
+    - All current voters have answered. These are the voters of the newest configuration that any answer
+      reports as committed, and the voters of every later configuration.
+    - Each of these answers is reliable (`_is_reliable`), and so is the answer of any leader that one of
+      those voters follows, or candidate that it has voted for in its current term.
+    - Each voter has dialed the asking node's configured address and reached the asking process there. So
+      the voter no longer counts any earlier process of the asking node.
+    - Those leaders and candidates have answered too. This matters because a removed leader may still lead.
+      If it is gone, the node waits until no voter follows it.
+    - Unless the directory was moved, all these answers have the same term. The model violates safety without this
+      rule (its variant "same term").
     """
     asked = voters_to_ask(me, own_configs, answers)
     silent = sorted(peer.node_id for peer in asked - answers.keys())
@@ -195,7 +176,7 @@ def _what_is_missing(
 
     followed_ids = _followed_ids(me, asked, answers)
     needed_answers = {peer: answer for peer, answer in answers.items() if peer in asked or peer.node_id in followed_ids}
-    if on_copies := _unreliable_ids(needed_answers, was_running=was_running):
+    if on_copies := _unreliable_ids(needed_answers, was_moved=was_moved):
         return f"{_nodes(on_copies)} (also on a copied directory)"
 
     if unaware_voters := _unaware_ids(asked, answers, lineage):
@@ -206,7 +187,7 @@ def _what_is_missing(
         return f"{_nodes(silent_leaders)}, which the others follow, to stop leading"
 
     terms = {answer.vote.term for answer in needed_answers.values()}
-    if was_running and len(terms) > 1:
+    if not was_moved and len(terms) > 1:
         return "the other voters to agree on a term"
     return ""
 
@@ -216,9 +197,9 @@ def _followed_ids(me: PeerId, voters: set[PeerId], answers: Mapping[PeerId, Reco
     return {answers[voter].vote.node_id for voter in voters} - {me.node_id, NOBODY}
 
 
-def _unreliable_ids(answers: Mapping[PeerId, Recollection], *, was_running: bool) -> list[NodeId]:
+def _unreliable_ids(answers: Mapping[PeerId, Recollection], *, was_moved: bool) -> list[NodeId]:
     """Return the nodes whose answers do not count, because they are on copies themselves."""
-    return [peer.node_id for peer in sorted(answers) if not _is_reliable(answers[peer], was_running=was_running)]
+    return [peer.node_id for peer in sorted(answers) if not _is_reliable(answers[peer], was_moved=was_moved)]
 
 
 def _unaware_ids(voters: set[PeerId], answers: Mapping[PeerId, Recollection], lineage: Lineage) -> list[NodeId]:
@@ -231,24 +212,36 @@ def _unaware_ids(voters: set[PeerId], answers: Mapping[PeerId, Recollection], li
     return unaware
 
 
-def _is_reliable(answer: Recollection, *, was_running: bool) -> bool:
-    """Return whether `answer` counts, given that its sender may itself be on a copy.
+def _is_reliable(answer: Recollection, *, was_moved: bool) -> bool:
+    """Return whether `answer` counts. `was_moved` describes the asking node.
 
-    This is the table in the module's docstring.
+    An answering node may itself be on a copy, and may then lack the same votes and entries as
+    the asking node. The table shows which answers are reliable:
 
-    Args:
-        was_running: Whether the asking node's copy may have been taken from a running node.
+        the answering node is    the asking node was moved    the asking node is on any other copy
+        on no copy               yes                          yes
+        moved                    yes                          no
+        on any other copy        no                           no
+
+    Moved nodes accept each other's answers, because a cluster that was moved as a whole could otherwise
+    never start. The model violates safety without this table (its variant "originals only").
     """
     if answer.copied == "":  # the sender is on no copy
         return True
     if answer.copied == "moved":  # the sender's directory was copied after a clean stop
-        return not was_running
+        return was_moved
     return False
 
 
 def _confirmed_hard_state(me: PeerId, mine: HardState, last: LogId, answers: Mapping[PeerId, Recollection]) -> HardState:
-    """Return the hard state for the copy. It has the latest term, no unused vote in that term, and
-    the entry that the log must reach.
+    """Return the hard state with which the copy participates.
+
+    The node takes the highest term among the answers, and treats its vote in that term as used. It
+    recovers up to the highest log end among the answers, as after a planned wipe. Meanwhile it votes
+    only for candidates that hold that entry. The node neither campaigns nor serves reads until its own
+    log holds either that entry or a committed entry of a later term.
+
+    An answering node that is itself recovering reports the entry that it is recovering up to as the end of its log.
     """
     term = max([mine.vote.term, *(answer.vote.term for answer in answers.values())])
     has_voted = mine.vote.term == term and mine.vote.node_id != NOBODY

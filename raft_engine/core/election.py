@@ -129,7 +129,7 @@ def campaign(
     out.report("campaign_started", f"{'pre-vote' if pre_vote else 'vote'} for term {term}", state.me.node_id)
     if not waits_for_own_lease:
         _request_votes(state, candidate, out)
-    _count_votes(state, candidate, now, out)
+    _act_on_votes(state, candidate, now, out)
 
 
 def _postpone_until_lease_ends(state: RaftState, candidate: CandidateState) -> None:
@@ -162,7 +162,8 @@ def _remind_voters(state: RaftState, candidate: CandidateState, now: Millis, out
     """Keep the voters that have granted their votes waiting for this node's disk (rule 11)."""
     expected_ms = min(OWN_VOTE_TIME_FACTOR * state.log_took_ms, float(state.config.stall_timeout_ms))
     due_at = max(candidate.started_at, candidate.reminded_at) + state.config.heartbeat_interval_ms
-    if due_at <= now < candidate.started_at + expected_ms:
+    is_disk_overdue = now >= candidate.started_at + expected_ms
+    if now >= due_at and not is_disk_overdue:
         candidate.reminded_at = now
         request = VoteRequest(candidate.term, state.log.last, candidate.pre_vote, candidate.leadership_transfer)
         for peer in sorted(candidate.granted):
@@ -172,19 +173,20 @@ def _remind_voters(state: RaftState, candidate: CandidateState, now: Millis, out
 def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Send the requests for votes that are due, and act on the end of the round or of the election timeout."""
     candidate = state.candidate
-    if candidate is not None:
-        _send_due_requests(state, candidate, now, out)
-    deadline = state.election_deadline if candidate is None else candidate.deadline
-    if state.leader is not None or now < deadline:
-        return
-    _start_over(state, candidate, now, out)
+    if candidate is None:
+        deadline = state.election_deadline
+    else:
+        _continue_round(state, candidate, now, out)  # an only voter becomes the leader here, once its lease has ended
+        deadline = candidate.deadline
+    if state.leader is None and now >= deadline:
+        _start_over(state, candidate, now, out)
 
 
-def _send_due_requests(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+def _continue_round(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """Send the reminders of a transfer (rule 11), and the requests that were put off until `candidate.ask_at`.
 
     Requests are put off while this node's own lease holds (`_postpone_until_lease_ends`), or after voters
-    have refused because of theirs (`_schedule_next_requests`).
+    have refused because of theirs (`_when_to_ask_again`).
     """
     is_storing_own_vote = state.me not in candidate.granted
     if candidate.leadership_transfer and is_storing_own_vote:
@@ -193,7 +195,7 @@ def _send_due_requests(state: RaftState, candidate: CandidateState, now: Millis,
         candidate.ask_at = None
         candidate.refused.clear()  # these voters are asked again
         _request_votes(state, candidate, out)
-        _count_votes(state, candidate, now, out)
+        _act_on_votes(state, candidate, now, out)
 
 
 def _start_over(state: RaftState, candidate: CandidateState | None, now: Millis, out: Outbox) -> None:
@@ -314,7 +316,7 @@ def on_own_vote_flushed(state: RaftState, term: Term, now: Millis, out: Outbox) 
     candidate = state.candidate
     if candidate is not None and not candidate.pre_vote and candidate.term == term:
         candidate.granted.add(state.me)
-        _count_votes(state, candidate, now, out)
+        _act_on_votes(state, candidate, now, out)
 
 
 def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, now: Millis, out: Outbox) -> None:
@@ -326,7 +328,7 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
         return
     candidate = state.candidate
     if candidate is None or (candidate.term, candidate.pre_vote) != (response.term, response.pre_vote):
-        return
+        return  # the answer belongs to another round
     if not state.membership.is_voter(sender):
         return  # the sender is another incarnation, or is no longer a voter
     if response.granted and response.last_log_id > state.log.last:
@@ -340,27 +342,37 @@ def on_vote_response(state: RaftState, sender: PeerId, response: VoteResponse, n
             # another voter does not answer.
             state.seen_greater_log = True
             candidate.deadline += state.config.election_timeout_max_ms
-    _count_votes(state, candidate, now, out)
+    _act_on_votes(state, candidate, now, out)
 
 
-def _count_votes(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
+def _act_on_votes(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
     """Count the answers so far, and then win the round, lose it, or plan to ask again."""
-    if not candidate.pre_vote and not candidate.leadership_transfer and lease_holds(state, now):
-        # The round waits until this node's promise to the leader has ended. An only voter needs no answers,
-        # and would otherwise win while the removed leader may still serve reads (rule 8).
+    if _is_bound_by_own_lease(state, candidate, now):
         return
-    configs = state.membership.configs
-    # In a round of real votes, a refusal because of a lease is not final (rule 5).
-    final_refusers = candidate.refused.keys() if candidate.pre_vote else candidate.refused_for_good()
-    if state.me in candidate.granted and has_quorum(configs, candidate.granted):
-        if candidate.pre_vote:
-            campaign(state, now, out, pre_vote=False, requested=candidate.is_requested)
-        else:
-            _become_leader(state, candidate, now, out)
-    elif is_lost(configs, final_refusers):
+    has_won = state.me in candidate.granted and has_quorum(state.membership.configs, candidate.granted)
+    if has_won and candidate.pre_vote:
+        campaign(state, now, out, pre_vote=False, requested=candidate.is_requested)
+    elif has_won:
+        _become_leader(state, candidate, now, out)
+    elif _has_lost(state, candidate):
         _lose(state, candidate, now, out)
     elif "lease" in candidate.refused.values() and candidate.ask_at is None:
-        _schedule_next_requests(state, candidate, now)
+        candidate.ask_at = _when_to_ask_again(state, candidate, now)
+
+
+def _is_bound_by_own_lease(state: RaftState, candidate: CandidateState, now: Millis) -> bool:
+    """Return whether the round must wait until this node's promise to the leader has ended.
+
+    Putting off the requests is not enough, because an only voter needs no answers to win (rule 8).
+    """
+    return not candidate.pre_vote and not candidate.leadership_transfer and lease_holds(state, now)
+
+
+def _has_lost(state: RaftState, candidate: CandidateState) -> bool:
+    """Return whether the final refusals leave no majority."""
+    if candidate.pre_vote:
+        return is_lost(state.membership.configs, candidate.refused.keys())
+    return is_lost(state.membership.configs, candidate.refused_for_good())  # all but those because of a lease (rule 5)
 
 
 def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox) -> None:
@@ -380,19 +392,13 @@ def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox)
     state.election_deadline = now + state.election_timeout() + penalty
 
 
-def _schedule_next_requests(state: RaftState, candidate: CandidateState, now: Millis) -> None:
-    """Set the time at which to repeat the requests, after refusals because of a lease.
-
-    - In the round's first heartbeat interval, ask again soon, because the leases of a dead leader end together.
-    - Later, ask again only if the refusals so far leave no majority. The caller has found that the final
-      refusals alone leave one, so the round depends on the end of a lease.
-    - Otherwise just wait, because the voters that have not refused can still elect this node.
-    """
+def _when_to_ask_again(state: RaftState, candidate: CandidateState, now: Millis) -> Millis | None:
+    """Return when to repeat the requests after refusals because of a lease, or None if there is no need."""
     heartbeat = state.config.heartbeat_interval_ms
-    if now < candidate.started_at + heartbeat:
-        candidate.ask_at = now + heartbeat / RETRIES_IN_FIRST_HEARTBEAT
-    elif is_lost(state.membership.configs, candidate.refused.keys()):
-        candidate.ask_at = now + heartbeat
+    if now < candidate.started_at + heartbeat:  # the leases of a dead leader are about to end
+        return now + heartbeat / RETRIES_IN_FIRST_HEARTBEAT
+    can_win_without_refusers = not is_lost(state.membership.configs, candidate.refused.keys())
+    return None if can_win_without_refusers else now + heartbeat
 
 
 def _cause(state: RaftState, candidate: CandidateState) -> str:
@@ -435,12 +441,16 @@ def _become_leader(state: RaftState, candidate: CandidateState, now: Millis, out
     sync_targets(state, leader)
     start_round(state, leader, now, out)
     append_as_leader(state, EntryKind.BLANK, [b""], now, out)
-    # This node may still hold writes from a transfer of its leadership in an earlier term.
+    _take_up_held_writes(state, now, out)
+    _answer_elect_waiter(state, out)
+
+
+def _take_up_held_writes(state: RaftState, now: Millis, out: Outbox) -> None:
+    """Serve the writes that this node still holds from a transfer of its leadership in an earlier term."""
     held = state.handed_over
     state.handed_over = None
     if held is not None and held.writes:
         on_writes_requested(state, held.writes, now, out)
-    _answer_elect_waiter(state, out)
 
 
 def _report_victory(state: RaftState, candidate: CandidateState, out: Outbox) -> None:

@@ -271,13 +271,16 @@ class Engine:
         needs_leader = isinstance(event, MembershipChangeRequested | WriteRequested)
         skips_check = needs_leader and state.leader is None
         refusal = None if skips_check else state.unexpected(event.expect)
-        if refusal is not None and isinstance(event, WriteRequested):
-            replication.refuse_write(event, refusal, out)
-        elif refusal is not None:
-            out.respond(event.ticket, refusal)
-        elif isinstance(event, ElectRequested):
+        if refusal is not None:
+            if isinstance(event, WriteRequested):
+                replication.refuse_write(event, refusal, out)
+            else:
+                out.respond(event.ticket, refusal)
+            return
+
+        if isinstance(event, ElectRequested):
             election.on_elect_requested(state, event, now, out)
-            ticking.expire_election(state, now, out)
+            ticking.expire_election(state, now, out)  # answers a caller that does not want to wait
         elif isinstance(event, HeartbeatRequested):
             heartbeating.on_heartbeat_requested(state, event, now, out)
         elif isinstance(event, SnapshotRequested):
@@ -293,7 +296,7 @@ class Engine:
             membership_change.on_progress(state, now, out)
         elif isinstance(event, BarrierRequested):
             barrier.on_barrier_requested(state, event, now, out)
-            barrier.expire(state, now, out)
+            barrier.expire(state, now, out)  # answers a caller that does not want to wait
         elif isinstance(event, MembershipChangeRequested):
             membership_change.on_change_requested(state, event, now, out)
         elif isinstance(event, WriteRequested):

@@ -2,6 +2,13 @@
 
 The runtime (or the simulator) passes them to `Engine.handle(event, now)` in the order in which they
 happened.
+
+Several events share these fields:
+
+- `ticket` identifies the caller that gets the answer, and `wait_ms` is how long it waits for the effect.
+- `expect` is the state that the node must be in. Otherwise the request is refused.
+- `session` and `round` are numbers by which a leader matches an answer to what it has sent.
+
 Source: openraft `engine/mod.rs`, `core/notification.rs`.
 """
 

@@ -18,6 +18,8 @@ Source: Raft paper 5.3, 7; openraft `engine/handler/following_handler/`.
 
 from __future__ import annotations
 
+from typing import Final
+
 from raft_engine.core.commands import (
     AppendEntries,
     PurgeLog,
@@ -42,6 +44,11 @@ from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.messages import AppendRequest, AppendResponse, SnapshotChunk, SnapshotChunkResponse
 from raft_engine.types.snapshot import SnapshotMeta
 from raft_engine.types.vote import Vote
+
+_NO_SESSION: Final = 0
+"""The session in the answer to a sender that is refused as leader. That sender may lead again by now, and have a new
+session with the number of the old one.
+"""
 
 # -- entries ---------------------------------------------------------------------------------------
 
@@ -86,14 +93,10 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
 
 
 def _refusal_of_leader(state: RaftState, request: AppendRequest) -> AppendResponse:
-    """Return the answer to a sender that this node does not accept as its leader.
-
-    The answer names no session, because the sender may lead again by now and have a new session with
-    the same number.
-    """
+    """Return the answer to a sender that this node does not accept as its leader."""
     return AppendResponse(
         vote=state.vote,
-        session=0,
+        session=_NO_SESSION,
         check=False,
         round=request.round,
         accepted=False,
@@ -140,16 +143,14 @@ def _append_new_entries(state: RaftState, sender: PeerId, request: AppendRequest
     That id is never below the last purged entry, because purged entries are committed.
     """
     entries = request.entries
-    if not entries:
-        return request.prev if request.prev.index >= state.log.purged.index else state.log.purged
-    continues_log = entries[0].index == state.log.last.index + 1
+    continues_log = not entries or entries[0].index == state.log.last.index + 1
     new = entries if continues_log else _new_entries(state, entries)
     if not new:
-        last_sent = entries[-1].log_id
+        last_sent = entries[-1].log_id if entries else request.prev
         return last_sent if last_sent.index >= state.log.purged.index else state.log.purged
-    if state.led_upto.index:
-        # This process has been a leader. It must stop if it wrote this entry then, and has forgotten it.
-        check_own_entries(state, sender, new[0].log_id)
+    has_been_leader = state.led_upto.index != 0
+    if has_been_leader:
+        check_own_entries(state, sender, new[0].log_id)  # stops this node if it wrote the entry and has forgotten it
     keep_upto = new[0].index - 1
     if keep_upto < state.log.last.index:
         _truncate(state, keep_upto, out)
@@ -173,13 +174,13 @@ def _truncate(state: RaftState, after: int, out: Outbox) -> None:
     out.report("log_truncated", f"entries {after + 1}..{state.log.last.index} conflict with the leader's")
     state.log.truncate(after)
     state.flushed = min(state.flushed, after)
-    _forget_flushes(state, after)
+    _limit_pending_flushes(state, after)
     out.push(TruncateLog(state.next_io(), LogIndex(after)))
     take_back(state, after, out)  # the configurations among the dropped entries lose their effect
     answer_writes_after(state, after, f"entries after {after} were replaced by a new leader's", out)
 
 
-def _forget_flushes(state: RaftState, after: int) -> None:
+def _limit_pending_flushes(state: RaftState, after: int) -> None:
     """Limit the pending `EntriesFlushed` to `after`, because later entries have been dropped.
 
     Otherwise the flush of the dropped entries would make their replacements count as durable.
@@ -204,34 +205,48 @@ def _answer(state: RaftState, sender: PeerId, response: AppendResponse, out: Out
 def on_snapshot_chunk(state: RaftState, sender: PeerId, chunk: SnapshotChunk, now: Millis, out: Outbox) -> None:
     """Store a chunk of a snapshot from the leader."""
     if not _follow(state, sender, chunk.vote, now, out):
-        _answer_chunk(state, sender, session=0, round_=chunk.round, meta=chunk.meta, next_offset=0, installed=False)
+        _answer_chunk(
+            state, sender, session=_NO_SESSION, round_=chunk.round, meta=chunk.meta, next_offset=0, installed=False
+        )
         return
     if chunk.meta.last_log_id.term > chunk.vote.term:
         # Such a snapshot cannot exist. If it were installed, the log would be later than every vote
         # (openraft issue 1892).
         out.report("snapshot_refused", f"{chunk.meta.last_log_id} is later than term {chunk.vote.term}", warning=True)
         return
-    # A snapshot of entries that are committed here adds nothing. Reporting it as installed ends the transfer.
-    if chunk.meta.last_log_id.index <= state.committed:
+    if _is_needless(state, chunk.meta):
         _answer_chunk(state, sender, chunk.session, chunk.round, chunk.meta, chunk.meta.size_bytes, installed=True)
-    elif state.installing is None:
-        state.receiving = chunk.meta
-        out.push(StoreSnapshotChunk(sender, chunk))
+        return
+    if state.installing is not None:
+        return  # the chunk is dropped, because a complete snapshot is being installed
+    state.receiving = chunk.meta
+    out.push(StoreSnapshotChunk(sender, chunk))
 
 
 def on_snapshot_chunk_stored(state: RaftState, event: SnapshotChunkStored) -> None:
     """Answer the leader; install the snapshot when it is complete."""
-    # The store keeps one transfer. So the first chunk of a new leader's snapshot discards this one, even if it is complete.
-    is_discarded = state.receiving is not None and state.receiving != event.meta
     if not event.complete:
         _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, installed=False)
-    elif event.meta.last_log_id.index <= state.committed:
+    elif _is_needless(state, event.meta):
         _answer_chunk(state, event.sender, event.session, event.round, event.meta, event.next_offset, installed=True)
-    elif state.installing is None and not is_discarded:
+    elif state.installing is None and not _is_discarded(state, event.meta):
         state.installing = event.meta
         state.installing_for = (event.sender, event.session, event.round)
         # The term must be saved first: otherwise a crash could leave a log later than the term.
         state.when_flushed(InstallWhenFlushed(event.meta))
+
+
+def _is_needless(state: RaftState, meta: SnapshotMeta) -> bool:
+    """Return whether all entries of a snapshot are committed here. Reporting it as installed then ends its transfer."""
+    return meta.last_log_id.index <= state.committed
+
+
+def _is_discarded(state: RaftState, meta: SnapshotMeta) -> bool:
+    """Return whether a chunk of another snapshot has gone to the store since, for example from a new leader.
+
+    The store keeps one transfer. So that chunk discards this snapshot, even if it is complete.
+    """
+    return state.receiving is not None and state.receiving != meta
 
 
 def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbox) -> None:
@@ -243,11 +258,7 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         state.log.purge(upto)  # the entries after the snapshot stay (rule 4)
         out.push(PurgeLog(state.next_io(), upto))
     else:
-        state.log.reset(upto)
-        state.flushed = upto.index
-        _forget_flushes(state, upto.index)
-        out.push(ResetLog(state.next_io(), upto))
-        answer_writes_after(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
+        _reset_log(state, upto, out)
     answer_covered_writes(state, upto, out)
     _advance_to_snapshot(state, meta)
     state.when_flushed(PurgeFlushed(upto))
@@ -263,6 +274,15 @@ def on_snapshot_installed(state: RaftState, event: SnapshotInstalled, out: Outbo
         sender, session, round_ = state.installing_for
         state.installing_for = None
         _answer_chunk(state, sender, session, round_, meta, meta.size_bytes, installed=True)
+
+
+def _reset_log(state: RaftState, upto: LogId, out: Outbox) -> None:
+    """Drop the whole log, so that it continues after `upto`, and answer all writes that waited for its entries."""
+    state.log.reset(upto)
+    state.flushed = upto.index
+    _limit_pending_flushes(state, upto.index)
+    out.push(ResetLog(state.next_io(), upto))
+    answer_writes_after(state, 0, f"a snapshot up to entry {upto.index} replaced the log", out)
 
 
 def _advance_to_snapshot(state: RaftState, meta: SnapshotMeta) -> None:
