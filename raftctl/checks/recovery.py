@@ -282,8 +282,8 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def keeps_committed(self) -> bool:
-        """Whether the chosen log goes as far as the last entry that is known to be committed."""
-        return _reaches(self.chosen, self.committed)
+        """Whether the chosen log includes the last entry that is known to be committed."""
+        return _has_committed_entry(self.chosen, self.committed)
 
     def was_removed(self, node: int) -> bool:
         """Return whether a committed change has certainly removed a node that a survivor once knew as a member."""
@@ -343,16 +343,22 @@ def _newest_log(reports: Sequence[Report], committed: LogId) -> Report:
     """Return the survivor to continue from: if possible, one with a readable state and every committed entry."""
     readable = [report for report in reports if report.has_state]
     candidates = readable or reports
-    complete = [report for report in candidates if _reaches(report, committed)]
+    complete = [report for report in candidates if _has_committed_entry(report, committed)]
     return max(complete or candidates, key=_preference)
 
 
-def _reaches(report: Report, committed: LogId) -> bool:
-    """Return whether a survivor's data goes as far as the committed entry.
+def _has_committed_entry(report: Report, committed: LogId) -> bool:
+    """Return whether a survivor's data includes the committed entry.
 
-    Log ids are ordered by term first, so the log of a deposed leader can be newer and yet too short (paper figure 8).
+    Log ids are ordered by term first. So the log of a deposed leader can be newer, and yet be too short or have
+    another entry at that index (paper figure 8).
     """
-    return report.last >= committed and report.last.index >= committed.index
+    if report.last < committed or report.last.index < committed.index:
+        return False
+    if report.committed >= committed or report.log is None:
+        return True
+    leader = _leader_at(report.log, committed.index)
+    return leader is None or leader == (committed.term, committed.node_id)
 
 
 def _preference(report: Report) -> tuple[int, int, bool, int]:
@@ -508,10 +514,12 @@ def _state_rules(choice: Choice) -> list[Finding]:
         return [finding("has-state", False, measured, "a survivor with readable data", hint=hint)]
     if choice.keeps_committed:
         return []
-    ahead = [report.node_id for report in choice.survivors if not _reaches(chosen, report.committed)]
+    ahead = [report.node_id for report in choice.survivors if not _has_committed_entry(chosen, report.committed)]
+    is_too_short = chosen.last.index < choice.committed.index
+    shortcoming = f"ends with entry {chosen.last.index}" if is_too_short else "has other entries in their place"
     measured = (
         f"{node_list(ahead, 'has', 'have')} committed entries up to {choice.committed.index} in damaged data; "
-        f"the newest intact data ends with entry {chosen.last.index}"
+        f"the newest intact data {shortcoming}"
     )
     hint = Advice(skip, "to discard these entries, add --override keeps-committed")
     return [finding("keeps-committed", False, measured, "no committed entry is discarded", hint=hint, overridable=True)]
@@ -523,7 +531,7 @@ def _skipping_helps(choice: Choice) -> bool:
     readable = [report for report in salvaged if report.has_state]
     if not choice.chosen.has_state:
         return bool(readable)
-    return any(report.last > choice.chosen.last or _reaches(report, choice.committed) for report in readable)
+    return any(report.last > choice.chosen.last or _has_committed_entry(report, choice.committed) for report in readable)
 
 
 def _lost_silent(answering: Sequence[int], signs: SignsOfLife) -> Finding:

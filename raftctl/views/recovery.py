@@ -150,9 +150,11 @@ def _losses(choice: Choice) -> list[str]:
         nothing = "nothing else" if choice.chosen.leaves_keys_out else "nothing"
         return [f"Lost      {nothing} that was acknowledged, because every quorum included one of these nodes"]
     if not choice.keeps_committed:
-        return [
-            f"Lost      the committed entries {choice.chosen.last.index + 1} to {choice.committed.index}, and any later write"
-        ]
+        first_missing = choice.chosen.last.index + 1
+        committed = choice.committed.index
+        if first_missing > committed:  # the chosen log is long enough, but has other entries
+            return [f"Lost      committed entries up to {committed} in which this log differs, and any later write"]
+        return [f"Lost      the committed entries {first_missing} to {committed}, and any later write"]
     if not choice.configuration.configs:
         return ["At risk   every write, because none of these nodes knows the cluster's members"]
     gone = [node for node in choice.configuration.voters if node not in choice.sound_voters]

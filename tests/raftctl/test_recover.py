@@ -96,6 +96,15 @@ def test_a_shorter_log_of_a_later_term_does_not_keep_what_is_committed():
     assert "--skip-damaged" in refused.hint
 
 
+def test_a_longer_log_of_a_later_term_with_other_entries_does_not_keep_what_is_committed():
+    voters, lost = (1, 2, 3, 4, 5), {3: "x", 4: "x", 5: "x"}
+    runs = [{"first_index": 1, "term": 5, "node_id": 1}, {"first_index": 10, "term": 6, "node_id": 2}]
+    deposed = report(2, entry(6, 50, 2), voters, runs=runs)
+    intact = report(1, entry(5, 40), voters, committed=entry(5, 40))
+    assert choose(read(intact, deposed), lost).chosen.node_id == 1
+    assert failed(choose(read(damaged(1, entry(5, 40), voters), deposed), lost)) == ["keeps-committed"]
+
+
 def test_the_log_of_a_survivor_with_damaged_data_shows_whether_writes_are_lost():
     assert choose(read(damaged(1, entry(5, 40)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
     assert not choose(read(damaged(1, entry(5, 41)), report(2, entry(5, 40))), {3: "x"}).loses_nothing
