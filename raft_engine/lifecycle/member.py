@@ -212,7 +212,9 @@ class Member:
     def final_failure(self) -> str | None:
         """Return why the engine failed, unless the cause may pass."""
         error = self.error
-        return None if error is None or may_pass(error) else str(error)
+        if error is None or may_pass(error):
+            return None
+        return str(error) or type(error).__name__
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:

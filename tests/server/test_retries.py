@@ -228,3 +228,16 @@ async def test_a_stopped_node_still_listens_for_members_after_its_state_machine_
     _reader, writer = await asyncio.open_connection(*node.member.listen_raft.rsplit(":", 1))
     writer.close()
     await writer.wait_closed()
+
+
+async def test_a_service_ends_after_a_failure_without_a_message(tmp_path, monkeypatch):
+    def fail():
+        raise RuntimeError
+
+    async with service(Files(tmp_path, bootstrap=True)) as node:
+        await until_it_leads(node)
+        monkeypatch.setattr(node.member, "make_state_machine", fail)
+        with failing("pwrite", errno.ENOSPC):
+            await fail_a_write(node)
+        await end_of_retries(node)
+        assert node.has_failed
