@@ -171,7 +171,7 @@ class SnapshotFiles:
         self.keeps_points = keep == 1
         self.directory = directory / SNAPSHOT_DIRECTORY
         self._files = cast("Files", RecordedFiles(files or Files(), self.directory))
-        self._building = threading.Lock()  # one build at a time
+        self._building_lock = threading.Lock()  # one build at a time
         self._receiving_lock = threading.Lock()  # guards `_receiving`, its file, and changes of `rejection`
         self._lock = threading.Lock()  # guards `_kept`, `_sending` and `_readers`
         self._kept: list[SnapshotMeta] = []  # oldest first
@@ -197,7 +197,8 @@ class SnapshotFiles:
         meta = self.newest()
         if meta is None or self._files.exists(self._path(meta.snapshot_id)):
             return False
-        return meta is self.newest()  # otherwise this node has replaced the file itself meanwhile
+        was_replaced_meanwhile = self.newest() is not meta  # then this node has removed the file itself
+        return not was_replaced_meanwhile
 
     def kept(self) -> list[SnapshotMeta]:
         """Return all complete snapshots on disk, oldest first."""
@@ -236,18 +237,18 @@ class SnapshotFiles:
         descriptor = self._files.open(path, create=True)
         with on_error(self._files.close, descriptor):
             self._files.unlink(path)
-            size = self._write_all(descriptor, encode_snapshot(meta, chunks), is_optional=True)
+            size = self._write_all(descriptor, encode_snapshot(meta, chunks), may_fill_disk=False)
             meta = msgspec.structs.replace(meta, size_bytes=size)
         return meta, HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
     def _save(self, meta: SnapshotMeta, pieces: Iterable[bytes]) -> SnapshotMeta:
         """Write an encoded snapshot durably and publish it. Return `meta`, with the file's size unless it is a point."""
         path = self.directory / _BUILDING_NAME
-        with self._building:
+        with self._building_lock:
             self._ensure_directory()
             with open_file(self._files, path, create=True) as descriptor, on_error(self._discard, path):
                 self._files.cut(descriptor, 0)
-                size = self._write_all(descriptor, pieces)
+                size = self._write_all(descriptor, pieces, may_fill_disk=True)
                 self._files.fsync(descriptor)
             if not meta.is_point:
                 meta = msgspec.structs.replace(meta, size_bytes=size)
@@ -257,7 +258,7 @@ class SnapshotFiles:
         return meta
 
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        path, descriptor = self._add_reader(meta, write=False)
+        path, descriptor = self._open_for_reader(meta, write=False)
         try:
             yield from read_chunks(self._read_at_for(descriptor), self._files.size(descriptor), str(path))
         finally:
@@ -265,10 +266,10 @@ class SnapshotFiles:
             self._files.close(descriptor)
 
     def hold(self, meta: SnapshotMeta) -> HeldFile:
-        path, descriptor = self._add_reader(meta, write=True)  # `_release` may have to truncate the file
+        path, descriptor = self._open_for_reader(meta, write=True)  # `_release` may have to truncate the file
         return HeldFile(self._files, descriptor, path, partial(self._release, meta))
 
-    def _add_reader(self, meta: SnapshotMeta, *, write: bool) -> tuple[Path, int]:
+    def _open_for_reader(self, meta: SnapshotMeta, *, write: bool) -> tuple[Path, int]:
         path = self._path(meta.snapshot_id)
         try:
             with self._lock:
@@ -289,7 +290,7 @@ class SnapshotFiles:
         """
         with self._lock:
             self._readers.discard((meta.snapshot_id, descriptor))
-            is_wanted = meta in self._kept or self._is_read(meta.snapshot_id)
+            is_wanted = meta in self._kept or self._is_open(meta.snapshot_id)
         try:
             if is_wanted:
                 self._files.close(descriptor)
@@ -326,16 +327,21 @@ class SnapshotFiles:
             if meta == self.newest():
                 return meta.size_bytes, True
             try:
-                receiving = self._receive_into(meta)
+                receiving = self._resume_or_begin_transfer(meta)
                 begins_file = offset == 0 and receiving.received_bytes == 0
                 if data and begins_file:
                     require_space(self._files, self.directory, meta.size_bytes)
                 self._append(receiving, offset, data, on_data)
                 is_complete = done and receiving.received_bytes == meta.size_bytes
                 if is_complete and not receiving.is_verified:
-                    self._verify(receiving, check_file)  # sets `is_verified`, or resets `received_bytes` to 0
+                    damage = self._find_damage(receiving, check_file)
+                    if damage is not None:
+                        self._record_rejection(meta, f"{DAMAGED}: {damage}", lacks_space=False)
+                        self._rewind_transfer(receiving)
+                        return 0, False
+                    receiving.is_verified = True
             except SnapshotDeferred as error:  # the disk has too little space
-                self._reject(meta, str(error), lacks_space=True)
+                self._record_rejection(meta, str(error), lacks_space=True)
                 return 0, False
             except OSError:
                 self._abandon_transfer()
@@ -351,7 +357,7 @@ class SnapshotFiles:
             if receiving is None or receiving.meta != meta or not receiving.is_verified:
                 raise StorageError(f"snapshot {meta.snapshot_id} was not received completely", path=str(self.directory))
             self._files.fsync(receiving.descriptor)
-            self._forget_receiving()
+            self._close_transfer()
             self.rejection = None
             if meta.is_point:
                 # The received bytes are the state machine's file, so the point itself still has to be written.
@@ -368,7 +374,7 @@ class SnapshotFiles:
 
     def close(self) -> None:
         with self._receiving_lock:
-            self._forget_receiving()
+            self._close_transfer()
         with self._lock:
             while self._sending:
                 _snapshot_id, descriptor = self._sending.popitem()
@@ -382,14 +388,11 @@ class SnapshotFiles:
             with suppress(FileExistsError):  # another thread was faster
                 make_directory(self.directory, self._files)
 
-    def _write_all(self, descriptor: int, pieces: Iterable[bytes], *, is_optional: bool = False) -> int:
+    def _write_all(self, descriptor: int, pieces: Iterable[bytes], *, may_fill_disk: bool) -> int:
         """Write pieces one after the other in few large writes, and return their total size.
 
-        Args:
-            is_optional: Whether to give up when space is short, instead of filling the disk.
-
         Raises:
-            SnapshotDeferred: The file is optional, and the disk is becoming full.
+            SnapshotDeferred: Space is short, and `may_fill_disk` is False.
         """
         written_bytes = 0
         flushed_bytes = 0  # the part of `written_bytes` that was passed to the disk, so that the final sync is short
@@ -398,13 +401,14 @@ class SnapshotFiles:
         for piece in pieces:
             buffer.append(piece)
             buffered_bytes += len(piece)
-            if buffered_bytes >= _WRITE_BYTES:
-                if is_optional:
-                    require_space(self._files, self.directory, buffered_bytes, written_bytes)
-                self._files.pwrite(descriptor, b"".join(buffer), written_bytes)
-                written_bytes += buffered_bytes
-                buffer = []
-                buffered_bytes = 0
+            if buffered_bytes < _WRITE_BYTES:
+                continue
+            if not may_fill_disk:
+                require_space(self._files, self.directory, buffered_bytes, written_bytes)
+            self._files.pwrite(descriptor, b"".join(buffer), written_bytes)
+            written_bytes += buffered_bytes
+            buffer = []
+            buffered_bytes = 0
             if written_bytes - flushed_bytes >= WRITE_BEHIND_BYTES:
                 self._files.write_behind(descriptor)
                 flushed_bytes = written_bytes
@@ -428,11 +432,11 @@ class SnapshotFiles:
             self._files.fsync_dir(self.directory)
             self._kept.append(meta)
             self.on_newest(meta)
-            unnamed = self._remove_old()
-        for descriptor in unnamed:
+            unnamed = self._remove_obsolete_snapshots()
+        for descriptor in unnamed:  # outside the lock, because freeing is slow on purpose
             free(self._files, descriptor)
 
-    def _remove_old(self) -> list[int]:
+    def _remove_obsolete_snapshots(self) -> list[int]:
         """Remove the snapshots beyond the number to keep, and every point that is not the newest snapshot.
 
         A large file without a reader only loses its name here. Return the descriptors of these files, which
@@ -444,7 +448,7 @@ class SnapshotFiles:
             # A point's file is always small. Its `size_bytes` is the size of the state machine.
             is_large = old.size_bytes > STEP_BYTES and not old.is_point
             with suppress(FileNotFoundError):
-                if is_large and not self._is_read(old.snapshot_id):
+                if is_large and not self._is_open(old.snapshot_id):
                     unnamed.append(unname(self._files, path))
                 else:
                     self._files.unlink(path)
@@ -458,14 +462,14 @@ class SnapshotFiles:
         all_but_newest = self._kept[:-1]
         return [meta for meta in all_but_newest if meta not in copies]
 
-    def _is_read(self, snapshot_id: str) -> bool:
+    def _is_open(self, snapshot_id: str) -> bool:
         """Return whether the snapshot's file is open for sending or reading."""
         # The set is copied, because `open` removes its reader without the lock.
         return snapshot_id in self._sending or any(snapshot_id == read_id for read_id, _ in tuple(self._readers))
 
     # --- receiving --------------------------------------------------------------------------------
 
-    def _receive_into(self, meta: SnapshotMeta) -> _Receiving:
+    def _resume_or_begin_transfer(self, meta: SnapshotMeta) -> _Receiving:
         """Return the transfer of this snapshot, and drop the transfer of any other snapshot.
 
         A transfer whose file was deleted begins again.
@@ -474,7 +478,7 @@ class SnapshotFiles:
         if self._receiving is not None and self._receiving.meta == meta and self._files.exists(path):
             return self._receiving
         self._check_id(meta.snapshot_id)
-        self._forget_receiving()
+        self._close_transfer()
         self._ensure_directory()
         descriptor = self._files.open(path, create=True)
         self._receiving = _Receiving(meta, descriptor)
@@ -500,15 +504,15 @@ class SnapshotFiles:
             self._files.write_behind(receiving.descriptor)
             receiving.flushed_bytes = receiving.received_bytes
 
-    def _reject(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
+    def _record_rejection(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
         _logger.warning("the snapshot %s is rejected and will be fetched again: %s", meta.snapshot_id, reason)
         damaged_count = 0 if self.rejection is None else self.rejection.damaged_count
         if not lacks_space:
             damaged_count += 1
         self.rejection = Rejection(meta, reason, damaged_count, lacks_space)
 
-    def _verify(self, receiving: _Receiving, check_file: CheckFile | None) -> None:
-        """Verify the received snapshot. If it is damaged, the transfer starts over."""
+    def _find_damage(self, receiving: _Receiving, check_file: CheckFile | None) -> str | None:
+        """Return what is wrong with a completely received file, or None if it is intact."""
         path = self.directory / _RECEIVING_NAME
         try:
             if check_file is not None:
@@ -516,13 +520,15 @@ class SnapshotFiles:
             else:
                 check_snapshot(self._read_at_for(receiving.descriptor), receiving.meta, str(path))
         except StorageError as error:
-            self._reject(receiving.meta, f"{DAMAGED}: {error.message}", lacks_space=False)
-            receiving.received_bytes = receiving.flushed_bytes = 0
-            self._files.cut(receiving.descriptor, 0)
-        else:
-            receiving.is_verified = True
+            return error.message
+        return None
 
-    def _forget_receiving(self) -> None:
+    def _rewind_transfer(self, receiving: _Receiving) -> None:
+        receiving.received_bytes = 0
+        receiving.flushed_bytes = 0
+        self._files.cut(receiving.descriptor, 0)
+
+    def _close_transfer(self) -> None:
         if self._receiving is not None:
             descriptor = self._receiving.descriptor
             self._receiving = None
@@ -531,7 +537,7 @@ class SnapshotFiles:
     def _abandon_transfer(self) -> None:
         """Close and remove the file of a failed transfer. Errors are ignored, as the original error is reported."""
         with suppress(OSError):
-            self._forget_receiving()
+            self._close_transfer()
         self._discard(self.directory / _RECEIVING_NAME)
 
     # --- reading ----------------------------------------------------------------------------------
@@ -571,7 +577,7 @@ class SnapshotFiles:
         # put the full snapshot back since, so at the same entry it counts as newer than a point.
         self._kept = sorted(on_disk, key=lambda meta: (meta.last_log_id, not meta.is_point))
         self._files.fsync_dir(self.directory)
-        for descriptor in self._remove_old():
+        for descriptor in self._remove_obsolete_snapshots():
             self._files.close(descriptor)  # frees the space at once, which delays nobody, as no requests are served yet
         self._remove_obsolete_received_files()
 
@@ -584,7 +590,8 @@ class SnapshotFiles:
         """Remove the files that leaders sent for points, except that of the newest snapshot, which may
         still wait for its installation.
         """
-        wanted = [received_path(self.directory, meta).name for meta in self._kept[-1:]]
+        newest = self.newest()
+        wanted = [] if newest is None else [received_path(self.directory, newest).name]
         for name in self._files.names(self.directory):
             if name.endswith(RECEIVED_SUFFIX) and name not in wanted:
                 self._files.unlink(self.directory / name)

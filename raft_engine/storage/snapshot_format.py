@@ -42,11 +42,12 @@ SPLIT_BYTES: Final = 4 * 1024 * 1024
 """A chunk that exceeds `CHUNK_BYTES_MAX` is written as several chunks of this size."""
 _MAGIC: Final = b"RAFTSNAP"
 _META_BYTES_MAX: Final = 16 * 1024 * 1024
-_HEADER: Final = struct.Struct("<8sHHII")
-_CHUNK: Final = struct.Struct("<II")
-_TRAILER: Final = struct.Struct("<IIQI")
+_HEADER: Final = struct.Struct("<8sHHII")  # magic, version, reserved, length of the metadata, CRC
+_PREFIX: Final = struct.Struct("<II")  # before each chunk: its length, its CRC
+_TRAILER: Final = struct.Struct("<IIQI")  # mark, number of chunks, size of the whole, CRC
 _TRAILER_MARK: Final = 0xFFFFFFFF
-_TRAILER_CRC_AT: Final = _TRAILER.size - 4
+"""Stands where the prefix of a further chunk would have its length."""
+_CRC_BYTES: Final = 4
 _meta_encoder = msgspec.msgpack.Encoder()
 _meta_decoder = msgspec.msgpack.Decoder(SnapshotMeta)
 
@@ -85,25 +86,43 @@ def encode_snapshot(meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[byt
 
 
 def _encode(version: int, meta: SnapshotMeta, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    encoded_meta = _meta_encoder.encode(meta)
-    header_fields = _HEADER.pack(_MAGIC, version, 0, len(encoded_meta), 0)[:-4]  # without the place of the CRC
-    header_crc = zlib.crc32(encoded_meta, zlib.crc32(header_fields))
-    header = header_fields + header_crc.to_bytes(4, "little") + encoded_meta
+    header = _encode_header(version, meta)
     yield header
     size = len(header)
     running_crc = zlib.crc32(header)
     chunk_count = 0
     for chunk in _split(chunks):
         chunk_crc = zlib.crc32(chunk)
-        prefix = _CHUNK.pack(len(chunk), chunk_crc)
+        prefix = _PREFIX.pack(len(chunk), chunk_crc)
         yield prefix + chunk
         # Add the prefix and the chunk to the CRC of the whole. `chunk_crc` saves a second pass over the chunk.
         running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
-        size += _CHUNK.size + len(chunk)
+        size += _PREFIX.size + len(chunk)
         chunk_count += 1
-    trailer_fields = _TRAILER.pack(_TRAILER_MARK, chunk_count, size + _TRAILER.size, 0)[:_TRAILER_CRC_AT]
-    total_crc = zlib.crc32(trailer_fields, running_crc)
-    yield trailer_fields + total_crc.to_bytes(4, "little")
+    yield _encode_trailer(chunk_count, size + _TRAILER.size, running_crc)
+
+
+def _encode_header(version: int, meta: SnapshotMeta) -> bytes:
+    encoded_meta = _meta_encoder.encode(meta)
+    fields = (_MAGIC, version, 0, len(encoded_meta))
+    crc = _header_crc(_HEADER.pack(*fields, 0), encoded_meta)
+    return _HEADER.pack(*fields, crc) + encoded_meta
+
+
+def _encode_trailer(chunk_count: int, total_bytes: int, running_crc: int) -> bytes:
+    fields = (_TRAILER_MARK, chunk_count, total_bytes)
+    crc = _trailer_crc(_TRAILER.pack(*fields, 0), running_crc)
+    return _TRAILER.pack(*fields, crc)
+
+
+def _header_crc(fixed: bytes, encoded_meta: bytes) -> int:
+    """Return the CRC of a header's fixed fields and its metadata. The field of the CRC itself is left out."""
+    return zlib.crc32(encoded_meta, zlib.crc32(fixed[:-_CRC_BYTES]))
+
+
+def _trailer_crc(trailer: bytes, running_crc: int) -> int:
+    """Continue the CRC of all bytes before the trailer over the trailer. The field of the CRC itself is left out."""
+    return zlib.crc32(trailer[:-_CRC_BYTES], running_crc)
 
 
 def _split(chunks: Iterable[bytes]) -> Iterator[bytes]:
@@ -149,7 +168,7 @@ def read_chunks(read_at: ReadAt, size: int, path: str) -> Iterator[bytes]:
         Damaged: The snapshot is corrupt. Earlier chunks may have been yielded already.
         NewerFormat: A later version wrote the snapshot.
     """
-    _meta, header = _read_full_header(read_at, size, path)
+    _meta, header = _read_header_refusing_point(read_at, size, path)
     yield from _chunks(read_at, header, size, path)
 
 
@@ -163,56 +182,53 @@ def read_embedded(read_at: ReadAt, path: str) -> tuple[SnapshotMeta, Iterator[by
         Damaged: The snapshot is corrupt. Reading the chunks may raise this too.
         NewerFormat: A later version wrote the snapshot.
     """
-    meta, header = _read_full_header(read_at, None, path)
+    meta, header = _read_header_refusing_point(read_at, None, path)
     return msgspec.structs.replace(meta, size_bytes=0), _chunks(read_at, header, None, path)
 
 
 def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iterator[bytes]:
-    """Yield the verified chunks after the header, and then check the trailer.
-
-    Each chunk begins with a *prefix*: its length and its CRC. The end of the chunks is found in one of two ways:
-
-    - If `size` is known, the trailer takes the last bytes, and everything before it must be chunks.
-    - If `size` is None, other bytes may follow the snapshot. The trailer is then recognised by its mark,
-      which stands where a prefix has its length.
-    """
+    """Yield the verified chunks after the header, and then check the trailer. `size` is None if it is unknown."""
     offset = len(header)
     running_crc = zlib.crc32(header)
     chunk_count = 0
-    while size is None or offset < size - _TRAILER.size:
-        prefix = read_at(offset, _CHUNK.size)
-        if size is None and not _may_begin_chunk(prefix):
-            break  # this is the trailer, or the data is cut short, which `_check_trailer` reports
-        if not _has_possible_length(prefix, offset, size):
-            raise Damaged("a snapshot chunk has an impossible length", path=path, offset=offset)
-        length, chunk_crc = _CHUNK.unpack(prefix)
-        chunk = read_at(offset + _CHUNK.size, length)
+    while (prefix := _read_prefix(read_at, offset, size, path)) is not None:
+        length, chunk_crc = _PREFIX.unpack(prefix)
+        chunk = read_at(offset + _PREFIX.size, length)
         if len(chunk) != length:
             raise Damaged("the snapshot is cut short", path=path, offset=offset)
         if zlib.crc32(chunk) != chunk_crc:
             raise Damaged(f"checksum of snapshot chunk {chunk_count} does not match", path=path, offset=offset)
         yield chunk
         running_crc = continued_crc(zlib.crc32(prefix, running_crc), chunk, chunk_crc)
-        offset += _CHUNK.size + length
+        offset += _PREFIX.size + length
         chunk_count += 1
     _check_trailer(read_at, offset, chunk_count, running_crc, path)
 
 
-def _may_begin_chunk(prefix: bytes) -> bool:
-    """Return whether `prefix` is complete, and is not the beginning of the trailer."""
-    if len(prefix) != _CHUNK.size:
-        return False
-    length: int = _CHUNK.unpack(prefix)[0]
-    return length != _TRAILER_MARK
+def _read_prefix(read_at: ReadAt, offset: int, size: int | None, path: str) -> bytes | None:
+    """Return the prefix of the chunk at `offset`, or None if the chunks end there."""
+    if size is None:
+        # Other bytes may follow the snapshot, so only its mark shows where the trailer is.
+        prefix = read_at(offset, _PREFIX.size)
+        is_cut_short = len(prefix) != _PREFIX.size  # `_check_trailer` reports that
+        if is_cut_short or _length_in(prefix) == _TRAILER_MARK:
+            return None
+        length_max = CHUNK_BYTES_MAX
+    else:
+        # The trailer takes the last bytes, and everything before it must be chunks.
+        trailer_offset = size - _TRAILER.size
+        if offset >= trailer_offset:
+            return None
+        prefix = read_at(offset, _PREFIX.size)
+        length_max = min(CHUNK_BYTES_MAX, trailer_offset - offset - _PREFIX.size)
+    if len(prefix) != _PREFIX.size or _length_in(prefix) > length_max:
+        raise Damaged("a snapshot chunk has an impossible length", path=path, offset=offset)
+    return prefix
 
 
-def _has_possible_length(prefix: bytes, offset: int, size: int | None) -> bool:
-    """Return whether the prefix at `offset` is complete, and its chunk fits into a snapshot of `size` bytes."""
-    if len(prefix) != _CHUNK.size:
-        return False
-    length: int = _CHUNK.unpack(prefix)[0]
-    ends_before_trailer = size is None or offset + _CHUNK.size + length <= size - _TRAILER.size
-    return length <= CHUNK_BYTES_MAX and ends_before_trailer
+def _length_in(prefix: bytes) -> int:
+    length: int = _PREFIX.unpack(prefix)[0]
+    return length
 
 
 def _check_trailer(read_at: ReadAt, offset: int, chunk_count: int, running_crc: int, path: str) -> None:
@@ -221,7 +237,7 @@ def _check_trailer(read_at: ReadAt, offset: int, chunk_count: int, running_crc: 
     mark, stated_count, stated_size, stated_crc = _TRAILER.unpack(trailer)
     if mark != _TRAILER_MARK or stated_count != chunk_count or stated_size != offset + _TRAILER.size:
         raise Damaged("the snapshot's trailer does not fit its chunks", path=path, offset=offset)
-    if zlib.crc32(trailer[:_TRAILER_CRC_AT], running_crc) != stated_crc:
+    if _trailer_crc(trailer, running_crc) != stated_crc:
         raise Damaged("the snapshot's checksum does not match", path=path, offset=offset)
 
 
@@ -251,7 +267,7 @@ def check_snapshot(read_at: ReadAt, meta: SnapshotMeta, path: str) -> None:
         pass
 
 
-def _read_full_header(read_at: ReadAt, size: int | None, path: str) -> tuple[SnapshotMeta, bytes]:
+def _read_header_refusing_point(read_at: ReadAt, size: int | None, path: str) -> tuple[SnapshotMeta, bytes]:
     """Return the metadata and the header's bytes of a full snapshot. A point is refused, because it has
     no chunks and would be mistaken for an empty state.
     """
@@ -275,7 +291,7 @@ def _read_header(read_at: ReadAt, size: int | None, path: str) -> tuple[Snapshot
     if meta_bytes > _META_BYTES_MAX or not ends_before_trailer:
         raise Damaged("the snapshot's metadata has an impossible length", path=path, offset=0)
     encoded_meta = read_at(_HEADER.size, meta_bytes)
-    if zlib.crc32(encoded_meta, zlib.crc32(fixed[:-4])) != crc:
+    if _header_crc(fixed, encoded_meta) != crc:
         raise Damaged("checksum of the snapshot's header does not match", path=path, offset=0)
     with decoding("the snapshot's metadata", path=path, offset=_HEADER.size):
         meta = _meta_decoder.decode(encoded_meta)
