@@ -55,11 +55,16 @@ from raft_engine.testing.sim.disk import SECTOR_BYTES, Loss, SimDisk, SimFiles, 
 
 __all__ = ["DATA", "Call", "CrashPointFailure", "Effort", "Report", "Script", "Subject", "explore"]
 
-_VIEWS_SHOWN: Final = 5
+_VIEWS_IN_MESSAGE_MAX: Final = 5
 _NOTHING_LOST: Final = 0
 _ALL_LOST: Final = 1
 """The numbers that `losses` gives to the two extreme power losses."""
 _ERRORS: Final = (errno.EIO, errno.ENOSPC)
+# Every run of a script draws the same random numbers, and so writes the same bytes. The preparation and the
+# recoveries draw other numbers, as separate processes would.
+_SCRIPT_SEED: Final = "first"
+_PREPARATION_SEED: Final = "before"
+_RECOVERY_SEED: Final = "again"
 
 
 @dataclass(frozen=True)
@@ -165,13 +170,15 @@ class _Exploration(Generic[S, V]):
         self._subject = subject
         self._script = script
         self._effort = effort
-        self._before = subject.blank if script.before is None else script.before
+        self._initial_content = subject.blank if script.before is None else script.before
         """The content of the store before the script opens it."""
-        self._checked_states: set[tuple[int, ...]] = set()
+        # Many crash points leave the same disk after the same calls. These sets have the keys of those already checked.
+        self._judged_losses: set[tuple[int, ...]] = set()
+        self._judged_kills: set[tuple[int, ...]] = set()
         self._recovery_cache = starts
         self._occasions: Counter[str] = Counter()
         self.report = Report(script.name)
-        self._recording = self._record()
+        self._recording = self._record_script()
 
     # --- the kinds of crash points ----------------------------------------------------------------
 
@@ -182,11 +189,7 @@ class _Exploration(Generic[S, V]):
             if steps_done:
                 disk.repeat(self._recording.journal[steps_done - 1])
             calls_returned = self._recording.completed(steps_done)
-            legal = self._recording.legal(calls_returned, self._before)
-            for loss in losses(disk):
-                if self._first_visit(loss.key, calls_returned):
-                    where = f"{self._where(steps_done)}: power lost, {loss.what}"
-                    self._judge_loss(loss, legal, "power lost", where)
+            self._judge_new_losses(disk, calls_returned, "power lost", f"{self._where(steps_done)}: power lost")
 
     def kills(self) -> None:
         """Kill the process at every moment at which the kernel holds data that the disk lacks."""
@@ -195,11 +198,11 @@ class _Exploration(Generic[S, V]):
             disk.repeat(step)
             if not disk.pending:
                 continue
-            legal = self._recording.legal(self._recording.completed(steps_done), self._before)
+            legal = self._recording.legal(self._recording.completed(steps_done), self._initial_content)
             disk_at_kill = disk.copy()
             where = f"{self._where(steps_done)}: killed"
-            self._count("killed")
-            if self._sample("killed, then went on", self._effort.kills_then_calls_every):
+            self._add_to_report("killed")
+            if self._count_and_sample("killed, then went on", self._effort.kills_then_calls_every):
                 self._cut_power_during_further_calls(disk_at_kill.copy(), legal, where)
             self._cut_power_during_start(disk_at_kill, legal, where, "killed")
 
@@ -210,23 +213,16 @@ class _Exploration(Generic[S, V]):
         known in advance. The first pass, "not done", applies to all of them, so it fails one after the other
         and learns their names. With those names, the later passes skip what cannot happen, such as half a rename.
         """
-        known_operations: list[str] = []  # their names, in the order in which the script reaches them
+        names: dict[int, str] = {}  # of the operations, by their number
         for extent in Extent:
-            for number, name in enumerate(known_operations, 1):
-                if extent.applies_to(name):
+            for number in count(1):
+                if number not in names:
+                    name = self._fail_operation(number, extent)
+                    if name is None:
+                        break  # the script has no further operation
+                    names[number] = name
+                elif extent.applies_to(names[number]):
                     self._fail_operation(number, extent)
-            # This finds all operations in the first pass, and no further ones in the later passes.
-            known_operations += self._fail_operations_after(len(known_operations), extent)
-
-    def _fail_operations_after(self, last_known: int, extent: Extent) -> list[str]:
-        """Fail each disk operation after number `last_known` in turn, until the script ends. Return their names."""
-        names: list[str] = []
-        for number in count(last_known + 1):
-            name = self._fail_operation(number, extent)
-            if name is None:
-                break
-            names.append(name)
-        return names
 
     def _fail_operation(self, number: int, extent: Extent) -> str | None:
         """Run the script with a failure of this disk operation, and check the disk that is left.
@@ -235,7 +231,7 @@ class _Exploration(Generic[S, V]):
             The name of the operation, or None if the script has fewer than `number` operations.
         """
         error = _ERRORS[number % 2]
-        files = FailingFiles(self._recording.start.copy(), number, error, extent, _dice("first"))
+        files = FailingFiles(self._recording.start.copy(), number, error, extent, _dice(_SCRIPT_SEED))
         calls_returned = self._run_to_failure(files)
         if files.failed is None:
             return None
@@ -244,7 +240,8 @@ class _Exploration(Generic[S, V]):
             f"call {number} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
             f"in {self._call_name(calls_returned)}"
         )
-        self._judge_failure(files.disk, calls_returned, where)
+        self._judge_new_losses(files.disk, calls_returned, "call failed", f"{where}, then power lost")
+        self._judge_kill_after_failure(files.disk, calls_returned, f"{where}, then killed")
         return name
 
     def altered_files(self) -> None:
@@ -256,13 +253,13 @@ class _Exploration(Generic[S, V]):
                 continue
             for offset in range(0, len(content), self._effort.bytes_every):
                 altered = content[offset] ^ _bits_to_flip(offset)
-                self._alter(path, offset, bytes([altered]), expected)
+                self._alter_and_judge(path, offset, bytes([altered]), expected)
             for offset in range(0, len(content), SECTOR_BYTES):
                 sector = content[offset : offset + SECTOR_BYTES]
                 for filling in (b"\0", b"\xa5"):
-                    self._alter(path, offset, filling * len(sector), expected)
+                    self._alter_and_judge(path, offset, filling * len(sector), expected)
 
-    def _alter(self, path: str, offset: int, data: bytes, expected: V) -> None:
+    def _alter_and_judge(self, path: str, offset: int, data: bytes, expected: V) -> None:
         disk = self._recording.closed.copy()
         node = disk.find(Path(path))
         assert node is not None
@@ -272,10 +269,10 @@ class _Exploration(Generic[S, V]):
 
     # --- running the script -----------------------------------------------------------------------
 
-    def _record(self) -> Recording[V]:
+    def _record_script(self) -> Recording[V]:
         """Run the script without a crash. The model must agree with the store after every call."""
         start = SimDisk()
-        files = SimFiles(start, dice=_dice("before"))
+        files = SimFiles(start, dice=_dice(_PREPARATION_SEED))
         files.mkdir(DATA)
         if self._script.prepare is not None:
             self._script.prepare(files)
@@ -284,8 +281,8 @@ class _Exploration(Generic[S, V]):
         recording: Recording[V] = Recording(start)
         disk = start.copy()
         disk.journal = recording.journal
-        store = self._subject.open(SimFiles(disk, dice=_dice("first")))
-        opened = [self._subject.after_start(self._before)]
+        store = self._subject.open(SimFiles(disk, dice=_dice(_SCRIPT_SEED)))
+        opened = [self._subject.after_start(self._initial_content)]
         self._record_call(recording, store, opened, "without any crash, after the opening", is_promise=True)
         store = self._record_calls(recording, store, self._script.calls, "without any crash, after")
         self._subject.close(store)
@@ -311,7 +308,7 @@ class _Exploration(Generic[S, V]):
             raise self._failure(where, [stages[-1]], found)
 
     def _run_to_failure(self, files: FailingFiles) -> int:
-        """Run the script until a call of the store raises. Return how many calls had returned."""
+        """Run the script until a call of the store raises, and check how it fails. Return how many calls had returned."""
         subject = self._subject
         calls_returned = 0
         store: S | None = None
@@ -344,30 +341,38 @@ class _Exploration(Generic[S, V]):
 
     # --- judging ----------------------------------------------------------------------------------
 
+    def _judge_new_losses(self, disk: SimDisk, calls_returned: int, kind: str, where: str) -> None:
+        """Check each possible power loss on `disk`, unless an earlier crash point has left the same."""
+        legal = self._recording.legal(calls_returned, self._initial_content)
+        for loss in losses(disk):
+            key = (loss.key, calls_returned)
+            if key not in self._judged_losses:
+                self._judged_losses.add(key)
+                self._judge_loss(loss, legal, kind, f"{where}, {loss.what}")
+
     def _judge_loss(self, loss: Loss, legal: list[V], kind: str, where: str) -> None:
         """Start the store on what a crash left. In some cases, interrupt or fail that start, or use
         the store further.
         """
-        self._count(kind)
-        if self._sample("go on", self._effort.go_on_every):
+        self._add_to_report(kind)
+        if self._count_and_sample("go on", self._effort.go_on_every):
             disk = loss.disk()
-            store = self._start(disk, legal, where)  # checks the content, as `_check_after_loss` does
+            store = self._start_and_check(disk, legal, where)
             self._check_further_calls_survive(store, disk, where)
         else:
             self._check_after_loss(loss, legal, where)
-        if self._sample("recovery cut", self._effort.recoveries_every):
+        if self._count_and_sample("recovery cut", self._effort.recoveries_every):
             self._cut_power_during_start(loss.disk(), legal, where, "recovery cut")
-        if self._sample("recovery failed", self._effort.failed_recoveries_every):
+        if self._count_and_sample("recovery failed", self._effort.failed_recoveries_every):
             self._fail_operations_during_start(loss.disk(), legal, where)
 
     def _check_further_calls_survive(self, store: S, disk: SimDisk, where: str) -> None:
         """Make further calls on a recovered store, and check that their effects survive a power loss."""
         recording = self._record_further_calls(store, disk, where)
-        expected = [recording.final]
-        self._check_after_loss(
-            _lose_unsynced(disk), expected, f"{where}; then it went on, and all that was unsynced was lost"
+        self._lose_unsynced_and_expect(
+            disk, recording.final, f"{where}; then it went on, and all that was unsynced was lost"
         )
-        self._count("went on")
+        self._add_to_report("went on")
 
     def _cut_power_during_further_calls(self, disk: SimDisk, legal: list[V], where: str) -> None:
         """Start the store after a kill and make further calls. Let the power fail at each of their steps.
@@ -376,12 +381,12 @@ class _Exploration(Generic[S, V]):
         the only durable copy with that data.
         """
         disk.kill()
-        store = self._start(disk, legal, where)
+        store = self._start_and_check(disk, legal, where)
         recording = self._record_further_calls(store, disk, where)
         self._subject.close(store)
 
         def is_sampled(_loss_number: int) -> bool:
-            return self._sample("went on, then power lost", self._effort.losses_every)
+            return self._count_and_sample("went on, then power lost", self._effort.losses_every)
 
         replica = recording.start
         content_at_start = recording.stages[0][-1]
@@ -405,23 +410,18 @@ class _Exploration(Generic[S, V]):
             raise self._failure(f"{where}; the recovered store cannot go on", None, error) from error
         return recording
 
-    def _judge_failure(self, disk: SimDisk, calls_returned: int, where: str) -> None:
-        """Check the disk that a failed call has left: after each possible power loss, and after a kill."""
-        legal = self._recording.legal(calls_returned, self._before)
-        for loss in losses(disk):
-            if self._first_visit(loss.key, calls_returned):
-                self._judge_loss(loss, legal, "call failed", f"{where}, then power lost, {loss.what}")
+    def _judge_kill_after_failure(self, disk: SimDisk, calls_returned: int, where: str) -> None:
+        """Kill the process whose operation has failed. The next start must show a legal content, and keep it."""
         disk.kill()
         # After a kill, the next start reads what the kernel holds (`visible`), which may not be durable yet.
-        if not self._first_visit(
-            _content_hash(disk.visible), _content_hash(disk.durable), calls_returned, len(disk.pending)
-        ):
+        key = (_content_hash(disk.visible), _content_hash(disk.durable), calls_returned, len(disk.pending))
+        if key in self._judged_kills:
             return
-        found = self._start_and_close(disk, legal, f"{where}, then killed")
-        self._count("call failed")
-        self._check_after_loss(
-            _lose_unsynced(disk), [found], f"{where}, then killed, started, and all that was unsynced was lost"
-        )
+        self._judged_kills.add(key)
+        legal = self._recording.legal(calls_returned, self._initial_content)
+        found = self._start_check_and_close(disk, legal, where)
+        self._add_to_report("call failed")
+        self._lose_unsynced_and_expect(disk, found, f"{where}, started, and all that was unsynced was lost")
 
     def _cut_power_during_start(self, disk: SimDisk, legal: list[V], where: str, kind: str) -> None:
         """Kill the process on `disk`, and let the power fail at each step of the next start.
@@ -432,7 +432,7 @@ class _Exploration(Generic[S, V]):
         """
 
         def is_sampled(_loss_number: int) -> bool:
-            return self._sample(kind, self._effort.cuts_every)
+            return self._count_and_sample(kind, self._effort.cuts_every)
 
         def is_extreme_or_sampled(loss_number: int) -> bool:
             return loss_number in {_NOTHING_LOST, _ALL_LOST} or is_sampled(loss_number)
@@ -440,17 +440,18 @@ class _Exploration(Generic[S, V]):
         replica = disk.copy()
         disk.kill()
         steps, shown = self._record_start(disk, legal, where)
-        for steps_done, step in enumerate(steps, 1):
+        for steps_done, step in enumerate(steps[:-1], 1):
             replica.repeat(step)
-            if steps_done < len(steps):
-                self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
+            self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
+        if steps:
+            replica.repeat(steps[-1])
         self._check_losses(replica, is_extreme_or_sampled, [shown], kind, f"{where}; recovery cut after step {len(steps)}")
 
     def _record_start(self, disk: SimDisk, legal: list[V], where: str) -> tuple[list[Step], V]:
         """Start the store and close it. Return the steps of the start, and the content that it has shown."""
         journal: list[Step] = []
         disk.journal = journal
-        store = self._start(disk, legal, where)
+        store = self._start_and_check(disk, legal, where)
         shown = self._subject.look(store)
         steps_of_start = journal.copy()  # without the steps of the closing
         self._subject.close(store)
@@ -460,12 +461,12 @@ class _Exploration(Generic[S, V]):
         """Check the store after each possible power loss on `disk` whose number `is_due` accepts."""
         for loss in losses(disk, is_due):
             self._check_after_loss(loss, legal, f"{where}, {loss.what}")
-            self._count(kind)
+            self._add_to_report(kind)
 
     def _fail_operations_during_start(self, disk: SimDisk, legal: list[V], where: str) -> None:
         """Let each disk operation of a start fail in turn. The next start must show a legal content, and keep it."""
         for number in count(1):
-            files = FailingFiles(disk.copy(), number, _ERRORS[number % 2], Extent.NOT_DONE, _dice("again"))
+            files = FailingFiles(disk.copy(), number, _ERRORS[number % 2], Extent.NOT_DONE, _dice(_RECOVERY_SEED))
             try:
                 self._subject.close(self._subject.open(files))
             except RaftError:
@@ -476,16 +477,16 @@ class _Exploration(Generic[S, V]):
                 return
             files.disk.kill()
             where_failed = f"{where}; {files.failed} failed in the recovery"
-            found = self._start_and_close(files.disk, legal, where_failed)
-            self._check_after_loss(_lose_unsynced(files.disk), [found], f"{where_failed}; started again, then power lost")
-            self._count("recovery failed")
+            found = self._start_check_and_close(files.disk, legal, where_failed)
+            self._lose_unsynced_and_expect(files.disk, found, f"{where_failed}; started again, then power lost")
+            self._add_to_report("recovery failed")
 
     def _judge_altered(self, disk: SimDisk, expected: V, where: str) -> None:
         """Check that the store refuses an altered file, or shows the content from before the change."""
-        self._count("file altered")
+        self._add_to_report("file altered")
         with ExitStack() as cleanup:
             try:
-                store = self._subject.open(SimFiles(disk, dice=_dice("again")))
+                store = self._subject.open(SimFiles(disk, dice=_dice(_RECOVERY_SEED)))
                 cleanup.callback(self._subject.close, store)
                 found = self._subject.look(store)
             except StorageError:
@@ -495,54 +496,54 @@ class _Exploration(Generic[S, V]):
         if not self._subject.agrees(found, self._subject.after_start(expected)):
             raise self._failure(where, [expected], found)
 
+    def _lose_unsynced_and_expect(self, disk: SimDisk, expected: V, where: str) -> None:
+        """Drop the unsynced changes of `disk`, and check that the store still shows `expected`."""
+        disk.pending.clear()
+        only_possible_loss = next(losses(disk))
+        self._check_after_loss(only_possible_loss, [expected], where)
+
     def _check_after_loss(self, loss: Loss, legal: list[V], where: str) -> None:
         """Check what the store shows after a power loss. The store is started only if the result is
         not cached.
         """
         found = self._recovery_cache.shown(loss)
         if found is not None:
-            self._compare(found, legal, where)
+            self._check_is_legal(found, legal, where)
             return
-        files = WatchedFiles(loss.disk(), _dice("again"))
-        store, found = self._open(files, legal, where)
+        files = WatchedFiles(loss.disk(), _dice(_RECOVERY_SEED))
+        store, found = self._open_and_check(files, legal, where)
         self._subject.close(store)
         self._recovery_cache.note(loss, files, found)
 
-    def _start_and_close(self, disk: SimDisk, legal: list[V], where: str) -> V:
+    def _start_check_and_close(self, disk: SimDisk, legal: list[V], where: str) -> V:
         """Start the store, check its content, close it, and return the content."""
-        store, found = self._open(SimFiles(disk, dice=_dice("again")), legal, where)
+        store, found = self._open_and_check(SimFiles(disk, dice=_dice(_RECOVERY_SEED)), legal, where)
         self._subject.close(store)
         return found
 
-    def _start(self, disk: SimDisk, legal: list[V], where: str) -> S:
+    def _start_and_check(self, disk: SimDisk, legal: list[V], where: str) -> S:
         """Start the store, check its content, and return the open store."""
-        return self._open(SimFiles(disk, dice=_dice("again")), legal, where)[0]
+        store, _found = self._open_and_check(SimFiles(disk, dice=_dice(_RECOVERY_SEED)), legal, where)
+        return store
 
-    def _open(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
+    def _open_and_check(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
         """Start the store. Return the store and its content, which must be one of `legal`."""
         try:
             store = self._subject.open(files)
             found = self._subject.look(store)
         except Exception as error:
             raise self._failure(where, legal, error) from error
-        self._compare(found, legal, where)
+        self._check_is_legal(found, legal, where)
         return store, found
 
-    def _compare(self, found: V, legal: list[V], where: str) -> None:
+    def _check_is_legal(self, found: V, legal: list[V], where: str) -> None:
         expected = [self._subject.after_start(view) for view in legal]
         if not any(self._subject.agrees(found, view) for view in expected):
             raise self._failure(where, expected, found)
 
     # --- helpers ----------------------------------------------------------------------------------
 
-    def _first_visit(self, *key: int) -> bool:
-        """Mark the state that `key` identifies as checked. Return False if it was checked before."""
-        if key in self._checked_states:
-            return False
-        self._checked_states.add(key)
-        return True
-
-    def _sample(self, kind: str, every: int) -> bool:
+    def _count_and_sample(self, kind: str, every: int) -> bool:
         """Count an occasion for a check of this kind, and return True for one in `every` occasions.
 
         The length of the script's name serves as an offset, so that scripts sample different moments.
@@ -550,7 +551,7 @@ class _Exploration(Generic[S, V]):
         self._occasions[kind] += 1
         return (self._occasions[kind] + len(self._script.name)) % every == 0
 
-    def _count(self, kind: str) -> None:
+    def _add_to_report(self, kind: str) -> None:
         self.report.points[kind] += 1
 
     def _where(self, steps_done: int) -> str:
@@ -564,20 +565,16 @@ class _Exploration(Generic[S, V]):
         return f"call {calls_returned} ({self._script.calls[calls_returned - 1].name})"
 
     def _failure(self, where: str, legal: list[V] | None, found: object) -> CrashPointFailure:
-        shown = f"{type(found).__name__}: {found}" if isinstance(found, BaseException) else repr(found)
+        found_text = f"{type(found).__name__}: {found}" if isinstance(found, BaseException) else repr(found)
         views = [f"  legal is {view!r}" for view in legal or ()]
-        if len(views) > _VIEWS_SHOWN:
+        if len(views) > _VIEWS_IN_MESSAGE_MAX:
             first_views, omitted_views, last_views = views[:2], views[2:-2], views[-2:]
             views = [*first_views, f"           … {len(omitted_views)} more …", *last_views]
-        return CrashPointFailure("\n".join([f"{self._script.name}: {where}", f"  found    {shown}", *views]))
+        return CrashPointFailure("\n".join([f"{self._script.name}: {where}", f"  found    {found_text}", *views]))
 
 
 def _dice(seed: str) -> random.Random:
-    """Return the store's source of random numbers.
-
-    Every run of the script uses the seed "first", and so writes the same bytes. The preparation ("before") and
-    the recoveries ("again") draw other numbers, as separate processes would.
-    """
+    """Return the store's source of random numbers."""
     return random.Random(seed)  # noqa: S311 (an exploration must be repeatable)
 
 
@@ -586,12 +583,6 @@ def _bits_to_flip(offset: int) -> int:
     if offset % 2:
         return 0xFF
     return 1 << (offset // 2 % 8)
-
-
-def _lose_unsynced(disk: SimDisk) -> Loss:
-    """Drop the unsynced changes of `disk`, and return the only power loss that is then possible."""
-    disk.pending.clear()
-    return next(losses(disk))
 
 
 def _content_hash(tree: Tree) -> int:

@@ -168,11 +168,12 @@ def _go_on(recovered: LogView) -> Sequence[Call[OpenedLog, LogView]]:
     vote.
     """
     last = recovered.state.last.index
-    kept = max(last - 1, recovered.state.purged.index)
-    ops = [append([entry(999, kept + 1)]), SYNC, save(MARKED), SYNC]
-    if kept < last:
-        ops.insert(0, truncate(kept))
-    return script("", *ops).calls
+    has_entries = last > recovered.state.purged.index
+    if has_entries:
+        changes = [truncate(last - 1), append([entry(999, last)])]
+    else:
+        changes = [append([entry(999, recovered.state.purged.index + 1)])]
+    return script("", *changes, SYNC, save(MARKED), SYNC).calls
 
 
 def _perform(op: Op, opened: OpenedLog) -> OpenedLog:
@@ -218,38 +219,37 @@ def _mixed(seed: int) -> Iterator[Op]:
     """Yield random calls of the kinds that a node makes."""
     chance = random.Random(f"mixed {seed}")  # noqa: S311 (a script must be repeatable)
     term = 1
-    purged = log_id(0, 0)
-    last = 0
-    terms: list[int] = [0]  # the term of each entry, by index
+    purged_index = 0
+    entry_terms = [0]  # the term of each entry, by index, from index 0 to the end of the log
     for _ in range(12):
+        last_index = len(entry_terms) - 1
+        has_entries = last_index > purged_index
         match chance.choice(["append", "append", "append", "truncate", "purge", "vote", "reset", "reopen"]):
             case "append":
                 count = chance.choice([1, 2, 5])
-                yield append(large(term, last + 1, last + count, chance.choice([0, 100, _SECTOR_ENTRY_BYTES, 700])))
-                last += count
-                terms += [term] * count
-            case "truncate" if last > purged.index:
-                last = chance.randint(purged.index, last)
-                del terms[last + 1 :]
+                size = chance.choice([0, 100, _SECTOR_ENTRY_BYTES, 700])
+                entry_terms += [term] * count
+                yield _fill(term, last_index + 1, last_index + count, size)
+            case "truncate" if has_entries:
                 term += 1
-                yield truncate(last)
-            case "purge" if last > purged.index:
-                index = chance.randint(purged.index + 1, last)
-                purged = log_id(terms[index], index)
-                yield purge(purged)
+                kept_upto = chance.randint(purged_index, last_index)
+                del entry_terms[kept_upto + 1 :]
+                yield truncate(kept_upto)
+            case "purge" if has_entries:
+                purged_index = chance.randint(purged_index + 1, last_index)
+                yield _purge_to(entry_terms[purged_index], purged_index)
             case "vote":
                 term += 1
                 yield save(vote(term))
-            case "reset" if chance.random() < 0.5:
+            case "reset" if chance.random() < 0.5:  # half as often as a vote
                 term += 1
-                purged = log_id(term, max(1, last + chance.choice([-2, 0, 3])))
-                last = purged.index
-                terms = [term] * (last + 1)
-                yield reset(purged)
+                purged_index = max(1, last_index + chance.choice([-2, 0, 3]))
+                entry_terms = [term] * (purged_index + 1)
+                yield _reset_to(term, purged_index)
             case "reopen":
                 yield REOPEN
             case _:
-                pass  # this call was drawn at a moment at which it would do nothing
+                pass  # the condition of the drawn call does not hold
         if chance.random() < 0.5:
             yield SYNC
     yield SYNC
@@ -263,27 +263,37 @@ def mixed_script(seed: int) -> Script[OpenedLog, LogView]:
 _FULL: Final = SEGMENT_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES
 """Data bytes of the one entry that fills a segment to its last byte."""
 
-_TWO_PURGED: Final = (_fill(1, 1, 17), SYNC, _purge_to(1, 12))
+_FREE_TWO_SEGMENTS: Final = (_fill(1, 1, 17), SYNC, _purge_to(1, 12))
 """Two segments are removed from the log, so that new ones can reuse their files."""
-_RESET: Final = (_fill(1, 1, 17), SYNC, _reset_to(2, 30))
+_FREE_ALL_SEGMENTS: Final = (_fill(1, 1, 17), SYNC, _reset_to(2, 30))
 """All segments are removed from the log at once, for a snapshot beyond its end."""
-_TO_SECTOR: Final = SECTOR_BYTES - SEGMENT_HEADER_BYTES - BATCH_SEAL_BYTES - HEADER_BYTES
-"""The number of data bytes with which the first entry of a reused segment ends exactly at the end
-of a sector.
-"""
 
 
-def _forger() -> Entry:
-    """Return an entry 1 that sets a trap for the reuse of its segment file.
+def _plant_forged_records() -> Op:
+    """Return the call that appends an entry 1 whose data looks like the entries 10 to 17.
 
-    Its data holds valid records of the entries 10 to 17, and they begin at the file's second sector. When
-    the file is reused, the scripts write the real entry 10 at that very place. If that write is torn
-    there, recovery must not take the stale bytes for entries.
+    These forged records lie where the real ones will be written when the segment's file is reused. If that
+    write is torn at the end of the first sector, recovery must not take the stale bytes for entries.
+
+                      first sector                  from the second sector on
+        new file      header, seal, entry 1 ......  ... its data: forged 10, 11, …
+        reused file   header, batch seal, entry 9   real 10, 11, …
     """
-    # Entry 1 is in a new file, whose seals are shorter than those of the reused file in `_TO_SECTOR`.
-    padding_to_sector = bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - SEAL_BYTES - HEADER_BYTES)
-    records = b"".join(entry(1, index, b"forged").record for index in range(10, 18))
-    return entry(1, 1, padding_to_sector + records)
+    forged_records = b"".join(entry(1, index, b"forged").record for index in range(10, 18))
+    return append([entry(1, 1, _rest_of_first_sector(SEAL_BYTES) + forged_records)])
+
+
+def _overwrite_forged_records() -> Op:
+    """Return the call that appends the entries 9 to 16 to the reused file of `_plant_forged_records`."""
+    return append([entry(1, 9, _rest_of_first_sector(BATCH_SEAL_BYTES)), *blanks(10, 16)])
+
+
+def _rest_of_first_sector(seal_bytes: int) -> bytes:
+    """Return the data with which the first entry of a segment reaches the end of the first sector.
+
+    Before each batch of entries stands a *seal* (`storage/log/seal`), which is longer in a reused file.
+    """
+    return bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - seal_bytes - HEADER_BYTES)
 
 
 def _pairs(term: int, first: int, last: int) -> list[Op]:
@@ -357,21 +367,21 @@ LOG_SCRIPTS: Final = (
         *(append([membership_entry(1, 5, 2, 3), *large(1, 6, 9)]), truncate(4), append([membership_entry(2, 5, 1)]), SYNC),
         *(_purge_to(1, 4), SYNC),
     ),
-    script("a segment used again", *_TWO_PURGED, _fill(1, 18, 26), SYNC, _blank(1, 27, 28), SYNC),
+    script("a segment used again", *_FREE_TWO_SEGMENTS, _fill(1, 18, 26), SYNC, _blank(1, 27, 28), SYNC),
     script(
         "a segment used again, batches before a sync",
-        *(*_TWO_PURGED, _fill(1, 18, 21), SYNC),
+        *(*_FREE_TWO_SEGMENTS, _fill(1, 18, 21), SYNC),
         *(*_pairs(1, 22, 27), SYNC),
     ),
     script(
         "a segment used again, cut in a batch",
-        *(*_TWO_PURGED, _fill(1, 18, 25), SYNC),
+        *(*_FREE_TWO_SEGMENTS, _fill(1, 18, 25), SYNC),
         *(truncate(23), _blank(2, 24, 25), SYNC),
         *(_blank(2, 26, 27), SYNC),
     ),
     script(
         "a segment used again, cut in a batch, then a start",
-        *(*_TWO_PURGED, _fill(1, 18, 25), truncate(23), REOPEN),
+        *(*_FREE_TWO_SEGMENTS, _fill(1, 18, 25), truncate(23), REOPEN),
         *(_fill(2, 24, 24), REOPEN),
     ),
     script(
@@ -384,7 +394,7 @@ LOG_SCRIPTS: Final = (
     ),
     script(
         "a segment used again, a start, and used again",
-        *(*_TWO_PURGED, REOPEN),
+        *(*_FREE_TWO_SEGMENTS, REOPEN),
         *(_fill(1, 18, 27), REOPEN),
         *(_purge_to(1, 22), _fill(1, 28, 36), SYNC),
     ),
@@ -396,19 +406,19 @@ LOG_SCRIPTS: Final = (
     ),
     script(
         "a segment used again that holds what looks like later entries",
-        *(append([_forger()]), _fill(1, 2, 7), SYNC),
+        *(_plant_forged_records(), _fill(1, 2, 7), SYNC),
         *(_purge_to(1, 4), append([entry(1, 8, bytes(900))]), SYNC),
-        *(append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
+        *(_overwrite_forged_records(), SYNC),
         *(_blank(1, 17, 18), SYNC),
     ),
-    script("segments used again after a reset", *_RESET, _fill(2, 31, 44), SYNC, _blank(2, 45, 46), SYNC),
+    script("segments used again after a reset", *_FREE_ALL_SEGMENTS, _fill(2, 31, 44), SYNC, _blank(2, 45, 46), SYNC),
     script(
         "segments used again after a reset, batches before a sync",
-        *(*_RESET, _fill(2, 31, 33), *_pairs(2, 34, 39), SYNC),
+        *(*_FREE_ALL_SEGMENTS, _fill(2, 31, 33), *_pairs(2, 34, 39), SYNC),
     ),
     script(
         "segments used again after a reset, starts between",
-        *(*_RESET, REOPEN),
+        *(*_FREE_ALL_SEGMENTS, REOPEN),
         *(_fill(2, 31, 38), REOPEN),
         *(_reset_to(3, 50), _fill(3, 51, 57), SYNC),
     ),
@@ -425,8 +435,8 @@ LOG_SCRIPTS: Final = (
     ),
     script(
         "a segment used again after a reset that holds what looks like later entries",
-        *(append([_forger()]), SYNC),
-        *(_reset_to(1, 8), append([entry(1, 9, bytes(_TO_SECTOR)), *blanks(10, 16)]), SYNC),
+        *(_plant_forged_records(), SYNC),
+        *(_reset_to(1, 8), _overwrite_forged_records(), SYNC),
         *(_blank(1, 17, 18), SYNC),
     ),
     *(mixed_script(seed) for seed in range(1, 9)),
