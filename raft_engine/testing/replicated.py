@@ -28,6 +28,15 @@ RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
 
 Make = Callable[[], Replicated]
+_Examples = Mapping[str, Sequence[Any]]
+
+
+class _Client(NamedTuple):
+    """A caller: an object of its version of the class, and the examples in the types of that version."""
+
+    machine: Replicated
+    examples: _Examples
+    has_new_version: bool = False
 
 
 class _RecordedCommand(NamedTuple):
@@ -96,10 +105,10 @@ def check_replicated(
         AssertionError: The nodes differ. The message names the attribute and the last calls.
         TypeError: The class is refused, or a parameter needs `examples`.
     """
-    tests = [_Run({1: make, 2: make}, examples, f"{seed}/{run}") for run in range(runs)]
+    tests = [_Run({1: make, 2: make}, f"{seed}/{run}") for run in range(runs)]
     for test in tests:
         for _ in range(calls):
-            test.call(client=test.cluster.nodes[1], node=1)
+            test.call(_Client(test.cluster.nodes[1], examples or {}), node=1)
             if test.chance.random() < RESTART_CHANCE:
                 test.restart(2, make, "node 2 restarts")
             test.compare(1, 2)
@@ -123,7 +132,7 @@ def _replay(make: Make, runs: list[list[_RecordedCommand]]) -> list[_Step]:
     """Carry out the commands of each run on a new node, and return a step for each command."""
     steps = []
     for commands in runs:
-        test = _Run({1: make}, examples=None, seed="")
+        test = _Run({1: make}, seed="")  # a replay draws nothing
         for command in commands:
             test.history.append(command.text)
             test.cluster.clock.advance(1)
@@ -166,40 +175,60 @@ def check_upgrade(
     """
     made_by(new)  # raises the TypeError for a wrong argument now; a restart would turn it into an AssertionError
     for run in range(runs):
-        test = _Run({1: old, 2: old, 3: old}, examples, f"{seed}/{run}")
-        clients = [old()]
-        test.work(clients, calls)
-        test.roll_out(new, "is upgraded", clients, calls)
-        test.upgrade_examples(clients[0])  # needs node 1 to run the new version
-        test.roll_out(old, "is rolled back", clients, calls)
-        clients.append(new())
-        test.roll_out(new, "is upgraded again", clients, calls)
-        test.roll_back_one_node(old, new, clients, calls)
+        test = _Run({1: old, 2: old, 3: old}, f"{seed}/{run}")
+        old_client = _Client(old(), examples or {})
+        test.make_calls([old_client], calls)
+        test.roll_out(new, "is upgraded", [old_client], calls)
+        new_examples = _upgraded_examples(old_client, upgraded_node=test.cluster.nodes[1])
+        test.roll_out(old, "is rolled back", [old_client], calls)
+        both_clients = [old_client, _Client(new(), new_examples, has_new_version=True)]
+        test.roll_out(new, "is upgraded again", both_clients, calls)
+        test.roll_back_one_node(old, new, both_clients, calls)
         test.compare(1, 2, 3)
+
+
+def _upgraded_examples(old_client: _Client, upgraded_node: Replicated) -> _Examples:
+    """Return the examples of `old_client` in the types of the new version.
+
+    Each value is written as the old version writes it to a snapshot, and read as `upgraded_node` reads it.
+    A value that cannot be converted in this way stays as it is.
+    """
+    new_state = upgraded_node.raft_state
+
+    def upgraded(value: object) -> object:
+        writer = Writer(old_client.machine.raft_state.names, Purpose.SNAPSHOT)
+        reader = Reader(new_state.names, renamed=new_state.renamed)
+        try:
+            writer.write(value)
+            converted = next(reader.read(writer.finish()))
+        except (TypeError, ValueError, OverflowError):
+            return value
+        if reader.foreign:  # the new version has no class for some part of the value
+            return value
+        return converted
+
+    return {name: [*map(upgraded, values)] for name, values in old_client.examples.items()}
 
 
 class _Run:
     """A cluster in memory that gets random calls."""
 
-    def __init__(self, makers: dict[int, Make], examples: Mapping[str, Sequence[Any]] | None, seed: str) -> None:
+    def __init__(self, makers: dict[int, Make], seed: str) -> None:
         self.cluster = MemoryCluster(makers)
         self.chance = random.Random(seed)  # noqa: S311
         self.history: list[str] = []
         """The calls and restarts so far, in words."""
         self.commands: list[_RecordedCommand] = []
-        self._examples = examples or {}
-        self._new_examples = self._examples
-        """The examples for clients of the new version; see `upgrade_examples`."""
 
-    def roll_out(self, make: Make, what: str, clients: list[Replicated], calls: int) -> None:
+    def roll_out(self, make: Make, what: str, clients: list[_Client], calls: int) -> None:
         """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
         for node in (1, 2, 3):
             replays = node == 1  # the other nodes restore a snapshot
             self.restart(node, make, f"node {node} {what}", replays=replays)
-            self.work(clients, calls)
+            self.make_calls(clients, calls)
         self.compare(1, 2, 3)
 
-    def roll_back_one_node(self, old: Make, new: Make, clients: list[Replicated], calls: int) -> None:
+    def roll_back_one_node(self, old: Make, new: Make, clients: list[_Client], calls: int) -> None:
         """Run node 3 with the version `old` for some calls, and upgrade it again.
 
         The old version may refuse, with `Damaged`, what clients of the new one have written. That is no failure.
@@ -207,41 +236,19 @@ class _Run:
         with contextlib.suppress(Damaged):
             self.cluster.restart(3, old, self.cluster.snapshot(3))
             self.history.append("node 3 is rolled back after clients of the new version have called")
-            self.work(clients, calls)
+            self.make_calls(clients, calls)
             self.restart(3, new, "node 3 is upgraded again")
 
-    def upgrade_examples(self, old: Replicated) -> None:
-        """Convert the examples to the types of the new version, for clients of that version.
-
-        Each value is written as `old` writes it to a snapshot, and read as node 1 reads it. A value that
-        cannot be converted in this way stays as it is.
-        """
-        state = self.cluster.nodes[1].raft_state
-
-        def upgraded(value: object) -> object:
-            writer = Writer(old.raft_state.names, Purpose.SNAPSHOT)
-            reader = Reader(state.names, renamed=state.renamed)
-            try:
-                writer.write(value)
-                converted = next(reader.read(writer.finish()))
-            except (TypeError, ValueError, OverflowError):
-                return value
-            if reader.foreign:  # the new version has no class for some part of the value
-                return value
-            return converted
-
-        self._new_examples = {name: [*map(upgraded, values)] for name, values in self._examples.items()}
-
-    def work(self, clients: list[Replicated], calls: int) -> None:
-        """Make random calls from any of `clients`. The first has the old version, and a second has the new one."""
+    def make_calls(self, clients: list[_Client], calls: int) -> None:
+        """Make random calls from any of `clients`."""
         for _ in range(calls):
             client = self.chance.choice(clients)
             node = self.chance.choice([*self.cluster.nodes])
-            self.call(client, node, is_new_client=client is not clients[0])
+            self.call(client, node)
 
-    def call(self, client: Replicated, node: int, *, is_new_client: bool = False) -> None:
+    def call(self, client: _Client, node: int) -> None:
         """Send one random command or query of `client` to `node`, and compare the nodes' results of a command."""
-        drawn = self._draw_call(client, self._new_examples if is_new_client else self._examples)
+        drawn = self._draw_call(client.machine, client.examples)
         if drawn is None:
             return
         request, text = drawn
@@ -251,8 +258,7 @@ class _Run:
         try:
             results = self._send(request, node)
         except (NotYetSupported, Rejected, UnknownCall) as error:
-            # Only a client of the new version may be told to wait, and only until all nodes are upgraded.
-            if is_new_client and isinstance(error, NotYetSupported) and self._runs_another_version(client):
+            if isinstance(error, NotYetSupported) and self._may_be_told_to_wait(client):
                 self.history.pop()  # the call has changed nothing
                 return
             raise self.failed(f"the call is refused: {error}") from error
@@ -267,9 +273,11 @@ class _Run:
         self.cluster.nodes[node].raft_outcome(request.data, self.cluster.nodes)
         return {}
 
-    def _runs_another_version(self, client: Replicated) -> bool:
-        """Return whether some node has another version of the class than `client`."""
-        return any(machine.raft_program() != client.raft_program() for machine in self.cluster.nodes.values())
+    def _may_be_told_to_wait(self, client: _Client) -> bool:
+        """Return whether the client has the new version while some node is not upgraded yet."""
+        if not client.has_new_version:
+            return False
+        return any(machine.raft_program() != client.machine.raft_program() for machine in self.cluster.nodes.values())
 
     def _compare_results(self, request: Request, node: int, results: Mapping[int, object]) -> None:
         """Check that all members with the same version of the class as `node` had the same result."""
@@ -277,11 +285,11 @@ class _Run:
         nodes_with_program = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == program]
         for other in nodes_with_program:
             if _comparable(results[other]) != _comparable(results[node]):
-                node_result = _shown(request, results[node])
-                other_result = _shown(request, results[other])
+                node_result = _as_seen_by_caller(request, results[node])
+                other_result = _as_seen_by_caller(request, results[other])
                 raise self.failed(f"the results differ between the nodes: {node_result!r:.200} and {other_result!r:.200}")
 
-    def _draw_call(self, client: Replicated, examples: Mapping[str, Sequence[Any]]) -> tuple[Request, str] | None:
+    def _draw_call(self, client: Replicated, examples: _Examples) -> tuple[Request, str] | None:
         """Draw a call, and return its request and its text. Return None if the class has no methods,
         or if the caller's own code refuses the arguments.
         """
@@ -299,7 +307,7 @@ class _Run:
         written = ", ".join(f"{name}={value!r}" for name, value in arguments.items())
         return request, f"{method.name}({written})"
 
-    def _draw_arguments(self, method: Method[..., Any], examples: Mapping[str, Sequence[Any]]) -> dict[str, Any] | None:
+    def _draw_arguments(self, method: Method[..., Any], examples: _Examples) -> dict[str, Any] | None:
         """Draw the required arguments of a method, and each optional one half the time. Return None if a
         constructor of the application refuses its values.
         """
@@ -322,8 +330,9 @@ class _Run:
         """Restart a node with the class `make`, from a fresh snapshot or, with `replays`, from the log alone."""
         self.history.append(f"{what}, and {'replays the log' if replays else 'restores a snapshot'}")
         snapshot: Snapshot | None = None
-        with self._failing("the snapshot fails"):
-            snapshot = None if replays else self.cluster.snapshot(node)
+        if not replays:
+            with self._failing("the snapshot fails"):
+                snapshot = self.cluster.snapshot(node)
         with self._failing("the node does not start"):
             try:
                 self.cluster.restart(node, make, snapshot)
@@ -364,7 +373,7 @@ def _methods_to_call(client: Replicated) -> list[Method[..., Any]]:
     return sorted(application_methods or methods, key=lambda method: method.name)
 
 
-def _shown(request: Request, outcome: object) -> object:
+def _as_seen_by_caller(request: Request, outcome: object) -> object:
     if isinstance(outcome, Failure):
         return outcome.error
     return request.finish(outcome) if isinstance(outcome, Reply) else outcome
