@@ -14,6 +14,7 @@ from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass, field
 from functools import partial
+from typing import NamedTuple
 
 from raft_engine.config import Config
 from raft_engine.core.commands import (
@@ -86,6 +87,13 @@ SNAPSHOT_BYTES = 100
 chunks."""
 
 
+class _Transfer(NamedTuple):
+    """A snapshot that is being received."""
+
+    snapshot_id: str
+    stored_bytes: int
+
+
 @dataclass
 class Actor:
     """One node, with its disk and state machine."""
@@ -95,6 +103,7 @@ class Actor:
     view: DiskImage = field(default_factory=DiskImage)
     """The log as the core sees it: `durable`, and the writes in `writing`."""
     engine: Engine | None = None
+    """The core, or None while the node is down."""
     machine: Machine = field(default_factory=Machine)
     snapshot: tuple[SnapshotMeta, Machine] | None = None
     slow_disk: bool = False
@@ -102,8 +111,7 @@ class Actor:
     defers_snapshots: bool = False
     ahead: float = 0.0
     """How far the node's clock has jumped, in milliseconds."""
-    received: tuple[str, int] = ("", 0)
-    """The snapshot that is being received, with the number of bytes so far."""
+    received: _Transfer | None = None
     writing: deque[LogCommand] = field(default_factory=deque)
     """The writes that are not flushed yet."""
     work: deque[Callable[[], None]] = field(default_factory=deque)
@@ -144,6 +152,7 @@ class Cluster:
         self._tickets: dict[int, str] = {}
         self.safety = Safety()
         self._snapshots: dict[str, tuple[SnapshotMeta, Machine]] = {}
+        """Every snapshot that was built, by id. Chunks carry only filler bytes, so a receiver takes the state from here."""
         self._incarnations = 0
         self._have_peers_changed = False
         """Whether a core has given the command `SetPeers`. `feed` connects the nodes after the event."""
@@ -167,16 +176,12 @@ class Cluster:
         return PeerId(NodeId(number), Incarnation(f"{self._incarnations:06x}".ljust(32, "0")))
 
     def start(self, actor: Actor) -> None:
-        """Start a node with the data on its disk. Node 1 has the shortest election timeout, and
-        nodes from 4 on have the longest.
-        """
+        """Start a node with the data on its disk."""
         actor.view = actor.durable.copy()
         meta, machine = actor.snapshot or (None, Machine())
         actor.machine = copy(machine)
         restored = restored_from(actor.durable, actor.machine, meta)
-        # The engine gets this constant in place of a random number below 1, which fixes its election timeout.
-        # The divisor is a little more than 3, which keeps the largest share below 1.
-        timeout_share = min(actor.number - 1, 3) / 3.01
+        timeout_share = _timeout_share(actor.number)
         actor.engine = Engine(self.config, actor.me, restored, lambda: timeout_share, self.time(actor))
         actor.committed = actor.engine.state.committed
         self._carry_out(actor, actor.engine.start(self.time(actor)))
@@ -193,7 +198,7 @@ class Cluster:
         actor.engine = None
         for write in list(actor.writing)[:kept]:
             actor.durable.do(write)
-        actor.received = ("", 0)
+        actor.received = None
         actor.writing.clear()
         actor.work.clear()
         self.flights = [flight for flight in self.flights if flight.target != actor.me]
@@ -228,12 +233,13 @@ class Cluster:
     # -- what happens ------------------------------------------------------------------------------
 
     def feed(self, actor: Actor, event: Event) -> None:
-        """Give an event to a running node, and carry out its commands."""
+        """Give an event to a running node, and carry out its commands.
+
+        A fast state machine and a fast disk finish their work at once, and feed their completions in nested calls.
+        """
         if actor.engine is None:
             return
         self._carry_out(actor, actor.engine.handle(event, self.time(actor)))
-        if actor.engine is None:
-            return
         self.safety.check(actor.engine.state)
         if not actor.slow_disk:
             self.flush(actor)
@@ -255,7 +261,8 @@ class Cluster:
     def work(self, actor: Actor) -> None:
         """Let the state machine do its pending work."""
         while actor.work:
-            actor.work.popleft()()
+            task = actor.work.popleft()
+            task()
 
     def deliver(self, flight: Flight) -> None:
         """Deliver a message, or lose it."""
@@ -319,7 +326,7 @@ class Cluster:
         elif isinstance(command, SetPeers):
             self._have_peers_changed = True
         else:
-            actor.work.append(partial(self._work_on, actor, command))
+            actor.work.append(partial(self._run_on_machine, actor, command))
 
     def _queue_write(self, actor: Actor, command: LogCommand) -> None:
         note = " (not durable yet)" if actor.slow_disk else ""
@@ -343,15 +350,15 @@ class Cluster:
         )
         self.flights.append(Flight(actor.me, command.target, request))
 
-    def _work_on(self, actor: Actor, command: Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot) -> None:
+    def _run_on_machine(self, actor: Actor, command: Apply | BuildSnapshot | StoreSnapshotChunk | InstallSnapshot) -> None:
         if isinstance(command, Apply):
             self._apply(actor, command)
         elif isinstance(command, BuildSnapshot):
-            self._build(actor)
+            self._build_snapshot(actor)
         elif isinstance(command, InstallSnapshot):
-            self._install(actor, command.meta)
+            self._install_snapshot(actor, command.meta)
         else:
-            self._store(actor, command)
+            self._store_chunk(actor, command)
 
     def _chunk(self, command: SendSnapshotChunk) -> SnapshotChunk:
         meta = command.meta
@@ -362,17 +369,18 @@ class Cluster:
         done = end == meta.size_bytes
         return SnapshotChunk(command.vote, command.session, command.round, meta, offset, data, done)
 
-    def _store(self, actor: Actor, command: StoreSnapshotChunk) -> None:
+    def _store_chunk(self, actor: Actor, command: StoreSnapshotChunk) -> None:
         """Store a chunk as the storage's `receive` does: skip data that exist already, refuse a
         gap.
         """
         chunk = command.chunk
         meta = command.chunk.meta
-        received_id, received_bytes = actor.received
-        stored_bytes = received_bytes if received_id == meta.snapshot_id else 0
+        stored_bytes = 0
+        if actor.received is not None and actor.received.snapshot_id == meta.snapshot_id:
+            stored_bytes = actor.received.stored_bytes
         if chunk.offset <= stored_bytes:
             stored_bytes = max(stored_bytes, chunk.offset + len(chunk.data))
-        actor.received = (meta.snapshot_id, stored_bytes)
+        actor.received = _Transfer(meta.snapshot_id, stored_bytes)
         complete = stored_bytes == meta.size_bytes
         stored = SnapshotChunkStored(command.sender, chunk.session, chunk.round, meta, stored_bytes, complete)
         self.feed(actor, stored)
@@ -385,7 +393,7 @@ class Cluster:
         self.safety.applied(actor.machine.last, actor.machine.digest)
         self.feed(actor, Applied(command.upto, results))
 
-    def _build(self, actor: Actor) -> None:
+    def _build_snapshot(self, actor: Actor) -> None:
         if actor.defers_snapshots:
             self.feed(actor, SnapshotBuilt(None))
             return
@@ -394,12 +402,20 @@ class Cluster:
         actor.snapshot = self._snapshots[meta.snapshot_id] = (meta, machine)
         self.feed(actor, SnapshotBuilt(meta))
 
-    def _install(self, actor: Actor, meta: SnapshotMeta) -> None:
+    def _install_snapshot(self, actor: Actor, meta: SnapshotMeta) -> None:
         actor.snapshot = self._snapshots[meta.snapshot_id]
         _, machine = actor.snapshot
         actor.machine = copy(machine)
-        actor.received = ("", 0)
+        actor.received = None
         self.feed(actor, SnapshotInstalled(meta))
+
+
+def _timeout_share(number: int) -> float:
+    """Return what a node's core gets in place of a random number below 1, which fixes its election timeout.
+
+    Nodes 1, 2 and 3 get about 0, 1/3 and 2/3, so they time out in this order. All others get almost 1.
+    """
+    return min(number - 1, 3) / 3.01
 
 
 def address_of(number: int) -> NodeAddress:

@@ -56,6 +56,18 @@ WAIT_MS = 1000.0
 STEP_MS = 10.0
 """`run` and `advance` move the clock in steps of this size, one tick of the default settings."""
 
+KINDS = (
+    *("Vote", "VoteGranted", "VoteRefused"),
+    *("PreVote", "PreVoteGranted", "PreVoteRefused"),
+    *("Append", "Accepted", "Refused"),
+    *("Snapshot", "SnapshotAnswer"),
+    *("TimeoutNow", "TimeoutNowAccepted", "TimeoutNowRefused"),
+    *("ReadIndex?", "ReadIndex"),
+)
+"""The first word of every message."""
+_ANY_NODE = ""
+"""The omitted end of a link, as in `1->` and `->2`."""
+
 Words = list[str]
 
 
@@ -75,21 +87,21 @@ class Line:
         return float(self.options.get(name, default))
 
 
-def _read(words: Words, *, flags: Iterable[str] = (), options: Iterable[str] = (), plain: int | None = None) -> Line:
+def _parse(words: Words, *, flags: Iterable[str] = (), options: Iterable[str] = (), plain_max: int | None = None) -> Line:
     """Split the arguments of a command into plain words, flags and options. Refuse unknown ones.
 
     Args:
         flags: The flags that the command accepts.
         options: The names of the options that it accepts.
-        plain: The greatest number of plain words, or None for any number.
+        plain_max: The greatest number of plain words, or None for any number.
     """
     given_options = dict(word.split("=", 1) for word in words if "=" in word)
     for name in given_options:
         if name not in options:
             raise ScenarioError(f"{name!r} is not an option here{_suggestion(name, options)}")
     plain_words = [word for word in words if "=" not in word and word not in flags]
-    if plain is not None and len(plain_words) > plain:
-        surplus = plain_words[plain]
+    if plain_max is not None and len(plain_words) > plain_max:
+        surplus = plain_words[plain_max]
         raise ScenarioError(f"{surplus!r} is not expected here{_suggestion(surplus, flags)}")
     given_flags = frozenset(words) & frozenset(flags)
     return Line(plain_words, given_flags, given_options)
@@ -99,7 +111,7 @@ def _suggestion(word: str, accepted: Iterable[str]) -> str:
     return nearest(word, list(accepted)) if accepted else ""
 
 
-def _actors(cluster: Cluster, words: Sequence[str]) -> list[Actor]:
+def _named_or_all_actors(cluster: Cluster, words: Sequence[str]) -> list[Actor]:
     return [_actor(cluster, word) for word in words] if words else list(cluster.actors.values())
 
 
@@ -119,7 +131,7 @@ def nodes(cluster: Cluster, words: Words) -> None:
     """
     if cluster.actors:
         raise ScenarioError("there are nodes already; a file has one cluster")
-    line = _read(words, flags=["stopped"], options=["blank", *Config.__struct_fields__], plain=1)
+    line = _parse(words, flags=["stopped"], options=["blank", *Config.__struct_fields__], plain_max=1)
     settings = {name: msgspec.json.decode(value) for name, value in line.options.items() if name != "blank"}
     cluster.config = config_from_mapping(msgspec.structs.asdict(cluster.config) | settings)
     cluster.create(int(line.plain[0]), int(line.number("blank", 0)))
@@ -132,8 +144,8 @@ def given(cluster: Cluster, words: Words) -> None:
     """given N log=1,1,2 [term=T] [voted=M]: set the disk of a stopped node; `log` has the terms of
     the entries after the first.
     """
-    line = _read(words, options=["log", "term", "voted"], plain=1)
-    actor = _stopped(cluster, line.plain[0])
+    line = _parse(words, options=["log", "term", "voted"], plain_max=1)
+    actor = _stopped_actor(cluster, line.plain[0])
     terms = [int(term) for term in line.options["log"].split(",") if term]
     del actor.durable.entries[1:]  # keeps entry 1, the first configuration
     for index, term in enumerate(terms, 2):
@@ -144,7 +156,7 @@ def given(cluster: Cluster, words: Words) -> None:
     actor.durable.hard_state = HardState(vote)
 
 
-def _stopped(cluster: Cluster, word: str) -> Actor:
+def _stopped_actor(cluster: Cluster, word: str) -> Actor:
     actor = _actor(cluster, word)
     if actor.engine is not None:
         raise ScenarioError(f"node {actor.number} runs: crash it first")
@@ -153,8 +165,8 @@ def _stopped(cluster: Cluster, word: str) -> Actor:
 
 def disk(cluster: Cluster, words: Words) -> None:
     """disk slow|fast [N …]: whether writes wait for `flush`."""
-    _one_of(words[0], "slow", "fast")
-    for actor in _actors(cluster, words[1:]):
+    _require_one_of(words[0], "slow", "fast")
+    for actor in _named_or_all_actors(cluster, words[1:]):
         actor.slow_disk = words[0] == "slow"
         if not actor.slow_disk:
             cluster.flush(actor)
@@ -164,15 +176,15 @@ def machine(cluster: Cluster, words: Words) -> None:
     """machine slow|fast|deferring [N …]: whether the state machine waits for `apply`, or postpones
     snapshots.
     """
-    _one_of(words[0], "slow", "fast", "deferring")
-    for actor in _actors(cluster, words[1:]):
+    _require_one_of(words[0], "slow", "fast", "deferring")
+    for actor in _named_or_all_actors(cluster, words[1:]):
         actor.slow_machine = words[0] == "slow"
         actor.defers_snapshots = words[0] == "deferring"
         if not actor.slow_machine:
             cluster.work(actor)
 
 
-def _one_of(word: str, *known: str) -> None:
+def _require_one_of(word: str, *known: str) -> None:
     if word not in known:
         raise ScenarioError(f"{word!r} is none of {', '.join(known)}{nearest(word, list(known))}")
 
@@ -187,7 +199,7 @@ def advance(cluster: Cluster, words: Words) -> None:
     end = cluster.now + float(words[0])
     while cluster.now < end:
         cluster.now = min(cluster.now + STEP_MS, end)
-        for actor in _actors(cluster, words[1:]):
+        for actor in _named_or_all_actors(cluster, words[1:]):
             cluster.feed(actor, Ticked())
 
 
@@ -196,7 +208,7 @@ def sleep(cluster: Cluster, words: Words) -> None:
     at the end.
     """
     cluster.now += float(words[0])
-    for actor in _actors(cluster, words[1:]):
+    for actor in _named_or_all_actors(cluster, words[1:]):
         cluster.feed(actor, Ticked())
 
 
@@ -204,7 +216,7 @@ def jump(cluster: Cluster, words: Words) -> None:
     """jump MS N …: move the clocks of these nodes forward; they notice at their next event."""
     if float(words[0]) < 0 or not words[1:]:
         raise ScenarioError("the core's clock never goes back; name the nodes whose clocks jump ahead")
-    for actor in _actors(cluster, words[1:]):
+    for actor in _named_or_all_actors(cluster, words[1:]):
         actor.ahead += float(words[0])
 
 
@@ -213,7 +225,7 @@ def run(cluster: Cluster, words: Words) -> None:
     end = cluster.now + float(words[0])
     while cluster.now < end:
         advance(cluster, [str(min(STEP_MS, end - cluster.now))])
-        settle(cluster, [])
+        cluster.settle()
 
 
 # -- what is on its way ----------------------------------------------------------------------------
@@ -221,7 +233,7 @@ def run(cluster: Cluster, words: Words) -> None:
 
 def settle(cluster: Cluster, words: Words) -> None:
     """settle: deliver messages until none is in flight."""
-    _read(words, plain=0)
+    _parse(words, plain_max=0)
     cluster.settle()
 
 
@@ -229,33 +241,33 @@ def deliver(cluster: Cluster, words: Words) -> None:
     """deliver [1->2] [->2] [1->] [Kind] [count=K] [last]: deliver the selected messages in flight,
     or the first or last K of them.
     """
-    for flight in _flights(cluster, words):
+    for flight in _selected_flights(cluster, words):
         if flight in cluster.flights:
             cluster.deliver(flight)
 
 
 def again(cluster: Cluster, words: Words) -> None:
     """again [1->2] [Kind] [count=K] [last]: duplicate the selected messages in flight."""
-    cluster.flights += _flights(cluster, words)
+    cluster.flights += _selected_flights(cluster, words)
 
 
 def drop(cluster: Cluster, words: Words) -> None:
     """drop [1->2] [Kind] [count=K] [last]: lose the selected messages in flight."""
     # A bare `drop` loses all messages, so it is no error if there are none.
-    if not (words or cluster.flights):
+    if not words and not cluster.flights:
         return
-    for flight in _flights(cluster, words):
+    for flight in _selected_flights(cluster, words):
         cluster.flights.remove(flight)
         cluster.say(f"lost {flight}")
 
 
-def _flights(cluster: Cluster, words: Words) -> list[Flight]:
+def _selected_flights(cluster: Cluster, words: Words) -> list[Flight]:
     """Return the messages in flight that `words` select.
 
     `1->2`, `1->` and `->2` select links, and any other plain word selects a kind of message. Of the
     matching messages, `count=K` keeps the first K, or with `last` the last K.
     """
-    line = _read(words, flags=["last"], options=["count"])
+    line = _parse(words, flags=["last"], options=["count"])
     links = [tuple(word.split("->")) for word in line.plain if "->" in word]
     kinds = {word for word in line.plain if "->" not in word}
     _check_selectors(cluster, links, kinds)
@@ -271,11 +283,11 @@ def _flights(cluster: Cluster, words: Words) -> list[Flight]:
 
 
 def _matches_links(flight: Flight, links: Sequence[tuple[str, ...]]) -> bool:
-    """Return whether a message is on one of the links, if any are named. An empty end means any node."""
+    """Return whether a message is on one of the links, if any are named."""
     if not links:
         return True
-    matching_senders = {"", str(flight.sender.node_id)}
-    matching_targets = {"", str(flight.target.node_id)}
+    matching_senders = {_ANY_NODE, str(flight.sender.node_id)}
+    matching_targets = {_ANY_NODE, str(flight.target.node_id)}
     return any(sender in matching_senders and target in matching_targets for sender, target in links)
 
 
@@ -288,10 +300,10 @@ def _matches_kinds(flight: Flight, kinds: set[str]) -> bool:
 
 
 def _check_selectors(cluster: Cluster, links: Iterable[tuple[str, ...]], kinds: Iterable[str]) -> None:
-    """Refuse a link with an unknown node, and an unknown kind of message. An empty end of a link means any node."""
+    """Refuse a link with an unknown node, and an unknown kind of message."""
     for link in links:
         for end in link:
-            if end:
+            if end != _ANY_NODE:
                 _actor(cluster, end)  # raises for an unknown node
     for kind in kinds:
         if kind not in KINDS:
@@ -300,16 +312,16 @@ def _check_selectors(cluster: Cluster, links: Iterable[tuple[str, ...]], kinds: 
 
 def flush(cluster: Cluster, words: Words) -> None:
     """flush [N …] [count=K]: complete the writes of slow disks, or the first K."""
-    line = _read(words, options=["count"])
+    line = _parse(words, options=["count"])
     count = int(line.options["count"]) if "count" in line.options else None
-    for actor in _actors(cluster, line.plain):
+    for actor in _named_or_all_actors(cluster, line.plain):
         if cluster.flush(actor, count):
             cluster.say(f"  {actor.number} is durable up to {actor.durable.last.index}")
 
 
 def apply(cluster: Cluster, words: Words) -> None:
     """apply [N …]: let slow state machines do their pending work."""
-    for actor in _actors(cluster, words):
+    for actor in _named_or_all_actors(cluster, words):
         cluster.work(actor)
 
 
@@ -334,13 +346,17 @@ def cut(cluster: Cluster, words: Words) -> None:
 def lose(cluster: Cluster, words: Words) -> None:
     """lose N M: break the connection between two nodes; both notice it."""
     one, other = (_actor(cluster, word) for word in words)
+    _reset_connection(cluster, one, other)
+
+
+def _reset_connection(cluster: Cluster, one: Actor, other: Actor) -> None:
     cluster.feed(one, PeerLost(other.me, "connection reset"))
     cluster.feed(other, PeerLost(one.me, "connection reset"))
 
 
 def forget(cluster: Cluster, words: Words) -> None:
     """forget N: break the connection of node N to its leader; only node N notices it."""
-    actor = _actor(cluster, _read(words, plain=1).plain[0])
+    actor = _actor(cluster, _parse(words, plain_max=1).plain[0])
     leader = actor.engine.leader_id if actor.engine is not None else None
     if leader is None or leader == actor.number:
         raise ScenarioError(f"node {actor.number} follows no leader")
@@ -349,12 +365,12 @@ def forget(cluster: Cluster, words: Words) -> None:
 
 def heal(cluster: Cluster, words: Words) -> None:
     """heal: repair every link and connect all nodes again."""
-    _read(words, plain=0)
-    broken = sorted({tuple(sorted(link)) for link in cluster.cut})
+    _parse(words, plain_max=0)
+    cut_pairs = {(min(link), max(link)) for link in cluster.cut}  # one pair for both directions
     cluster.cut.clear()
     # A cut drops messages silently. Both nodes must notice the break, so that they connect anew below.
-    for one, other in broken:
-        lose(cluster, [str(one), str(other)])
+    for one, other in sorted(cut_pairs):
+        _reset_connection(cluster, cluster.actors[one], cluster.actors[other])
     cluster.connect_all()
 
 
@@ -362,15 +378,15 @@ def crash(cluster: Cluster, words: Words) -> None:
     """crash [N …] [kept=K]: end the process at once; of the writes that were not flushed, only the
     first K remain.
     """
-    line = _read(words, options=["kept"])
-    for actor in _actors(cluster, line.plain):
+    line = _parse(words, options=["kept"])
+    for actor in _named_or_all_actors(cluster, line.plain):
         if actor.engine is not None:
             cluster.stop(actor, int(line.number("kept", 0)))
 
 
 def restart(cluster: Cluster, words: Words) -> None:
     """restart [N …]: start nodes with the data on their disks; running ones crash first."""
-    for actor in _actors(cluster, words):
+    for actor in _named_or_all_actors(cluster, words):
         if actor.engine is not None:
             cluster.stop(actor)
         cluster.start(actor)
@@ -382,17 +398,19 @@ def wipe(cluster: Cluster, words: Words) -> None:
     With `until`, the node keeps its vote and recovers until it holds that entry. `blank` gives it a new
     incarnation. `keep` simulates an old copy of the disk, with only the first K entries.
     """
-    line = _read(words, flags=["blank"], options=["until", "keep"], plain=1)
-    actor = _stopped(cluster, line.plain[0])
+    line = _parse(words, flags=["blank"], options=["until", "keep"], plain_max=1)
+    actor = _stopped_actor(cluster, line.plain[0])
     if "keep" in line.options:
         _keep_first_entries(actor, int(line.options["keep"]))
         return
-    is_blank = "blank" in line.flags
-    if not is_blank and "until" not in line.options:
+    if "blank" in line.flags:
+        fresh = Actor(cluster.new_incarnation(actor.number))
+    elif "until" in line.options:
+        fresh = Actor(actor.me)
+    else:
         raise ScenarioError("say what is left: until=INDEX, blank or keep=K")
-    fresh = Actor(cluster.new_incarnation(actor.number) if is_blank else actor.me)
     cluster.actors[actor.number] = fresh
-    if "until" in line.options:
+    if "until" in line.options:  # also together with `blank`
         fresh.durable = _recovering_disk(cluster, actor, int(line.options["until"]))
 
 
@@ -428,7 +446,7 @@ def _ask(cluster: Cluster, word: str, event: Event) -> None:
 
 def campaign(cluster: Cluster, words: Words) -> None:
     """campaign N [pre-vote] [wait=MS]: request an election."""
-    line = _read(words, flags=["pre-vote"], options=["wait"], plain=1)
+    line = _parse(words, flags=["pre-vote"], options=["wait"], plain_max=1)
     ticket = cluster.ticket("elect")
     _ask(cluster, line.plain[0], ElectRequested(ticket, "pre-vote" in line.flags, line.number("wait", WAIT_MS)))
 
@@ -437,7 +455,7 @@ def propose(cluster: Cluster, words: Words) -> None:
     """propose N DATA … [size=BYTES]: send client writes, all at once, each with at least this
     size.
     """
-    line = _read(words, options=["size"])
+    line = _parse(words, options=["size"])
     size = int(line.number("size", 0))
     writes = [ClientWrite(cluster.ticket(f"write {word}"), word.encode().ljust(size, b".")) for word in line.plain[1:]]
     _ask(cluster, line.plain[0], ClientWritesRequested(writes))
@@ -447,7 +465,7 @@ def write(cluster: Cluster, words: Words) -> None:
     """write N DATA|blank [term=T] [last=INDEX]: send one write with conditions; its caller also
     gets an answer at the commit.
     """
-    line = _read(words, options=["term", "last"], plain=2)
+    line = _parse(words, options=["term", "last"], plain_max=2)
     number, text = line.plain
     expect = Expectation(term=int(line.options["term"]) if "term" in line.options else None)
     if "last" in line.options:
@@ -460,7 +478,7 @@ def write(cluster: Cluster, words: Words) -> None:
 
 def read(cluster: Cluster, words: Words) -> None:
     """read N [lease] [wait=MS]: send a linearizable read."""
-    line = _read(words, flags=["lease"], options=["wait"], plain=1)
+    line = _parse(words, flags=["lease"], options=["wait"], plain_max=1)
     lease = "lease" in line.flags
     ticket = cluster.ticket("lease read" if lease else "read")
     _ask(cluster, line.plain[0], ReadsRequested([ticket], lease, line.number("wait", WAIT_MS)))
@@ -468,26 +486,26 @@ def read(cluster: Cluster, words: Words) -> None:
 
 def heartbeat(cluster: Cluster, words: Words) -> None:
     """heartbeat N: request a heartbeat, to see which nodes answer."""
-    line = _read(words, plain=1)
+    line = _parse(words, plain_max=1)
     _ask(cluster, line.plain[0], HeartbeatRequested(cluster.ticket("heartbeat"), WAIT_MS))
 
 
 def snapshot(cluster: Cluster, words: Words) -> None:
     """snapshot N: request a snapshot."""
-    line = _read(words, plain=1)
+    line = _parse(words, plain_max=1)
     _ask(cluster, line.plain[0], SnapshotRequested(cluster.ticket("snapshot"), WAIT_MS))
 
 
 def purge(cluster: Cluster, words: Words) -> None:
     """purge N INDEX [strict]: request a purge of the log up to INDEX."""
-    line = _read(words, flags=["strict"], plain=2)
+    line = _parse(words, flags=["strict"], plain_max=2)
     index = LogIndex(int(line.plain[1]))
     _ask(cluster, line.plain[0], PurgeLogRequested(cluster.ticket("purge"), index, "strict" in line.flags, WAIT_MS))
 
 
 def transfer(cluster: Cluster, words: Words) -> None:
     """transfer N M [wait=MS]: ask leader N to transfer leadership to M."""
-    line = _read(words, options=["wait"], plain=2)
+    line = _parse(words, options=["wait"], plain_max=2)
     to = NodeId(int(line.plain[1]))
     wait_ms = line.number("wait", WAIT_MS)
     _ask(cluster, line.plain[0], TransferLeaderRequested(cluster.ticket("transfer"), to, wait_ms))
@@ -495,13 +513,13 @@ def transfer(cluster: Cluster, words: Words) -> None:
 
 def stepdown(cluster: Cluster, words: Words) -> None:
     """stepdown N [expect=INDEX]: ask a removed leader to step down."""
-    line = _read(words, options=["expect"], plain=1)
-    _ask(cluster, line.plain[0], StepDownRequested(cluster.ticket("stepdown"), _expect_members(cluster, line)))
+    line = _parse(words, options=["expect"], plain_max=1)
+    _ask(cluster, line.plain[0], StepDownRequested(cluster.ticket("stepdown"), _expected_membership(cluster, line)))
 
 
 def arm(cluster: Cluster, words: Words) -> None:
     """arm N M [ttl=MS]: permit node M, at leader N, to revert once."""
-    line = _read(words, options=["ttl"], plain=2)
+    line = _parse(words, options=["ttl"], plain_max=2)
     to = NodeId(int(line.plain[1]))
     ttl_ms = line.number("ttl", 0)
     _ask(cluster, line.plain[0], AllowNextRevertRequested(cluster.ticket("arm"), to, allow=True, ttl_ms=ttl_ms))
@@ -509,21 +527,21 @@ def arm(cluster: Cluster, words: Words) -> None:
 
 def disarm(cluster: Cluster, words: Words) -> None:
     """disarm N M: withdraw that permission."""
-    line = _read(words, plain=2)
+    line = _parse(words, plain_max=2)
     to = NodeId(int(line.plain[1]))
     _ask(cluster, line.plain[0], AllowNextRevertRequested(cluster.ticket("disarm"), to, allow=False, ttl_ms=0))
 
 
 def barrier(cluster: Cluster, words: Words) -> None:
     """barrier N [exclude=M,…]: request a no-op that a quorum without M holds."""
-    line = _read(words, options=["exclude"], plain=1)
+    line = _parse(words, options=["exclude"], plain_max=1)
     exclude = frozenset(NodeId(int(word)) for word in line.options.get("exclude", "").split(",") if word)
     _ask(cluster, line.plain[0], BarrierRequested(cluster.ticket("barrier"), exclude, WAIT_MS))
 
 
 def learner(cluster: Cluster, words: Words) -> None:
     """learner N M … [nowait]: ask leader N to add learners, and wait until they have caught up."""
-    line = _read(words, flags=["nowait"])
+    line = _parse(words, flags=["nowait"])
     added = [_actor(cluster, word) for word in line.plain[1:]]
     add = {actor.me: address_of(actor.number) for actor in added}
     blocking = "nowait" not in line.flags
@@ -533,7 +551,7 @@ def learner(cluster: Cluster, words: Words) -> None:
 
 def unlearn(cluster: Cluster, words: Words) -> None:
     """unlearn N M …: ask leader N to remove learners."""
-    line = _read(words)
+    line = _parse(words)
     remove = frozenset(_actor(cluster, word).number for word in line.plain[1:])
     _ask(cluster, line.plain[0], MembershipChangeRequested(cluster.ticket("unlearn"), WAIT_MS, remove_learners=remove))
 
@@ -542,15 +560,15 @@ def voters(cluster: Cluster, words: Words) -> None:
     """voters N M … [retain] [expect=INDEX]: ask leader N to make these the voters; with `retain`,
     removed voters stay as learners.
     """
-    line = _read(words, flags=["retain"], options=["expect"])
+    line = _parse(words, flags=["retain"], options=["expect"])
     wanted = frozenset(NodeId(int(word)) for word in line.plain[1:])
     ticket = cluster.ticket("voters")
     retain = "retain" in line.flags
-    expect = _expect_members(cluster, line)
+    expect = _expected_membership(cluster, line)
     _ask(cluster, line.plain[0], MembershipChangeRequested(ticket, WAIT_MS, voters=wanted, retain=retain, expect=expect))
 
 
-def _expect_members(cluster: Cluster, line: Line) -> Expectation:
+def _expected_membership(cluster: Cluster, line: Line) -> Expectation:
     if "expect" not in line.options:
         return NOTHING_EXPECTED
     return Expectation(membership_log_id=_entry_at(cluster, line.plain[0], int(line.options["expect"])).log_id)
@@ -567,9 +585,9 @@ def switch(cluster: Cluster, words: Words) -> None:
     """switch tick|heartbeat|elect on|off [N …]: turn a timer of the named nodes (default: all) on
     or off.
     """
-    _one_of(words[0], "tick", "heartbeat", "elect")
-    _one_of(words[1], "on", "off")
-    for actor in _actors(cluster, words[2:]):
+    _require_one_of(words[0], "tick", "heartbeat", "elect")
+    _require_one_of(words[1], "on", "off")
+    for actor in _named_or_all_actors(cluster, words[2:]):
         if actor.engine is not None:
             change = {f"enable_{words[0]}": words[1] == "on"}
             cluster.feed(actor, RuntimeFlagsChanged(msgspec.structs.replace(actor.engine.state.flags, **change)))
@@ -580,7 +598,7 @@ def switch(cluster: Cluster, words: Words) -> None:
 
 def status(cluster: Cluster, words: Words) -> None:
     """status [N …]: show the state of nodes; a leader also shows its targets and alarms."""
-    for actor in _actors(cluster, words):
+    for actor in _named_or_all_actors(cluster, words):
         if actor.engine is None:
             cluster.say(f"{actor.number} is down, disk: {describe_hard_state(actor.durable.hard_state)}")
             continue
@@ -624,7 +642,7 @@ def members(cluster: Cluster, words: Words) -> None:
     """members [N …]: show each node's effective configuration, and the committed one if it
     differs.
     """
-    for actor in _actors(cluster, words):
+    for actor in _named_or_all_actors(cluster, words):
         if actor.engine is None:
             continue
         metrics = actor.engine.metrics(cluster.time(actor))
@@ -636,7 +654,7 @@ def members(cluster: Cluster, words: Words) -> None:
 
 def log(cluster: Cluster, words: Words) -> None:
     """log [N …]: show the entries as term, index and (data)."""
-    for actor in _actors(cluster, words):
+    for actor in _named_or_all_actors(cluster, words):
         image = actor.view if actor.engine is not None else actor.durable
         entries = " ".join(_describe_entry(entry) for entry in image.entries) or "empty"
         purged = f"purged up to {image.purged.index}; " if image.purged.index else ""
@@ -652,19 +670,9 @@ def _describe_entry(entry: Entry) -> str:
 
 def flights(cluster: Cluster, words: Words) -> None:
     """flights: show the messages in flight."""
-    _read(words, plain=0)
+    _parse(words, plain_max=0)
     cluster.lines += [f"{flight}" for flight in cluster.flights]
 
-
-KINDS = (
-    *("Vote", "VoteGranted", "VoteRefused"),
-    *("PreVote", "PreVoteGranted", "PreVoteRefused"),
-    *("Append", "Accepted", "Refused"),
-    *("Snapshot", "SnapshotAnswer"),
-    *("TimeoutNow", "TimeoutNowAccepted", "TimeoutNowRefused"),
-    *("ReadIndex?", "ReadIndex"),
-)
-"""The first word of every message."""
 
 # Every public function above is a command of the scenario language. The functions below are not.
 COMMANDS: dict[str, Callable[[Cluster, Words], None]] = {
@@ -695,7 +703,8 @@ def perform(cluster: Cluster, line: str) -> list[str]:
     if words == ["quiet"]:
         raise ScenarioError("'quiet' needs a command after it")
     quiet = words[0] == "quiet"
-    name, *arguments = words[1:] if quiet else words
+    command_words = words[1:] if quiet else words
+    name, *arguments = command_words
     if name not in COMMANDS:
         raise ScenarioError(f"{name!r} is not a word of the scenario language{nearest(name, list(COMMANDS))}")
     command = COMMANDS[name]
