@@ -65,7 +65,7 @@ class _Timers(NamedTuple):
     heartbeat_ms: int
 
 
-_KINDS: dict[str, Sequence[float]] = {
+_RATES: dict[str, Sequence[float]] = {
     "drop": [0.02, 0.1],
     "double": [0.02, 0.2],
     "late": [0.02],
@@ -94,7 +94,7 @@ _KINDS: dict[str, Sequence[float]] = {
 The keys are fields of `Faults`, which explains them. `CALM` is the `Faults` to which a profile adds its rates.
 """
 
-_COPY_KINDS: dict[str, Sequence[float]] = {
+_COPY_RATES: dict[str, Sequence[float]] = {
     "copies_per_s": [0.3, 0.7],
     "moves_per_s": [0.03, 0.06],
     "clones_per_s": [0.3, 1.0],
@@ -103,11 +103,11 @@ _COPY_KINDS: dict[str, Sequence[float]] = {
 }
 """What operators do to directories and machines."""
 
-_RESETS = (0.0, 0.3, 1.5)
+_RESET_RATES = (0.0, 0.3, 1.5)
 """The possible rates of connection resets. Every seed draws one, unless its mode has a calm network."""
-_MEMBERSHIP = {"losses_per_s", "changes_per_s"}
+_MEMBERSHIP_KINDS = {"losses_per_s", "changes_per_s"}
 """The kinds that change the membership. Half of the seeds leave them out."""
-_TARGETED = [
+_TARGETED_KINDS = [
     "contests_per_s",
     "coups_per_s",
     "ambush",
@@ -119,7 +119,9 @@ _TARGETED = [
     "partitions_per_s",
     "triggers_per_s",
 ]
-"""The kinds of which a seed in the mode `_FOCUS` has exactly one."""
+"""The kinds of which a seed in the mode `_FOCUS` (below) has exactly one."""
+_LARGE_SIZES = {2: 6, 12: 7}
+"""The sizes of the large clusters, by the seed modulo 20. Only few seeds get one, because they run slowly."""
 _FAST_TIMERS = _Timers(150, 300, 50)
 _ETCD_TIMERS = _Timers(1000, 2000, 100)
 """etcd's defaults, in which the longest election timeout is twice the shortest."""
@@ -150,12 +152,20 @@ def _four_kinds(chance: random.Random, candidates: list[str]) -> list[str]:
 
 def _one_targeted_kind(chance: random.Random, _candidates: list[str]) -> list[str]:
     """Return a single kind, because other faults can hide its effects."""
-    return [chance.choice(_TARGETED)]
+    return [chance.choice(_TARGETED_KINDS)]
 
 
 _STORM = _Mode(_most_kinds, only_high_rates=False, has_calm_network=False)
 _FEW = _Mode(_four_kinds, only_high_rates=True, has_calm_network=False)
 _FOCUS = _Mode(_one_targeted_kind, only_high_rates=True, has_calm_network=True)
+
+
+def _stream(name: str, seed: int) -> random.Random:
+    """Return the random numbers for one purpose. A new draw gets its own stream, so that every seed keeps its other draws.
+
+    The name is a part of the stream's seed, so it must not change. In these names, "weather" means the mix of faults.
+    """
+    return random.Random(f"{name} {seed}")  # noqa: S311 (a simulation must be repeatable)
 
 
 def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
@@ -170,21 +180,28 @@ def profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     timers = chance.choice(_TIMERS)
     faults = _draw_faults(seed, chance, mode, kinds)
     config = _draw_config(seed, chance, timers)
-    size = _draw_size(seed, chance, nodes)
+    if nodes is None and seed % 20 in _LARGE_SIZES:
+        size = _LARGE_SIZES[seed % 20]
+    else:
+        size = nodes or chance.choice([3, 3, 3, 4, 5])
     spares = 2 if "changes_per_s" in kinds else 0
     return FaultProfile(size, spares, faults, config)
 
 
 def _draw_kinds(chance: random.Random, mode: _Mode) -> list[str]:
     """Return the kinds of faults that occur in a run."""
-    omitted: set[str] = _MEMBERSHIP if chance.random() < 0.5 else set()
-    candidates = sorted(_KINDS.keys() - omitted)
+    omitted: set[str] = _MEMBERSHIP_KINDS if chance.random() < 0.5 else set()
+    candidates = sorted(_RATES.keys() - omitted)
     return mode.choose_kinds(chance, candidates)
 
 
 def _possible_rates(kind: str, mode: _Mode) -> Sequence[float]:
-    rates = _KINDS[kind]
+    rates = _RATES[kind]
     return rates[-2:] if mode.only_high_rates else rates
+
+
+def _lowest_rate(kind: str) -> float:
+    return _RATES[kind][0]
 
 
 def _draw_faults(seed: int, chance: random.Random, mode: _Mode, kinds: Sequence[str]) -> Faults:
@@ -198,7 +215,7 @@ def _draw_faults(seed: int, chance: random.Random, mode: _Mode, kinds: Sequence[
         fsync_ms_max=choose([1.0, 8.0, 40.0, 150.0]),
         writes_per_s=choose([5.0, 20.0, 60.0]),
         reads_per_s=choose([5.0, 30.0]),
-        resets_per_s=0.0 if mode.has_calm_network else _stream("resets", seed).choice(_RESETS),
+        resets_per_s=0.0 if mode.has_calm_network else _stream("resets", seed).choice(_RESET_RATES),
         starvations_per_s=_stream("starvations", seed).choice([0.0, 0.0, 0.0, 1.0]),
     )
 
@@ -224,22 +241,6 @@ def _draw_config(seed: int, chance: random.Random, timers: _Timers) -> Config:
     )
 
 
-def _draw_size(seed: int, chance: random.Random, nodes: int | None) -> int:
-    """Return the size of the cluster. Only one seed in ten has 6 or 7 nodes, because large clusters run slowly."""
-    tens, last_digit = divmod(seed, 10)
-    if nodes is None and last_digit == 2:
-        return 6 if tens % 2 == 0 else 7
-    return nodes or chance.choice([3, 3, 3, 4, 5])
-
-
-def _stream(name: str, seed: int) -> random.Random:
-    """Return the random numbers for one purpose. A new draw gets its own stream, so that every seed keeps its other draws.
-
-    The name is a part of the stream's seed, so it must not change. In these names, "weather" means the mix of faults.
-    """
-    return random.Random(f"{name} {seed}")  # noqa: S311 (a simulation must be repeatable)
-
-
 def _log_bounds_of(seed: int) -> tuple[int, int]:
     """Return the bytes of log after which a snapshot is taken, and the bytes that are kept. In some
     runs, both are small enough to matter.
@@ -257,7 +258,7 @@ def rejoin_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     profile = profile_of(seed, nodes)
     chance = _stream("rejoin weather", seed)
     rates: dict[str, float] = {}
-    for kind, choices in sorted(_KINDS.items()):
+    for kind, choices in sorted(_RATES.items()):
         lowest_rates = choices[:2]
         rates[kind] = chance.choice(lowest_rates) if chance.random() < 0.5 else 0.0
     rates |= {"rejoins_per_s": 1.0, "losses_per_s": 0.7, "rollbacks_per_s": 2.0}
@@ -287,10 +288,10 @@ def copies_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
 
 
 def _copies_rates_of(seed: int) -> dict[str, float]:
-    """Return rates for most of the faults in `_COPY_KINDS`, and the lowest rates for a few ordinary faults."""
+    """Return rates for most of the faults in `_COPY_RATES`, and the lowest rates for a few ordinary faults."""
     chance = _stream("copies weather", seed)
-    rates = {kind: _KINDS[kind][0] if chance.random() < 0.25 else 0.0 for kind in sorted(_KINDS)}
-    for kind, choices in sorted(_COPY_KINDS.items()):
+    rates = {kind: _lowest_rate(kind) if chance.random() < 0.25 else 0.0 for kind in sorted(_RATES)}
+    for kind, choices in sorted(_COPY_RATES.items()):
         rates[kind] = chance.choice(choices) if chance.random() < 0.7 else 0.0
     rates["rejoins_per_s"] = 0.5 if rates["undone_wipes_per_s"] else 0.0  # a wipe must happen before it can be undone
     rates["changes_per_s"] /= 3  # rare, because no node is wiped during a membership change
@@ -304,7 +305,7 @@ def points_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """
     profile = rejoin_profile_of(seed, nodes) if seed % 3 == 0 else profile_of(seed, nodes)
     chance = _stream("points weather", seed)
-    rates = {kind: chance.choice(_KINDS[kind]) for kind in ("power_losses_per_s", "disk_crashes_per_s")}
+    rates = {kind: chance.choice(_RATES[kind]) for kind in ("power_losses_per_s", "disk_crashes_per_s")}
     faults = replace(profile.faults, durable_share=chance.choice([1.0, 1.0, 0.6]), **rates)
     config = msgspec.structs.replace(profile.config, snapshot_logs_since_last=chance.choice([10, 20, 60]))
     return replace(profile, faults=faults, config=config)
@@ -316,7 +317,7 @@ def stalls_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """
     profile = profile_of(seed, nodes)
     mild = ("drop", "double", "late", "crashes_per_s", "power_losses_per_s", "skews_per_s", "triggers_per_s")
-    rates = {kind: min(getattr(profile.faults, kind), _KINDS[kind][0]) for kind in mild}
+    rates = {kind: min(getattr(profile.faults, kind), _lowest_rate(kind)) for kind in mild}
     config = Config(snapshot_logs_since_last=profile.config.snapshot_logs_since_last, max_in_snapshot_log_to_keep=10)
     return FaultProfile(profile.nodes, 0, replace(CALM, stalls_per_s=1.0, writes_per_s=20.0, **rates), config)
 

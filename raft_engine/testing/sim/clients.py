@@ -11,6 +11,7 @@ Source: Jepsen (histories); dissertation 6.3 (idempotency) and 6.4 (reads).
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, cast
@@ -40,6 +41,8 @@ _NEVER_APPENDED: Final = {
 }
 """A write that was refused with one of these codes was never appended."""
 _TRIES_MAX: Final = 4
+_UNKNOWN_INDEX: Final = 0
+"""The index of a write whose position in the log is unknown."""
 
 
 @dataclass(slots=True)
@@ -52,7 +55,7 @@ class ClientOperation:
         expected: The value that a cas compares with. None means that the key must not exist.
         result: For a get, the value or None. For a cas, whether it wrote. Otherwise True.
         returned_at: When the answer came, or None if there was no answer.
-        index: The revision of a write, or the applied index of a read. For a write, 0 means unknown.
+        index: The position in the log at which a write was decided, or the applied index of a read.
         start_number: Which start of its node served a read.
     """
 
@@ -66,7 +69,7 @@ class ClientOperation:
     mode: str = ""
     returned_at: float | None = None
     result: str | bool | None = None
-    index: int = 0
+    index: int = _UNKNOWN_INDEX
     start_number: int = 0
 
 
@@ -84,6 +87,15 @@ class _Write(NamedTuple):
     data: bytes
     value: str | None = None
     expected: str | None = None
+
+
+class _PendingWrite(NamedTuple):
+    """A write that is in the history, with what each try to send it needs."""
+
+    operation: ClientOperation
+    number: int
+    data: bytes
+    tries_max: int
 
 
 class Users(Protocol):
@@ -118,9 +130,9 @@ class Clients:
         """The highest index of an acknowledged write."""
         self.reads = 0
         self._simulation = simulation
-        self._writing = simulation.chaos.stream("writes")
-        self._reading = simulation.chaos.stream("reads")
-        self._retrying = simulation.chaos.stream("retries")
+        self._write_chance = simulation.chaos.stream("writes")
+        self._read_chance = simulation.chaos.stream("reads")
+        self._retry_chance = simulation.chaos.stream("retries")
         self._write_count = 0
         self._leader = NodeId(1)
         """The leader that a refusal named last."""
@@ -130,7 +142,7 @@ class Clients:
     # -- writing -----------------------------------------------------------------------------------
 
     def write(self, node: SimNode | None = None) -> None:
-        chance = self._writing
+        chance = self._write_chance
         key = chance.choice(KEYS)
         client = chance.randrange(CLIENTS)
         roll = chance.random()
@@ -140,9 +152,11 @@ class Clients:
         idempotency_key = f"w{number}".encode() if chance.random() < 0.5 else None
         write = self._choose_write(roll, key, f"v{number}", idempotency_key)
         operation = ClientOperation(client, write.kind, key, write.value, write.expected, self._simulation.now, node.node_id)
+        if node.engine is None:
+            return
         self.history.append(operation)
-        retries = _TRIES_MAX - 1 if idempotency_key is not None else 0
-        self._submit(operation, number, write.data, node, retries=retries, is_first=True)
+        tries_max = 1 if idempotency_key is None else _TRIES_MAX
+        self._send(_PendingWrite(operation, number, write.data, tries_max), node, try_number=1)
 
     def _choose_write(self, roll: float, key: str, value: str, idempotency_key: bytes | None) -> _Write:
         """Return a delete, a cas or a put, depending on `roll`. A cas expects the last read of its key."""
@@ -155,38 +169,36 @@ class Clients:
             return _Write("cas", data, value, expected=None if stored is None else stored.value)
         return _Write("put", encode_put(key.encode(), value.encode(), None, idempotency_key), value)
 
-    def _submit(
-        self, operation: ClientOperation, number: int, data: bytes, node: SimNode, *, retries: int, is_first: bool
-    ) -> None:
-        """Send a write, and send it again up to `retries` times while its outcome is unknown.
-
-        If the first attempt certainly had no effect, the write leaves the history. The refusal of a later
-        attempt proves nothing, because an earlier attempt may have taken effect.
-        """
-        if node.engine is None:
-            if is_first:
-                remove_latest(self.history, operation)
-            return
+    def _send(self, write: _PendingWrite, node: SimNode, try_number: int) -> None:
+        """Send a write to a running node. After a refusal, drop the write, try again, or leave its outcome unknown."""
 
         def answered(outcome: WriteOutcome | Refusal) -> None:
             if isinstance(outcome, WriteOutcome):
-                self._done(operation, number, outcome)
-            elif is_first and outcome.code in _NEVER_APPENDED:
-                remove_latest(self.history, operation)
+                self._record_acknowledgement(write.operation, write.number, outcome)
+                return
+            # The refusal of a later try proves nothing, because an earlier try may have taken effect.
+            had_no_effect = try_number == 1 and outcome.code in _NEVER_APPENDED
+            if had_no_effect:
+                remove_latest(self.history, write.operation)
                 if outcome.leader is not None:
                     self._leader = outcome.leader
-            elif retries:
-                chance = self._retrying
-                next_node = self._simulation.choose_node(self._leader, chance)
-                self._simulation.at(
-                    chance.random() * 300.0,
-                    lambda: self._submit(operation, number, data, next_node, retries=retries - 1, is_first=False),
-                )
+            elif try_number < write.tries_max:
+                self._schedule_retry(write, try_number + 1)
 
         ticket = node.tickets.open_write(answered)
-        node.feed(ClientWritesRequested([ClientWrite(ticket, data)]))
+        node.feed(ClientWritesRequested([ClientWrite(ticket, write.data)]))
 
-    def _done(self, operation: ClientOperation, number: int, outcome: WriteOutcome) -> None:
+    def _schedule_retry(self, write: _PendingWrite, try_number: int) -> None:
+        chance = self._retry_chance
+        node = self._simulation.choose_node(self._leader, chance)
+
+        def retry() -> None:
+            if node.engine is not None:
+                self._send(write, node, try_number)
+
+        self._simulation.at(chance.random() * 300.0, retry)
+
+    def _record_acknowledgement(self, operation: ClientOperation, number: int, outcome: WriteOutcome) -> None:
         """Record the first answer to a write, and report an answer that this kind of write cannot have."""
         if operation.returned_at is not None:
             return
@@ -207,7 +219,7 @@ class Clients:
     # -- reading -----------------------------------------------------------------------------------
 
     def read(self, node: SimNode | None = None) -> None:
-        chance = self._reading
+        chance = self._read_chance
         key = chance.choice(KEYS)
         client = chance.randrange(CLIENTS)
         roll = chance.random()
@@ -321,25 +333,22 @@ def _with_predecessors(history: list[ClientOperation]) -> Iterator[tuple[ClientO
     """Yield each operation that must fit the real-time order, with its predecessor, in the order of the answers.
 
     Of all operations that were answered before an operation was called, its predecessor has the highest index.
-    To find it, all calls and returns are replayed in the order of time. A return may raise
-    `highest_answered`, and a call takes the `highest_answered` of its moment as its predecessor.
+    An answer at the very instant of the call does not count as before it.
     """
-    events = []
-    for number, operation in enumerate(history):
-        if _must_fit_real_time_order(operation):
-            events.append((operation.invoked_at, "call", number))
-            events.append((operation.returned_at or 0.0, "return", number))
-    highest_answered: ClientOperation | None = None
-    predecessors: dict[int, ClientOperation | None] = {}
-    # At one instant, "call" sorts before "return", so operations that only touch count as concurrent.
-    for _time, event, number in sorted(events):
-        if event == "call":
-            predecessors[number] = highest_answered
-            continue
-        operation = history[number]
-        yield operation, predecessors[number]
-        if operation.index > _index_or_zero(highest_answered):
-            highest_answered = operation
+    answered = sorted(filter(_must_fit_real_time_order, history), key=_answer_time)
+    # Item n is the operation with the highest index among the first n of `answered`.
+    highest_of_first: list[ClientOperation | None] = [None]
+    for operation in answered:
+        highest = highest_of_first[-1]
+        highest_of_first.append(operation if operation.index > _index_or_zero(highest) else highest)
+    for operation in answered:
+        answers_before_call = bisect_left(answered, operation.invoked_at, key=_answer_time)
+        yield operation, highest_of_first[answers_before_call]
+
+
+def _answer_time(operation: ClientOperation) -> float:
+    assert operation.returned_at is not None
+    return operation.returned_at
 
 
 def _index_or_zero(operation: ClientOperation | None) -> int:
@@ -347,12 +356,12 @@ def _index_or_zero(operation: ClientOperation | None) -> int:
 
 
 def _index_of_write(outcome: WriteOutcome) -> int:
-    """Return the position in the log at which a write was decided, or 0 if it is unknown."""
+    """Return the position in the log at which a write was decided, or `_UNKNOWN_INDEX`."""
     result = outcome.result
     if isinstance(result, Applied):
         return result.revision
     if isinstance(result, ConditionFailed) and result.duplicate:
-        return 0  # this answers the retry of a cas that failed at an earlier position
+        return _UNKNOWN_INDEX  # this answers the retry of a cas that failed at an earlier position
     return outcome.log_id.index
 
 
@@ -360,9 +369,7 @@ def _must_fit_real_time_order(operation: ClientOperation) -> bool:
     """Return whether the operation is linearizable and its place in the log is known."""
     if operation.returned_at is None or operation.mode == "stale":
         return False
-    if operation.kind == "get":
-        return True  # a read at index 0 saw the empty store
-    return operation.index > 0
+    return operation.kind == "get" or operation.index != _UNKNOWN_INDEX
 
 
 def _as_operation(operation: ClientOperation) -> Operation:

@@ -91,6 +91,7 @@ class SimCluster(ABC):
             self.at(times.expovariate(rate) * 1000, happen)
 
     def _advance(self, until: float) -> None:
+        """Run the scheduled actions up to the time `until`."""
         queue = self._queue
         while queue and queue[0][0] <= until:
             self.now, _, action = heapq.heappop(queue)
@@ -148,7 +149,7 @@ class SimCluster(ABC):
         return self.nodes[last_leader] if dice.random() < 0.5 else anybody
 
     def boot(self, node: SimNode) -> None:
-        """Start a process on the node's disk."""
+        """Start a process on the node's disk. If the start fails, the node stays down."""
         restored = node.start()
         if restored is None:
             if node.broken:
@@ -232,9 +233,8 @@ class SimCluster(ABC):
                 self._reconnect(node)
 
     def _reconnect(self, node: SimNode) -> None:
-        """Tell `node` which peers it can reach. A wiped node knows no members, and dials the peers that it has met."""
-        met_peers = node.handshakes.boots.known if node.handshakes is not None else {}
-        for peer in sorted(node.state.membership.members() or met_peers):
+        """Tell `node` which peers it can reach."""
+        for peer in _peers_to_dial(node):
             if self._can_reach(node, self.nodes[peer.node_id]):
                 self._connect(node, peer)
                 if node.engine is None:  # it has died while it handled the connection
@@ -290,9 +290,8 @@ class SimCluster(ABC):
             if recipient.handshakes is None or recipient.handshakes.accepts_message(node, lineage, message):
                 recipient.feed(event)
 
-        link_drops_large_until = max(node.drops_large_until, self.nodes[target.node_id].drops_large_until)
-        if self.now < link_drops_large_until:
-            self._block_link_if_large(node.node_id, target.node_id, message)
+        if _is_large(message) and self._link_drops_large_packets(node, self.nodes[target.node_id]):
+            self._block_direction(node.node_id, target.node_id)
         self.network.send(self.faults, node.node_id, target.node_id, arrive, message)
 
     def _recipient(self, sender: SimNode, target: PeerId, message: Message) -> Process:
@@ -306,10 +305,26 @@ class SimCluster(ABC):
             return sender.handshakes.accepted_from.get(target, at_address)
         return at_address
 
-    def _block_link_if_large(self, sender: NodeId, target: NodeId, message: Message) -> None:
-        """Simulate a link that drops large packets: a message with entries or a snapshot chunk blocks its direction."""
-        is_large = isinstance(message, SnapshotChunk) or (isinstance(message, AppendRequest) and message.entries)
+    def _link_drops_large_packets(self, one: SimNode, other: SimNode) -> bool:
+        return self.now < max(one.drops_large_until, other.drops_large_until)
+
+    def _block_direction(self, sender: NodeId, target: NodeId) -> None:
+        """Cut one direction of a link for `BLOCKED_MS`, unless it is cut already."""
         direction = (sender, target)
-        if is_large and direction not in self.network.cut:
+        if direction not in self.network.cut:
             reopen = self.network.close([direction])
             self.at(BLOCKED_MS, reopen)
+
+
+def _peers_to_dial(node: SimNode) -> list[PeerId]:
+    """Return the members. A wiped node knows no members, and dials the peers that it has met."""
+    members = node.state.membership.members()
+    if not members and node.handshakes is not None:
+        return sorted(node.handshakes.boots.known)
+    return sorted(members)
+
+
+def _is_large(message: Message) -> bool:
+    if isinstance(message, AppendRequest):
+        return bool(message.entries)
+    return isinstance(message, SnapshotChunk)

@@ -24,7 +24,7 @@ The faults stay within *limits*, so that a cluster can survive them:
 - Cases that cannot be detected are left out: copies of all nodes from different moments, and a
   clone of the only voter.
 
-A fenced node gets back its previous directory, if the copy has acknowledged nothing since.
+A fenced node gets back its original, if the copy has acknowledged nothing since.
 Otherwise it starts again with an empty directory.
 
 Some operators *return to the original* directory after a node was started on its copy. If the copy has
@@ -103,7 +103,7 @@ class Copies:
     def __init__(self, simulation: SimCluster, clients: Users, operators: Operators, returns: Returns) -> None:
         self._clients = clients
         self._operators = operators
-        self._returns = returns
+        self._rejoin_tracking = returns
         self._simulation = simulation
         self._any_node = simulation.any_node
         self._chance = simulation.chaos.stream("copies")
@@ -114,17 +114,17 @@ class Copies:
         """Return the kinds of faults, with their rates and actions."""
         faults = self._simulation.faults
         return [
-            ("copied_directory", faults.copies_per_s, self._copy),
-            ("copied_cluster", faults.moves_per_s, self._move),
-            ("clone", faults.clones_per_s, self._clone),
-            ("undone_wipe", faults.undone_wipes_per_s, self._undo),
+            ("copied_directory", faults.copies_per_s, self._copy_and_put_back_later),
+            ("copied_cluster", faults.moves_per_s, self._move_cluster),
+            ("clone", faults.clones_per_s, self._run_clone),
+            ("undone_wipe", faults.undone_wipes_per_s, self._undo_random_wipe),
             ("suspension", faults.suspensions_per_s, self._suspend),
             ("resumed_memory", faults.resumes_per_s, partial(put_leader_back, self._simulation, may_resume_old_memory)),
         ]
 
     # -- copies ------------------------------------------------------------------------------------
 
-    def _copy(self, serial: int, dice: random.Random) -> None:
+    def _copy_and_put_back_later(self, serial: int, dice: random.Random) -> None:
         """Copy a directory now, and put the copy back later if the limits allow it then.
 
         The plan decides whether the steps in brackets happen:
@@ -145,19 +145,20 @@ class Copies:
             return
         moment = self._begin_worst_moment(node, dice) if plan.wants_worst_moment else None
         copy = self._take_copy(node, dice, stops_first=plan.stops_first)
+        writes_ms = WORST_MOMENT_WRITES_MS if plan.wants_worst_moment else 0.0
 
         def put_back() -> None:
-            if not self._may_put_copy_back(node, copy):
+            if self._may_put_copy_back(node, copy):
+                original = self._start_on_copy(serial, node, copy)
+                if plan.original_returns:
+                    self._simulation.at(
+                        plan.copy_stays_ms, partial(self.return_to_original, node, copy.saved, original, dice)
+                    )
                 if moment is not None:
-                    moment.end()
-                return
-            original = self._start_on_copy(serial, node, copy)
-            if plan.original_returns and original is not None:
-                self._simulation.at(plan.copy_stays_ms, lambda: self.return_to_original(node, copy.saved, original, dice))
-            if moment is not None:
-                moment.strike()
+                    moment.strike()
+            elif moment is not None:
+                moment.end()
 
-        writes_ms = WORST_MOMENT_WRITES_MS if plan.wants_worst_moment else 0.0
         self._simulation.at(plan.delay_ms + writes_ms, put_back)
 
     def _begin_worst_moment(self, node: SimNode, dice: random.Random) -> WorstMoment | None:
@@ -171,7 +172,7 @@ class Copies:
         """Copy the directory of a running node. If the node is stopped for that, it restarts soon."""
         if not stops_first:
             return _TakenCopy(self._copied(node), is_clean=False)
-        is_clean = self._shut_down_cleanly(node)
+        is_clean = self._try_clean_shutdown(node)
         saved = self._copied(node)
         has_stopped = node.engine is None
         if has_stopped:
@@ -182,16 +183,17 @@ class Copies:
         """Return whether the copy is still of the node's incarnation, and the limits allow putting it back now."""
         if node.me != copy.saved.me or self._simulation.chaos.is_over:
             return False
-        return self._may_lose_data(node, others_must_be_complete=copy.is_clean)
+        if copy.is_clean and self._nodes_lacking_data():
+            return False
+        return self._may_lose_data(node)
 
-    def _start_on_copy(self, serial: int, node: SimNode, copy: _TakenCopy) -> SavedDisk | None:
+    def _start_on_copy(self, serial: int, node: SimNode, copy: _TakenCopy) -> SavedDisk:
         """Record the fault, and restart the node on the copy. Return the directory that the copy replaces."""
         lost_entries = node.durable.last.index - copy.saved.durable.last.index
         detail = f" loses {lost_entries} entries, ended in order: {copy.is_clean}"
         self._simulation.note_fault(serial, "copied_directory", node.me, detail)
-        self._returns.begin(node, COPIED)
-        self._put_in_place(node, copy.saved)
-        original = node.original_until_confirmed
+        self._rejoin_tracking.begin(node, COPIED)
+        original = self._put_in_place(node, copy.saved)
         self._simulation.boot(node)
         return original
 
@@ -226,14 +228,14 @@ class Copies:
             moment.end()
             return
         self._simulation.note("original_put_back", f"{node.me} although its copy participated")
-        self._put_in_place(node, original)
+        self._put_in_place(node, original)  # the roles swap: the copy is now the directory that lacks nothing
         node.stale_original_disk = node.disk
         self._simulation.boot(node)
         moment.strike()
 
     def _may_return_to_outdated_original(self, node: SimNode) -> bool:
         """Return whether the limits allow a return to an original whose copy has participated."""
-        return self._is_boot_known_to_all(node) and self._may_lose_data(node, others_must_be_complete=True)
+        return self._is_boot_known_to_all(node) and not self._nodes_lacking_data() and self._may_lose_data(node)
 
     def _is_boot_known_to_all(self, node: SimNode) -> bool:
         """Return whether every other member has stored the present boot of this node."""
@@ -245,7 +247,7 @@ class Copies:
         other_nodes = [self._simulation.nodes[peer.node_id] for peer in sorted(other_members)]
         return all(_has_stored_boot(other, node.me, boot) for other in other_nodes)
 
-    def _move(self, serial: int, dice: random.Random) -> None:
+    def _move_cluster(self, serial: int, dice: random.Random) -> None:
         """Replace all machines: kill every process and copy every directory."""
         nodes = list(self._simulation.nodes.values())
         if not all(map(self._is_sound, nodes)):
@@ -265,15 +267,17 @@ class Copies:
             node.disk.copied_files(self._copy_count * NUMBERS_EACH), node.durable.copy(), tuple(node.unreported), node.me
         )
 
-    def _put_in_place(self, node: SimNode, replacement: SavedDisk) -> None:
-        """Stop the node, and replace its directory with `replacement`. The old one becomes its `original_until_confirmed`."""
+    def _put_in_place(self, node: SimNode, replacement: SavedDisk) -> SavedDisk:
+        """Stop the node, exclude it, and replace its directory. Return the replaced directory, which is its original."""
         if node.engine is not None:
             self._simulation.stop(node)
         self._simulation.checks.lost.append((node.me, node.durable))
-        node.original_until_confirmed = SavedDisk(node.disk, node.durable, tuple(node.unreported), node.me)
+        original = SavedDisk(node.disk, node.durable, tuple(node.unreported), node.me)
+        node.original_until_confirmed = original
         node.hold(replacement)
         node.takes_no_part = True
         self._simulation.record(node, Wiped("copied", replacement.durable.last), [])
+        return original
 
     def _restart_on_original(self, node: SimNode, original: SavedDisk) -> None:
         """Restart a node on the directory that its copy has replaced."""
@@ -282,7 +286,7 @@ class Copies:
         node.forget_copy()
         self._simulation.boot(node)
 
-    def _shut_down_cleanly(self, node: SimNode) -> bool:
+    def _try_clean_shutdown(self, node: SimNode) -> bool:
         """Shut a node down cleanly, and return whether that succeeded. A node with pending writes keeps
         running, and a node whose disk fails meanwhile crashes.
         """
@@ -300,14 +304,14 @@ class Copies:
 
     # -- clones ------------------------------------------------------------------------------------
 
-    def _clone(self, serial: int, dice: random.Random) -> None:
+    def _run_clone(self, serial: int, dice: random.Random) -> None:
         """Run a second process of a node for a while, on copied files or on an image of the whole
         disk. An image keeps the file numbers, so its process cannot detect that it is a copy.
         """
         node = self._any_node(dice)
         is_image = dice.random() < 0.5
         lasts_ms = dice.random() * 4000
-        if node.handshakes is None or not self._is_sound(node) or self._is_alone(node):
+        if node.handshakes is None or not self._is_sound(node) or self._knows_no_other_voter(node):
             return
         self._simulation.note_fault(serial, "clone", node.me, f", an image: {is_image}", lasts_ms=lasts_ms)
         clone = self.start_clone(node, is_image=is_image)
@@ -340,7 +344,7 @@ class Copies:
 
     # -- wipes and machines ------------------------------------------------------------------------
 
-    def _undo(self, serial: int, dice: random.Random) -> None:
+    def _undo_random_wipe(self, serial: int, dice: random.Random) -> None:
         """Restore the data that one of a random node's wipes has retired, if the node permits it."""
         node = self._any_node(dice)
         roll = dice.random()
@@ -359,11 +363,12 @@ class Copies:
         """
         if node.engine is not None:
             self._simulation.stop(node)
-        node.start_number += 1
+        node.start_number += 1  # cancels what was scheduled for the node before
 
         def undo(data_dir: DataDir) -> None:
             data_dir.restore_retired(name)
-            node.expect_empty_log(read_hard_state(DATA, node.files)[0])
+            hard_state = read_hard_state(DATA, node.files)[0]
+            node.expect_empty_log(hard_state)
 
         is_undone = self._run_offline(node, undo, "undo_refused")
         self._simulation.boot(node)
@@ -383,18 +388,19 @@ class Copies:
         simulation = self._simulation
         for node in simulation.nodes.values():
             if self._is_excluded_unawares(node):
-                self._replace_with_empty(node)
+                self._try_empty_directory(node)
                 return
         excluded = [node for node in simulation.nodes.values() if node.takes_no_part]
         if not excluded:
             return
         participants = [node for node in simulation.nodes.values() if node not in excluded]
-        if any(_may_be_voter(node) for node in participants):
+        some_voter_participates = any(_may_be_voter(node) for node in participants)
+        if some_voter_participates:
             self._repair(excluded)
         elif all(self._has_waited_too_long(node) for node in excluded):
             # Every voter runs on a copy, as after a move of the whole cluster.
             for node in excluded:
-                self._accept(node)
+                self._accept_copy(node)
 
     def _repair(self, excluded: list[SimNode]) -> None:
         """Give each excluded node the remedy that fits, if any. At most one node gets an empty directory."""
@@ -405,9 +411,9 @@ class Copies:
                 self._simulation.note("put_back", f"{node.me} gets the directory on which it ran last")
                 self._restart_on_original(node, node.original_until_confirmed)
             elif remedy is _Remedy.ACCEPT_COPY:
-                self._accept(node)
+                self._accept_copy(node)
             elif remedy is _Remedy.EMPTY_DIRECTORY:
-                self._replace_with_empty(node)
+                self._try_empty_directory(node)
                 return  # the other nodes wait for the next `look`
 
     def _remedy_for(self, node: SimNode, excluded_count: int) -> _Remedy:
@@ -415,22 +421,19 @@ class Copies:
         confirming = node.confirming
         if confirming is None or node.under_repair:
             return _Remedy.WAIT
+        has_original = node.original_until_confirmed is not None
         if confirming.is_fenced:
-            return _Remedy.EMPTY_DIRECTORY if node.original_until_confirmed is None else _Remedy.RETURN_TO_ORIGINAL
-        if self._depends_on_its_copy(node) and self._has_waited_too_long(node):
-            # A copy without a previous directory comes from `_move`, which copies stopped nodes. So it lacks nothing.
-            return _Remedy.ACCEPT_COPY
+            return _Remedy.RETURN_TO_ORIGINAL if has_original else _Remedy.EMPTY_DIRECTORY
+        was_moved = not has_original  # only `_move_cluster` leaves an unconfirmed copy without an original
+        if was_moved and self._simulation.leader() is None and self._has_waited_too_long(node):
+            return _Remedy.ACCEPT_COPY  # a move copies stopped nodes, so the copy lacks nothing
         if confirming.needs_a_person:  # the copy knows no voter that could confirm it
             return _Remedy.EMPTY_DIRECTORY
         if excluded_count > 1 and self._has_waited_too_long(node):  # the copies may be waiting for each other
             return _Remedy.EMPTY_DIRECTORY
         return _Remedy.WAIT
 
-    def _depends_on_its_copy(self, node: SimNode) -> bool:
-        """Return whether the node can get its data neither from a leader nor from its previous directory."""
-        return self._simulation.leader() is None and node.original_until_confirmed is None
-
-    def _accept(self, node: SimNode) -> None:
+    def _accept_copy(self, node: SimNode) -> None:
         """Restart a node after `accept-copy`, with which an operator declares that its copy is the newest."""
         self._simulation.stop(node)
         if self._run_offline(node, DataDir.accept_copy, "accept_failed"):
@@ -457,7 +460,7 @@ class Copies:
             node.end()
         return True
 
-    def _replace_with_empty(self, node: SimNode) -> None:
+    def _try_empty_directory(self, node: SimNode) -> None:
         """Give a node an empty directory, but only while another node leads and none is under repair."""
         leader = self._simulation.leader()
         if leader is None or leader is node:
@@ -466,7 +469,7 @@ class Copies:
             return
         self._operators.lose(node, self._chance)
 
-    def _is_alone(self, node: SimNode) -> bool:
+    def _knows_no_other_voter(self, node: SimNode) -> bool:
         """Return whether the node is down, or knows no other voter."""
         if node.engine is None:
             return True
@@ -495,12 +498,8 @@ class Copies:
         """Return whether the node is free of damage, repairs and exclusion. It need not be running."""
         return not (node.under_repair or node.broken or node.is_rotten or node.needs_reboot or node.takes_no_part)
 
-    def _may_lose_data(self, node: SimNode, *, others_must_be_complete: bool) -> bool:
-        """Return whether the limits allow the node to lose data.
-
-        Args:
-            others_must_be_complete: Whether the loss is allowed only while no other node lacks data.
-        """
+    def _may_lose_data(self, node: SimNode) -> bool:
+        """Return whether the limits allow the node to lose data."""
         nodes = self._simulation.nodes
         memberships = self._memberships_in_use()
         configs = [config for membership in memberships for config in membership.configs]
@@ -511,10 +510,10 @@ class Copies:
         if self._names_other_incarnation(memberships):
             return False
         tolerated = min((len(config) - 1) // 2 for config in configs)  # a minority in every set of voters
-        lacking_already = sum(map(_may_lack_data, nodes.values()))
-        if others_must_be_complete and lacking_already > 0:
-            return False
-        return lacking_already + 1 <= tolerated
+        return len(self._nodes_lacking_data()) + 1 <= tolerated
+
+    def _nodes_lacking_data(self) -> list[SimNode]:
+        return [node for node in self._simulation.nodes.values() if _may_lack_data(node)]
 
     def _memberships_in_use(self) -> list[Membership]:
         """Return the memberships that the running nodes hold, whether committed or not."""
@@ -566,13 +565,14 @@ class WorstMoment:
         self, simulation: SimCluster, clients: Users, leader: SimNode, node: SimNode, dice: random.Random, *, is_early: bool
     ) -> None:
         bystanders = sorted(simulation.nodes.keys() - {leader.node_id, node.node_id})
-        self._minority = dice.sample(bystanders, min(len(bystanders), (len(simulation.nodes) - 1) // 2))
+        largest_minority = (len(simulation.nodes) - 1) // 2
+        self._minority = dice.sample(bystanders, min(len(bystanders), largest_minority))
         self._is_early = is_early
         self._leader = leader
         self._node = node
         self._simulation = simulation
         minority_links = {pair for node_id in self._minority for pair in both_ways(node_id, simulation.nodes)}
-        self._repair_links = simulation.network.close(minority_links)
+        self._reopen_links = simulation.network.close(minority_links)
         """Reopens the links that this object has cut last."""
         for step in range(1, 20):
             simulation.at(step * 20.0, lambda: clients.write(leader))
@@ -583,14 +583,14 @@ class WorstMoment:
             self._crash_leader()
             return
         # Replace the isolation of the minority with a cut between it and the leader alone.
-        self._repair_links()
-        self._repair_links = self._simulation.network.close(both_ways(self._leader.node_id, self._minority))
+        self._reopen_links()
+        self._reopen_links = self._simulation.network.close(both_ways(self._leader.node_id, self._minority))
         self._simulation.reconnect_all()
         self._crash_when_confirmed(self._simulation.now + CONFIRMED_MS_MAX)
 
     def end(self) -> None:
-        """Repair the links that were cut."""
-        self._repair_links()
+        """Reopen the links that were cut."""
+        self._reopen_links()
         self._simulation.reconnect_all()
 
     def _crash_when_confirmed(self, until: float) -> None:

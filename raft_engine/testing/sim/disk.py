@@ -144,6 +144,9 @@ class Tree:
         else:
             self.contents[node] = b""
 
+    def is_directory(self, node: int) -> bool:
+        return node in self.names
+
     def apply(self, change: Change) -> None:
         match change:
             case Write(node, offset, data):
@@ -167,7 +170,7 @@ class Tree:
         """Yield every reachable path with its content. The content of a directory is None."""
         for name, node in sorted(self.names[directory].items()):
             below = f"{path}/{name}"
-            if node in self.names:
+            if self.is_directory(node):
                 yield below, None
                 yield from self.files(node, below)
             else:
@@ -209,7 +212,7 @@ class SimDisk:
     def new_node(self, *, is_directory: bool) -> int:
         node = self._next_node
         self._next_node += 1
-        for tree in (self.visible, self.durable):
+        for tree in (self.visible, self.durable):  # a crash can lose the node's name and content, but not the empty node
             tree.add(node, is_directory=is_directory)
         return node
 
@@ -291,7 +294,7 @@ class SimDisk:
         # A deleted node stays in the tree without a name. It gets no new number, and so is not copied.
         named_nodes = [node for names in source.names.values() for node in names.values()]
         for node in sorted(named_nodes):
-            renumbered[node] = other.new_node(is_directory=node in source.names)
+            renumbered[node] = other.new_node(is_directory=source.is_directory(node))
         other.visible.contents = {
             renumbered[node]: bytes(content) for node, content in source.contents.items() if node in renumbered
         }
@@ -400,7 +403,7 @@ class SimFiles(Files):
         if node is None:
             self._release(descriptor)
             raise _error(errno.ENOENT, path)
-        if node in self.disk.visible.names:
+        if self.disk.visible.is_directory(node):
             self._release(descriptor)
             raise _error(errno.EISDIR, path)
         self._open[descriptor] = node, path
@@ -489,7 +492,8 @@ class SimFiles(Files):
         return self.disk.find(path) is not None
 
     def is_directory(self, path: Path) -> bool:
-        return self.disk.find(path) in self.disk.visible.names
+        node = self.disk.find(path)
+        return node is not None and self.disk.visible.is_directory(node)
 
     def names(self, path: Path) -> list[str]:
         if self._descriptors is not None:
@@ -500,8 +504,7 @@ class SimFiles(Files):
         return [] if node is None else sorted(self.disk.visible.names[node])
 
     def owner_and_mode(self, path: Path) -> tuple[int, int]:
-        is_directory = self._existing(path) in self.disk.visible.names
-        if is_directory:
+        if self.disk.visible.is_directory(self._existing(path)):
             return os.geteuid(), stat.S_IFDIR | DIRECTORY_MODE
         return os.geteuid(), stat.S_IFREG | 0o600
 
@@ -573,7 +576,7 @@ class SimFiles(Files):
 
     def _parent(self, path: Path) -> int:
         node = self._existing(path.parent)
-        if node not in self.disk.visible.names:
+        if not self.disk.visible.is_directory(node):
             raise _error(errno.ENOTDIR, path)
         return node
 
@@ -653,10 +656,18 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
         is_due: Gets the number of each possible loss, from 0, and returns False to skip that loss.
             Loss 0 loses nothing, and loss 1 loses everything.
     """
+    yielded_keys: set[int] = set()
+    for loss in _losses_with_duplicates(disk, is_due):
+        if loss.key not in yielded_keys:
+            yielded_keys.add(loss.key)
+            yield loss
+
+
+def _losses_with_duplicates(disk: SimDisk, is_due: Callable[[int], bool]) -> Iterator[Loss]:
+    """Yield a loss for each set of surviving changes whose number `is_due` accepts."""
     durable_contents = disk.durable.freeze()
     # Losses that keep the same changes of names have the same paths, so each layout is computed once.
     layouts: dict[tuple[Change, ...], _Layout] = {}
-    yielded_keys: set[int] = set()
     for number, (what, kept) in enumerate(_survivors(disk.pending)):
         if not is_due(number):
             continue
@@ -667,11 +678,9 @@ def losses(disk: SimDisk, is_due: Callable[[int], bool] = lambda _number: True) 
         contents_by_node = _contents_after(durable_contents, kept)
         contents = tuple(map(contents_by_node.get, layout.nodes))  # None for a directory
         key = hash((layout.paths_hash, contents))
-        if key not in yielded_keys:
-            yielded_keys.add(key)
-            yield Loss(
-                what=what, source=disk, kept=kept, layout=layout.paths_hash, nodes=layout.nodes, contents=contents, key=key
-            )
+        yield Loss(
+            what=what, source=disk, kept=kept, layout=layout.paths_hash, nodes=layout.nodes, contents=contents, key=key
+        )
 
 
 def _name_changes(changes: list[Change]) -> list[Change]:
@@ -703,23 +712,22 @@ def _changed(content: bytes, change: Write | Cut) -> bytes:
 def _layout(tree: Tree, name_changes: Sequence[Change]) -> _Layout:
     """Return the layout that the tree would have after `name_changes`.
 
-    The hash covers each directory's position in the search and its names. It leaves out the node
-    numbers, so that trees with the same paths have the same hash.
-
-    For example, with the files /a and /d/b, `nodes` has the nodes of /, /a, /d and /d/b, and `listings`
-    is [(0, "a", "d"), (2, "b")].
+    The hash leaves out the node numbers, so that trees with the same paths have the same hash.
     """
     if name_changes:
         tree = tree.copy()
         for change in name_changes:
             tree.apply(change)
+    # With the files /a and /d/b, `nodes` gets the nodes of /, /a, /d and /d/b, breadth first.
+    # `listings` gets each directory's position in `nodes`, with its names: [(0, "a", "d"), (2, "b")].
     nodes = [ROOT]
     listings = []
-    for position, node in enumerate(nodes):  # the list grows during the loop, which makes the search breadth first
-        if node in tree.names:
-            names = sorted(tree.names[node])
+    for position, node in enumerate(nodes):  # also visits the nodes that the loop appends
+        children = tree.names.get(node)  # None for a file
+        if children is not None:
+            names = sorted(children)
             listings.append((position, *names))
-            nodes.extend([tree.names[node][name] for name in names])
+            nodes.extend([children[name] for name in names])
     return _Layout(hash(tuple(listings)), nodes)
 
 
