@@ -42,7 +42,7 @@ time would cost more memory or disk for the changes meanwhile.
 
 A postponed mark that is still the newest after this time is computed, not dropped.
 """
-EARLY_REQUESTS_MAX: Final = 64
+AWAITED_MAX: Final = 64
 """The most requests that are kept for entries which are not applied yet. Beyond this number the
 oldest request is dropped, and its mark counts as not requested.
 """
@@ -198,7 +198,7 @@ class Digests:
                 self._ask(digest)
                 return digest
             self._requested_early[index] = None
-            if len(self._requested_early) > EARLY_REQUESTS_MAX:
+            if len(self._requested_early) > AWAITED_MAX:
                 oldest = next(iter(self._requested_early))
                 del self._requested_early[oldest]
             return None
