@@ -20,7 +20,7 @@ def test_small_additions_share_a_step():
     log = LogSizes()
     for last in range(1, 1001):
         log.add(last, STEP_BYTES // 10)
-    assert 100 == len(log._last)
+    assert 100 == len(log._step_last_indexes)
     assert 1000 * (STEP_BYTES // 10) == log.total
 
 
