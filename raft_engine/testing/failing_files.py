@@ -52,17 +52,12 @@ class FailingFiles(SimFiles):
         extent: Extent = Extent.NOT_DONE,
         dice: random.Random | None = None,
     ) -> None:
-        # `SimFiles` runs `_count_or_fail` before each call, so a failing call would have no effect by itself.
-        # Each method that changes the disk therefore first stores its effect in `_do_anyway`, which
-        # `_count_or_fail` carries out before it raises.
-        super().__init__(disk, self._count_or_fail, dice)
+        super().__init__(disk, before=self._count_or_fail, dice=dice)
         self.calls = 0
         self.fatal = fatal
         self.failed: tuple[str, Path] | None = None
         self._error = error
         self._extent = extent
-        self._do_anyway: Callable[[], None] | None = None
-        """The part of the current call that takes effect even if the call fails."""
 
     def pwrite(self, descriptor: int, data: bytes, offset: int) -> None:
         write = partial(super().pwrite, descriptor, offset=offset)
@@ -85,27 +80,32 @@ class FailingFiles(SimFiles):
 
     def _attempt(self, call: Callable[[], None], half: Callable[[], None] | None = None) -> None:
         """Make a call that may be the failing one. Without `half`, it takes effect completely or not at all."""
-        self._do_anyway = {Extent.DONE: call, Extent.HALF_DONE: half}.get(self._extent)
-        call()
+        is_fatal = self._is_next_call_fatal()
+        try:
+            call()
+        except OSError:
+            # The fatal call has failed before it had any effect. Later calls work, so a second one adds the effect.
+            if is_fatal and self._extent is Extent.DONE:
+                call()
+            elif is_fatal and self._extent is Extent.HALF_DONE and half is not None:
+                half()
+            raise
 
     def _sync(self, name: str, node: int, path: Path) -> None:
-        self._do_anyway = partial(self._sync_to_extent, node)
+        """Sync a file or directory. A failing sync drops a file's pending changes, so its surviving part comes first."""
+        if self._is_next_call_fatal() and self._extent is not Extent.NOT_DONE:
+            divisor = 2 if self._extent is Extent.HALF_DONE else 1  # half of the pending changes, or all
+            self.disk.sync_partly(node, divisor)
         super()._sync(name, node, path)
 
+    def _is_next_call_fatal(self) -> bool:
+        return self._is_process_alive() and self.failed is None and self.calls + 1 == self.fatal
+
     def _count_or_fail(self, name: str, path: Path) -> None:
-        """Count a call before it happens. If it is the fatal one, do its surviving part and raise."""
+        """Count a call before it has any effect, and raise if it is the fatal one."""
         if self.failed is not None:
             return
         self.calls += 1
-        if self.calls != self.fatal:
-            return
-        self.failed = name, path
-        if name in _CHANGES and self._do_anyway is not None:
-            self._do_anyway()  # this may repeat the call, which now passes because `failed` is set
-        raise OSError(self._error, os.strerror(self._error), str(path))
-
-    def _sync_to_extent(self, node: int) -> None:
-        """Write the part that reaches the disk, before the failed sync drops the rest."""
-        if self._extent is not Extent.NOT_DONE:
-            divisor = 2 if self._extent is Extent.HALF_DONE else 1  # half of the pending changes, or all
-            self.disk.sync_partly(node, divisor)
+        if self.calls == self.fatal:
+            self.failed = name, path
+            raise OSError(self._error, os.strerror(self._error), str(path))
