@@ -107,9 +107,9 @@ class Confirming:
     def begin(self) -> None:
         """Ask the other voters if this directory is a copy."""
         if self.is_excluded and not self.is_fenced:
-            self._node.later(0.0, self._ask_all)
+            self._node.later(0.0, self._begin_round)
 
-    def _ask_all(self, claimed_boot: Boot | None = None) -> None:
+    def _begin_round(self, claimed_boot: Boot | None = None) -> None:
         """Begin a round, in which each voter is asked once.
 
         Args:
@@ -125,7 +125,7 @@ class Confirming:
         self._continue_round(this_round)
 
     def _continue_round(self, this_round: _Round) -> None:
-        """Ask the peers that were not asked yet, or judge the answers if no peer is left.
+        """Ask the peers that were not asked yet, or end the round if no peer is left.
 
         This is repeated after each batch of answers, which may name a newer configuration with further voters.
         """
@@ -133,7 +133,7 @@ class Confirming:
         voters = voters_to_ask(self._node.me, own_configurations, this_round.answers)
         unasked = (voters | this_round.learners) - this_round.asked
         if not unasked:
-            self._judge(this_round)
+            self._end_round(this_round)
             return
         this_round.asked.update(unasked)
         this_round.awaited.update(unasked)
@@ -180,29 +180,37 @@ class Confirming:
         simulation.network.send(simulation.faults, node.node_id, other.node_id, lambda: other.later(0.0, receive_question))
         node.later(ANSWER_MS, lambda: on_answer(peer, None))
 
-    def _judge(self, this_round: _Round) -> None:
-        """End a round: fence the node, begin again later, begin the second round, or confirm the copy.
+    def _end_round(self, this_round: _Round) -> None:
+        """Act on the answers, unless the node knows no other voter and must wait.
 
-        A copy is *alone* if it knows no other voter. It then waits for `ALONE_S`, in case one connects.
+        Such a node waits for `ALONE_S`, in case a member connects.
         """
         node = self._node
         is_alone = not this_round.asked
-        has_claimed = this_round.claimed_boot is not None
         if is_alone and node.simulation.now < self.since + ALONE_S * 1000:
-            node.later(ASK_AGAIN_S * 1000, self._ask_all)
-            return
-        if is_alone and node.handshakes is not None and node.handshakes.accepted_from:
+            self._begin_again_later()
+        elif is_alone and node.handshakes is not None and node.handshakes.accepted_from:
             self.needs_a_person = True  # members that this copy does not know have connected to the node
-            return
+        else:
+            self._act_on_answers(this_round)
+
+    def _act_on_answers(self, this_round: _Round) -> None:
+        """Fence the node, begin again later, begin the second round, or confirm the copy."""
+        node = self._node
+        is_first_round = this_round.claimed_boot is None
         verdict = self.directory.judge(this_round.own_metrics, this_round.answers)
         if verdict.outdated:
             self._fence(verdict.outdated)
         elif verdict.hard_state is None:  # the answers do not suffice yet
-            node.later(ASK_AGAIN_S * 1000, self._ask_all)
-        elif not is_alone and not has_claimed:  # a node that is alone has nobody to send a claim to
-            self._ask_all(claimed_boot=self._data_dir.identity.boots[0])
+            self._begin_again_later()
+        elif is_first_round and this_round.asked:  # without peers, no claim is needed
+            own_boot = self._data_dir.identity.boots[0]
+            self._begin_round(claimed_boot=own_boot)
         else:
             node.feed(CopyConfirmed(node.tickets.open(self._confirmed), verdict.hard_state))
+
+    def _begin_again_later(self) -> None:
+        self._node.later(ASK_AGAIN_S * 1000, self._begin_round)
 
     def _confirmed(self, _outcome: Outcome) -> None:
         """Let the node participate: the hard state from the other voters is durable."""

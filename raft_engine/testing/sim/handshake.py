@@ -75,14 +75,14 @@ class Handshakes:
         """
         listener = other.handshakes
         assert listener is not None
-        if not listener.accepts(self._node, self.lineage):
+        if not listener.admit(self._node, self.lineage):
             return False
         if not self.boots.is_unconfirmed():
             own_boot = self.lineage[0]
             listener.boots.takes_part(self._node.me, own_boot)
-        return self._accepts_listener(other.me, listener)
+        return self._admit_listener(other.me, listener)
 
-    def _accepts_listener(self, peer: PeerId, listener: Handshakes) -> bool:
+    def _admit_listener(self, peer: PeerId, listener: Handshakes) -> bool:
         """Learn the boot of `peer`, which has accepted this node's dial. Return False if that boot is stale."""
         why_stale = self.boots.learn_unless_stale(peer, listener.lineage, is_unconfirmed=listener.boots.is_unconfirmed())
         if why_stale:
@@ -98,15 +98,16 @@ class Handshakes:
         if self._stale_counts[peer] >= STALE_COUNT:
             self._node.feed(PeerRolledBack(peer, why_stale))
 
-    def accepts(self, dialer: Process, lineage: Lineage) -> bool:
+    def admit(self, dialer: Process, lineage: Lineage) -> bool:
         """Accept or refuse a connection from a process that reports `lineage`. Return whether it is accepted.
 
         An accepted process is recorded in `accepted_from`, and a stale process is told why it is refused.
         """
         peer = dialer.me
-        is_unknown_boot_of_member = self._is_member(peer) and not self.boots.is_known(peer, lineage)
-        if is_unknown_boot_of_member and not self._is_at_its_address(peer, lineage):
-            return False
+        if self._is_member(peer) and not self.boots.is_known(peer, lineage):
+            may_connect = self._probe_and_learn(peer, lineage)
+            if not may_connect:
+                return False
         why_stale = self.boots.why_stale(peer, lineage)
         if why_stale:
             self._tell_refused(dialer, lineage, why_stale)
@@ -138,9 +139,12 @@ class Handshakes:
         engine = self._node.engine
         return engine is not None and engine.state.membership.is_member(peer)
 
-    def _is_at_its_address(self, peer: PeerId, lineage: Lineage) -> bool:
-        """Probe the peer's address, and return whether this boot answers there. If nothing answers,
-        only a wiped node lets the boot pass.
+    def _probe_and_learn(self, peer: PeerId, lineage: Lineage) -> bool:
+        """Probe the peer's address for an unknown boot, and return whether that boot passes.
+
+        - Nothing answers: the boot stays unknown. Only a wiped node, whose addresses may be outdated, lets it pass.
+        - Another process answers: the boot does not pass.
+        - The same boot answers: it passes, and becomes known unless it is stale.
         """
         answer = self._node.ask_address(peer.node_id)
         if answer is None:
@@ -157,7 +161,7 @@ class Handshakes:
         """
         if isinstance(message, RESPONSES):
             return self.boots.is_known(sender.me, lineage)
-        if not self.accepts(sender, lineage):
+        if not self.admit(sender, lineage):
             return False
         if self._is_wiped and isinstance(message, VoteRequest):
             return self.boots.is_known(sender.me, lineage)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from itertools import permutations
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.core.quorum import has_quorum
 from raft_engine.testing.sim.cluster import SimCluster
@@ -32,6 +32,14 @@ CATCH_UP_MS: Final = 8000.0
 BYTES_FACTOR: Final = 1.3
 """A follower may be sent this many times the bytes that it needs."""
 CHECK_EVERY_MS: Final = 100.0
+
+
+class _Verdict(NamedTuple):
+    """The state of an episode at one moment."""
+
+    is_over: bool
+    violation: str | None = None
+    """The name of a broken guarantee (see `sim/failure`), a colon, and what has happened instead."""
 
 
 class Slowness:
@@ -73,15 +81,14 @@ class Slowness:
         deadline = simulation.now + allowed_ms
         simulation.crash(leader, power=False)
 
-        def is_over() -> bool:
+        def judge() -> _Verdict:
             if simulation.now > deadline:
-                self._fail_unless_excused(
-                    f"a leader emerges: no new leader has committed an entry within {allowed_ms:.0f} ms"
-                )
-                return True
-            return bool(simulation.committed) and simulation.committed[-1].term > old_term
+                violation = f"a leader emerges: no new leader has committed an entry within {allowed_ms:.0f} ms"
+                return _Verdict(is_over=True, violation=violation)
+            new_leader_has_committed = bool(simulation.committed) and simulation.committed[-1].term > old_term
+            return _Verdict(is_over=new_leader_has_committed)
 
-        self._end_when(is_over, leader)
+        self._watch(judge, stopped=leader)
 
     def _fall_behind(self, serial: int, dice: random.Random, leader: SimNode, follower: SimNode) -> None:
         """Stop a follower for a while."""
@@ -113,37 +120,42 @@ class Slowness:
         leadership = leader.leading
         committed_at_start = len(simulation.committed)
 
-        def is_over() -> bool:
+        def judge() -> _Verdict:
             if leadership is None or leader.leading is not leadership:
-                return True  # without pre-votes, a follower that waits for a request may depose the leader
+                # Without pre-votes, a follower that waits for a request may depose the leader.
+                return _Verdict(is_over=True)
             if follower.me not in leadership.progress:
-                return True  # the follower was removed from the cluster
+                return _Verdict(is_over=True)  # the follower was removed from the cluster
             violation = _catch_up_violation(follower, wire, simulation.now)
             if violation is not None:
-                self._fail_unless_excused(violation)
-                return True
+                return _Verdict(is_over=True, violation=violation)
             progress = leadership.progress[follower.me]
             holds_what_it_missed = progress.matching >= committed_at_start
             is_everything_sent = progress.snapshot is None and progress.next > leader.state.log.last.index
-            return holds_what_it_missed and is_everything_sent
+            return _Verdict(is_over=holds_what_it_missed and is_everything_sent)
 
-        self._end_when(is_over, follower)
+        self._watch(judge, stopped=follower)
 
-    def _fail_unless_excused(self, violation: str) -> None:
-        """Fail the run, unless it has other faults, which may rightly cause delays and repeated messages.
-
-        Args:
-            violation: The name of the broken guarantee (see `sim/failure`), a colon, and what has happened instead.
-        """
-        if all(fault.kind in SLOW_KINDS for fault in self._simulation.chaos.happened):
-            self._simulation.violated(violation)
-
-    def _end_when(self, is_over: Callable[[], bool], stopped: SimNode) -> None:
-        """Make everything fast again, and start the stopped node, once the episode is over."""
+    def _watch(self, judge: Callable[[], _Verdict], stopped: SimNode) -> None:
+        """Judge the episode until it is over, or until the time for faults is over. Then end it."""
         simulation = self._simulation
-        if not (simulation.chaos.is_over or is_over()):
-            simulation.at(CHECK_EVERY_MS, lambda: self._end_when(is_over, stopped))
+        if simulation.chaos.is_over:
+            self._end(stopped)
             return
+        verdict = judge()
+        if not verdict.is_over:
+            simulation.at(CHECK_EVERY_MS, lambda: self._watch(judge, stopped))
+            return
+        if verdict.violation is not None and not self._has_had_other_faults():
+            simulation.violated(verdict.violation)
+        self._end(stopped)
+
+    def _has_had_other_faults(self) -> bool:
+        return any(fault.kind not in SLOW_KINDS for fault in self._simulation.chaos.happened)
+
+    def _end(self, stopped: SimNode) -> None:
+        """Make everything fast again, and start the node that the episode has stopped."""
+        simulation = self._simulation
         simulation.network.wires = {}
         for node in simulation.nodes.values():
             node.sync_ms = 0.0
