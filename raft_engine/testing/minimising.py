@@ -139,7 +139,8 @@ class _Search:
             return
         fails_in_check_of_client_answers = self.failure.phase == ANSWERS
         if fails_in_check_of_client_answers and self.best.heal:
-            self._try(replace(self.best, heal=False))  # the answers may be wrong even without the healing
+            # The answers may be wrong even without the healing.
+            self._adopt_if_failing(replace(self.best, heal=False))
         self._bisect_duration()
 
     def _fails_during_faults(self) -> bool:
@@ -151,32 +152,32 @@ class _Search:
         self.best = replace(self.best, seconds=min(seconds, self.best.seconds), heal=False)
 
     def _bisect_duration(self) -> None:
-        """Search for the shortest run that fails. Stop if one fails during the faults, because `_try`
+        """Search for the shortest run that fails. Stop if one fails during the faults, because `_adopt_if_failing`
         has then cut it at the exact moment.
         """
         passing_s = 0.0  # the longest run that is known not to show the failure
         while not self._fails_during_faults() and self.best.seconds - passing_s > SHORTEST_CUT_S:
             middle_s = round((passing_s + self.best.seconds) / 2, 3)
-            still_fails = self._try(replace(self.best, seconds=middle_s))
-            if not still_fails:
+            still_fails = self._adopt_if_failing(replace(self.best, seconds=middle_s))
+            if not still_fails:  # otherwise `best.seconds`, the upper bound, has come down
                 passing_s = middle_s
 
     def leave_out(self) -> None:
         """Leave out as many faults as possible: all, then whole kinds, then ever smaller parts of the rest."""
         if not self.failure.serials:
             return
-        fails_without_faults = self._try_only(())
+        fails_without_faults = self._reduce_faults_to(())
         if fails_without_faults:
             return
         for group in _groups(self.failure.serials):
-            self._try_only([serial for serial in self.failure.serials if serial not in group])
+            self._reduce_faults_to([serial for serial in self.failure.serials if serial not in group])
         self._leave_out_parts()
 
     def _leave_out_parts(self) -> None:
         """Split the faults into parts and leave one out. If every part is needed, split them more finely."""
         part_count = 2
         while remaining := self.failure.serials:
-            has_dropped_part = any(self._try_only(rest) for rest in _without_each_part(remaining, part_count))
+            has_dropped_part = self._drop_one_part(remaining, part_count)
             if has_dropped_part:
                 part_count = max(part_count - 1, 2)  # one part is gone, and the others keep their size
             elif part_count < len(remaining):
@@ -184,13 +185,21 @@ class _Search:
             else:
                 return  # every single fault is needed
 
-    def _try_only(self, serials: Sequence[int]) -> bool:
-        """Try the best schedule with no other faults than `serials`."""
-        other_faults = AllBut(frozenset(serials))
-        return self._try(replace(self.best, without=other_faults))
+    def _drop_one_part(self, serials: Sequence[int], part_count: int) -> bool:
+        """Drop one part of the faults that the failure does not need. Return False if it needs every part."""
+        for rest in _without_each_part(serials, part_count):
+            still_fails = self._reduce_faults_to(rest)
+            if still_fails:
+                return True
+        return False
 
-    def _try(self, schedule: Schedule) -> bool:
-        """Run a schedule. If it breaks the same guarantee, keep it and return True.
+    def _reduce_faults_to(self, serials: Sequence[int]) -> bool:
+        """Drop all faults but `serials` from `best`, if it then still fails in the same way. Return whether it does."""
+        other_faults = AllBut(frozenset(serials))
+        return self._adopt_if_failing(replace(self.best, without=other_faults))
+
+    def _adopt_if_failing(self, schedule: Schedule) -> bool:
+        """Run a schedule. If it breaks the same guarantee, make it `best` and return True.
 
         Raises:
             TimeoutError: Time is up.
@@ -223,6 +232,5 @@ def _without_each_part(serials: Sequence[int], parts: int) -> Iterator[list[int]
     matter less.
     """
     size = math.ceil(len(serials) / parts)
-    start_of_last_part = (len(serials) - 1) // size * size
-    for first in range(start_of_last_part, -1, -size):
+    for first in reversed(range(0, len(serials), size)):
         yield [*serials[:first], *serials[first + size :]]
