@@ -37,8 +37,8 @@ class _Address(Generic[T]):
         self.heard_at = 0.0
         """When the last data arrived."""
 
-    def may_begin(self, now: float) -> bool:
-        """Give up waiting for stalled handshakes, and return whether another one may begin.
+    def forget_stalled(self, now: float) -> None:
+        """Give up waiting for stalled handshakes.
 
         A stalled handshake may still finish. It only stops counting against `begun_max`.
         """
@@ -46,7 +46,6 @@ class _Address(Generic[T]):
         limit_s = STALLED_S if is_sending else SILENT_S
         for client in [client for client, begun_at in self.begun.items() if begun_at <= now - limit_s]:
             self.end(client)
-        return len(self.begun) < self.begun_max
 
     def end(self, client: T) -> None:
         self.waiting.pop(client, None)
@@ -93,7 +92,10 @@ class HandshakeTurns(Generic[T]):
             del self._ready[client]
             return client
         for address, handshakes in self._addresses.items():
-            if handshakes.waiting and handshakes.may_begin(now):
+            if not handshakes.waiting:
+                continue
+            handshakes.forget_stalled(now)
+            if len(handshakes.begun) < handshakes.begun_max:
                 client = next(iter(handshakes.waiting))
                 del handshakes.waiting[client]
                 handshakes.begun[client] = now

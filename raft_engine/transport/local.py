@@ -127,21 +127,21 @@ class LocalTransport:
     def redial(self) -> None:
         """Report every peer whose reachability has changed since the last call."""
         for peer, address in self._peers.items():
-            there = self._connect(peer, address)
-            is_reported = peer in self._reached and self._reached[peer] is there
-            if not is_reported:
+            there = self._reachable_at(peer, address)
+            has_changed = peer not in self._reached or self._reached[peer] is not there
+            if has_changed:
                 self._reached[peer] = there
                 self._report_reached(peer, address, there)
 
-    def _connect(self, peer: PeerId, address: str) -> LocalTransport | None:
-        """Return the transport that this node reaches at a peer's address, or None.
-
-        A cut prevents a new connection, but does not end an existing one.
-        """
+    def _reachable_at(self, peer: PeerId, address: str) -> LocalTransport | None:
+        """Return the transport that this node reaches at a peer's address, or None."""
         there = self._network.at(address)
-        if there is None or there is self._reached.get(peer):
-            return there
-        return None if self._is_cut_off(peer) else there
+        if there is None:
+            return None
+        is_new_connection = there is not self._reached.get(peer)
+        if is_new_connection and self._is_cut_off(peer):  # a cut does not end an existing connection
+            return None
+        return there
 
     def _is_cut_off(self, peer: PeerId) -> bool:
         return self._network.is_cut(self.me.node_id, peer.node_id) or self._network.is_cut(peer.node_id, self.me.node_id)
