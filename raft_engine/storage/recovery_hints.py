@@ -62,7 +62,7 @@ def name_node(error: BaseException, node_id: int) -> None:
 def for_stopped_engine(hint: str, node_id: int, directory: Path) -> Hint | None:
     """Adapt the hint of a failed start to a node whose process keeps running without its engine.
 
-    Return None if the hint advises something other than a rebuild.
+    Return None if the hint advises something other than a rebuild. An empty hint is treated as advice to rebuild.
     """
     steps = steps_of(hint)
     if hint == NEW_INCARNATION_HINT:  # the vote is lost, so all steps are still needed
