@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from typing import Any
+from typing import Any, NamedTuple
 
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import RaftError
@@ -23,6 +23,14 @@ from raft_engine.types.ids import Boot, PeerId
 logger = logging.getLogger("raft_engine.node")
 
 Run = Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+
+
+class _Record(NamedTuple):
+    """A copy of what `Boots` knows at one moment."""
+
+    known: dict[PeerId, Boot]
+    addresses: dict[PeerId, str]
+    took_part: dict[PeerId, Boot]
 
 
 class KnownStarts:
@@ -51,16 +59,21 @@ class KnownStarts:
         The original directory is then outdated, so this node must refuse it, even after its own restart.
 
         Returns:
-            True if that refusal is stored durably. Also True if `start` is not the start of the peer that this
-            node knows, because no refusal is recorded in that case.
+            Whether nothing remains to be stored, so that the peer may be answered.
         """
         self.boots.takes_part(peer, start)
         await asyncio.wait([self._start_saving()])
         if self.boots.known.get(peer) != start:
-            return True
-        # `took_part` names the earlier start that is still accepted, so the refusal is stored once it is None.
-        stored = self._data_dir.identity.known
-        return any(item.peer == peer and item.boot == start and item.took_part is None for item in stored)
+            return True  # `takes_part` records nothing for a start other than the known one
+        return self._is_refusal_of_original_stored(peer, start)
+
+    def _is_refusal_of_original_stored(self, peer: PeerId, start_of_copy: Boot) -> bool:
+        """Return whether the record on disk has the start of the copy, and no start of the original beside it."""
+        for stored in self._data_dir.identity.known:
+            if stored.peer == peer and stored.boot == start_of_copy:
+                start_of_original = stored.took_part
+                return start_of_original is None
+        return False
 
     def _start_saving(self) -> asyncio.Task[None]:
         """Start the writing task unless it runs, and return it."""
@@ -70,16 +83,14 @@ class KnownStarts:
 
     async def _save(self) -> None:
         """Store the known starts, and repeat that until no new starts have arrived during the write."""
-        stored: tuple[object, ...] = ()
-        while True:
-            known = self.boots.known
-            addresses = dict(self.boots.addresses)
-            took_part = self.boots.took_part
-            if stored == (known, addresses, took_part):
-                return
-            stored = (known, addresses, took_part)
+        stored: _Record | None = None
+        while (record := self._copy_record()) != stored:
             try:
-                await in_thread(self._data_dir.keep_known_boots, known, addresses, took_part)
+                await in_thread(self._data_dir.keep_known_boots, record.known, record.addresses, record.took_part)
             except RaftError as error:
                 logger.warning("the record of the peers' restarts could not be saved: %s", error)
                 return
+            stored = record
+
+    def _copy_record(self) -> _Record:
+        return _Record(dict(self.boots.known), dict(self.boots.addresses), dict(self.boots.took_part))

@@ -21,7 +21,8 @@ from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.last_contact import Contact, save_contact
 from raft_engine.storage.files import Files
 from raft_engine.types.bootstrap import BootstrapQuery
-from raft_engine.types.ids import PeerId
+from raft_engine.types.ids import PeerId, Term
+from raft_engine.types.log_id import LogId
 from raft_engine.types.metrics import RaftMetrics, ServerState
 
 EVERY_S: Final = 10.0
@@ -64,18 +65,27 @@ async def _contact(raft: Raft, data_dir: DataDir, ask: Ask) -> Contact | None:
     address = own.membership.membership.nodes.get(own.leader)
     if address is None:
         return None
+    leaders_last = await _catch_up_with_leader(raft, data_dir, ask, address.raft, own.term)
+    return None if leaders_last is None else Contact(_text(now), own.leader, own.term, leaders_last)
+
+
+async def _catch_up_with_leader(raft: Raft, data_dir: DataDir, ask: Ask, address: str, term: Term) -> LogId | None:
+    """Ask the leader at `address` for its last entry, wait until this node's log reaches it, and return its id.
+
+    Return None if the leader reports no log, or if either node has left `term`.
+    """
     identity = data_dir.identity
     # The reply to a bootstrap query includes the vote of the asked node, and the end of its log.
-    reply = await ask(address.raft, BootstrapQuery(identity.cluster, PeerId(identity.node_id, identity.incarnation)))
+    reply = await ask(address, BootstrapQuery(identity.cluster, PeerId(identity.node_id, identity.incarnation)))
     of_leader = reply.recollection
-    if of_leader is None or of_leader.vote.term != own.term:
+    if of_leader is None or of_leader.vote.term != term:
         return None
 
     def is_wait_over(metrics: RaftMetrics) -> bool:
-        return metrics.term != own.term or metrics.last_log >= of_leader.last
+        return metrics.term != term or metrics.last_log >= of_leader.last
 
     reached = await raft.wait(timeout_s=EVERY_S).metrics(is_wait_over, f"a log up to {of_leader.last}")
-    return Contact(_text(now), own.leader, own.term, of_leader.last) if reached.term == own.term else None
+    return of_leader.last if reached.term == term else None
 
 
 def _last_quorum_answer(own: RaftMetrics, now: datetime) -> datetime | None:

@@ -9,6 +9,7 @@ import datetime as dt
 import os
 import secrets
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -101,14 +102,19 @@ def save_offline(directory: Path, target: Path, *, skip_damaged: bool = False) -
             )
             meta = SnapshotMeta(last, membership, OFFLINE_SNAPSHOT + secrets.token_hex(4))
             complete = Path(scratch) / "backup"
-            descriptor = os.open(complete, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
-            with os.fdopen(descriptor, "wb") as stream:
-                stream.writelines(encode_backup(description, encode_snapshot(meta, encode_state(view))))
-                stream.flush()
-                os.fsync(stream.fileno())
+            _write_new_file(complete, encode_backup(description, encode_snapshot(meta, encode_state(view))))
         complete.rename(target)
         files.fsync_dir(target.parent)
     return SavedOffline(keys, last, committed, state.may_lack_entries, state.problems, state.left_out)
+
+
+def _write_new_file(path: Path, chunks: Iterable[bytes]) -> None:
+    """Create a file with this content, and sync it."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
+    with os.fdopen(descriptor, "wb") as stream:
+        stream.writelines(chunks)
+        stream.flush()
+        os.fsync(stream.fileno())
 
 
 def _identity_of(directory: Path, files: Files) -> Identity:
