@@ -44,7 +44,8 @@ def describe_state_machine(
     try:
         with opened_view(path) as view:
             report |= {"applied": log_id_report(view.last_applied), "cluster_id": view.meta.cluster_id}
-            return report | _verified(view, progress or (lambda *_: None)), []
+            report_of_rows = _verify_and_count(view, progress or (lambda *_: None))
+            return report | report_of_rows, []
     except StorageError as error:
         problem = {"path": error.path, "offset": error.offset, "message": error.message}
     except (StorageFailed, OSError) as error:
@@ -108,7 +109,8 @@ def opened_view(path: Path, *, verify: bool = True) -> Iterator[Pinned]:
         yield view
 
 
-def _verified(view: Pinned, progress: Callable[[int, int], None]) -> Report:
+def _verify_and_count(view: Pinned, progress: Callable[[int, int], None]) -> Report:
+    """Read every row, which verifies it, check the structure of the file, and return the counts."""
     meta = view.meta
     for _block in view.blocks():
         progress(view.read_count, meta.key_count)

@@ -65,7 +65,8 @@ class KnownDamage:
             count: The value of `count` when that check began. Damage that was found since then stays.
         """
         with self._lock:
-            is_cleared = bool(self.reason) and count in (None, self.count)
+            has_newer_finding = count is not None and count != self.count
+            is_cleared = bool(self.reason) and not has_newer_finding
             if is_cleared:
                 self.reason = ""
                 self.is_proven = False

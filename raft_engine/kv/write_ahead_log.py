@@ -30,6 +30,8 @@ from raft_engine.storage.files import Files
 HEADER_BYTES: Final = 32
 _FRAME_HEADER_BYTES: Final = 24
 _FRAMES_PER_READ: Final = 256
+_CLOSED: Final = -1
+"""The value of `WriteAheadLog.descriptor` after `close`."""
 
 
 class Held(NamedTuple):
@@ -108,7 +110,7 @@ class WriteAheadLog:
         bytes_per_read = _FRAMES_PER_READ * self._frame_bytes
         for offset in range(0, held.size, bytes_per_read):
             crc = crc32(self._read(min(bytes_per_read, held.size - offset), offset), crc)
-        is_closed = self.descriptor < 0  # `_read` then returns nothing, so a wrong CRC is no sign of damage
+        is_closed = self.descriptor == _CLOSED  # `_read` then returns nothing, so a wrong CRC is no sign of damage
         if crc != held.crc and not is_closed:
             raise damaged_database("a frame of the write-ahead log is altered", self.path)
 
@@ -128,22 +130,25 @@ class WriteAheadLog:
         that SQLite's recovery has accepted.
         """
         first = HEADER_BYTES + frames * self._frame_bytes
+        return any(self._ends_commit(frame_offset) for frame_offset in range(first, self.size(), self._frame_bytes))
+
+    def _ends_commit(self, frame_offset: int) -> bool:
         # The second field of a frame's header, the size of the database, is zero unless the frame ends a commit.
-        sizes = (self._read(4, at + 4) for at in range(first, self.size(), self._frame_bytes))
-        return any(int.from_bytes(size) for size in sizes)
+        database_pages = int.from_bytes(self._read(count=4, offset=frame_offset + 4))
+        return database_pages != 0
 
     def size(self) -> int:
         with self._lock:
-            return os.fstat(self.descriptor).st_size if self.descriptor >= 0 else 0
+            return os.fstat(self.descriptor).st_size if self.descriptor != _CLOSED else 0
 
     def close(self) -> None:
         """Close the log file, after the connections that read it. May be called repeatedly."""
         with self._lock:
             descriptor = self.descriptor
-            self.descriptor = -1
-        if descriptor >= 0:
+            self.descriptor = _CLOSED
+        if descriptor != _CLOSED:
             self._files.close(descriptor)
 
     def _read(self, count: int, offset: int) -> bytes:
         with self._lock:
-            return self._files.pread(self.descriptor, count, offset) if self.descriptor >= 0 else b""
+            return self._files.pread(self.descriptor, count, offset) if self.descriptor != _CLOSED else b""
