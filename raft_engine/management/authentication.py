@@ -97,8 +97,8 @@ class Authentication:
         digest = digest_of(authorization)
         if digest is None:
             raise _unauthorized("the request has no token")
-        is_new = not self.was_tried(client, digest)
-        if is_new:
+        is_new_guess = not self.was_tried(client, digest)
+        if is_new_guess:
             self._check_may_guess(client)
         token = security.token_of(digest)
         # Remember the attempt, and forget the least recent one if there are too many.
@@ -106,7 +106,7 @@ class Authentication:
         self._tried.move_to_end((client, digest))
         if len(self._tried) > TRIED_MAX:
             self._tried.popitem(last=False)
-        if token is None and is_new:
+        if token is None and is_new_guess:
             self._count_guess(client)
         return _admit_token(token, needed)
 

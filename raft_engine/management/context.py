@@ -135,7 +135,8 @@ class Context:
             return True
         state = state_of(scope)
         is_unchecked = state.is_known is None
-        if is_unchecked and state.fields is not None:
+        has_readable_headers = state.fields is not None
+        if is_unchecked and has_readable_headers:
             with suppress(ProblemError):  # this check sets `is_known`
                 self._identify(scope, Role.MONITOR)
         return bool(state.is_known)

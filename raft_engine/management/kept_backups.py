@@ -65,7 +65,9 @@ class KeptBackup:
     @property
     def is_over(self) -> bool:
         """Whether the backup can no longer be read."""
-        return self._making.done() and (self._making.cancelled() or self.has_failed or self._making.result().is_closed)
+        if not self._making.done():
+            return False
+        return self._making.cancelled() or self.has_failed or self._making.result().is_closed
 
     @property
     def idle_s(self) -> float:

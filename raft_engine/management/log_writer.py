@@ -76,7 +76,7 @@ class LogWriter(logging.Handler):
         super().close()
 
     def _write_queued(self) -> None:
-        while lines := self._take():
+        while lines := self._wait_for_next_batch():
             missing = self.dropped - self._reported
             notice = self._notice(missing) if missing else b""
             try:
@@ -89,24 +89,29 @@ class LogWriter(logging.Handler):
                 with self._changed:
                     self.dropped += len(lines)
 
-    def _take(self) -> list[bytes]:
-        """Wait for lines, and return as many as a pipe takes at once. An empty result means that
+    def _wait_for_next_batch(self) -> list[bytes]:
+        """Tell `flush` that the last batch is written, and wait for the next. An empty batch means that
         the handler is closed.
         """
         with self._changed:
             self._is_writing = False
             self._changed.notify_all()
             self._changed.wait_for(lambda: self._queue or self._is_closed)
-            lines: list[bytes] = []
-            size = 0
-            while self._queue:
-                if lines and size + len(self._queue[0]) > select.PIPE_BUF:  # the first line is taken however long it is
-                    break
-                lines.append(self._queue.popleft())
-                size += len(lines[-1])
-            self._queued_bytes -= size
+            lines = self._pop_batch()
             self._is_writing = bool(lines)
             return lines
+
+    def _pop_batch(self) -> list[bytes]:
+        """Remove and return as many queued lines as a pipe takes at once. The caller holds `_changed`."""
+        lines: list[bytes] = []
+        size = 0
+        while self._queue:
+            if lines and size + len(self._queue[0]) > select.PIPE_BUF:  # the first line is taken however long it is
+                break
+            lines.append(self._queue.popleft())
+            size += len(lines[-1])
+        self._queued_bytes -= size
+        return lines
 
     def _notice(self, missing: int) -> bytes:
         message = f"{missing} lines are missing in this log, because it was not read fast enough or could not be written"
