@@ -48,37 +48,38 @@ from raft_engine.common.node_toml import as_plain_toml
 def plan_settings(
     request: Request, record: Record, service: Service, software: Software, present: Settings, changes: Changes
 ) -> tuple[Settings, Record]:
-    """Add the change of node.toml that is due. Return the settings and the record that the machine then has."""
+    """Add the change of node.toml that is due. Return the settings and the record that the machine then has.
+
+    Raises:
+        InstallError: The node would not start, or would not find its data, and the request is at fault.
+    """
     report = changes.report
     has_file = bool(text_of(SETTINGS_FILE))
     requested = _requested_settings(request, record, present)
     if not has_file and "node.toml" not in request.files:
         raise InstallError(f"neither the machine nor {request.cluster}-{request.node}/ has a node.toml; use a new node id")
     wanted = merged(present, requested, record.sent)
-    report.settings = wanted
 
     is_unreadable = has_file and not present
     why_refused = "it is not TOML" if is_unreadable else _why_refused(request, wanted, software)
     if why_refused:
-        # Either the request or an edit on the machine is at fault. Try the request without the edits.
-        if why := _why_refused(request, requested, software):
-            raise InstallError(f"the node would not start with these files ({why}); correct them")
-        # An edit is at fault. node.toml stays as it is, but the later steps still install the credentials.
-        # They read `report.settings`, so fill in from the request any setting that an edit has deleted.
-        report.settings = requested | wanted
-        report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_refused}); correct that file")
+        _check_requested(request, requested, software)  # if this passes, an edit on the machine is at fault
+        _report_faulty_edit(why_refused, wanted, requested, report)
         return present, record
-    _report_kept_edits(wanted, requested, report)
-    _report_readmitted_certificates(present, wanted, report)
+    report.settings = wanted
 
-    if not requested:
-        return present, record
-    if present and not borrow_packages(software.built):  # without tomlkit, an existing file cannot be edited
-        return present, record
-    _check_data_directory(request, present, wanted, service, report)
-    written = _plan_node_toml(request, present, wanted, service, changes)
-    if present:
+    if has_file:
+        _report_kept_edits(wanted, requested, report)
+        _report_readmitted_certificates(present, wanted, report)
+        if not borrow_packages(software.built):  # without tomlkit, the file cannot be edited
+            return present, record
+        written = _put_edited_file(request, present, wanted, service, software, changes)
         _report_replaced_settings(request, record, present, wanted, report)
+    else:
+        if not requested:  # the request's node.toml is empty, and broken software could not object to that
+            return present, record
+        _put_first_file(request, wanted, changes)
+        written = wanted
     return written, _record_after(request, record, present=present, requested=requested, wanted=wanted, written=written)
 
 
@@ -97,6 +98,19 @@ def _why_refused(request: Request, settings: Settings, software: Software) -> st
     if not software.starts:  # broken software cannot check any settings
         return ""
     return why_invalid(settings, intended(request, settings), software.built)
+
+
+def _check_requested(request: Request, requested: Settings, software: Software) -> None:
+    """Refuse a request whose own settings, without any edits on the machine, would keep the node from starting."""
+    if why := _why_refused(request, requested, software):
+        raise InstallError(f"the node would not start with these files ({why}); correct them")
+
+
+def _report_faulty_edit(why_refused: str, wanted: Settings, requested: Settings, report: Report) -> None:
+    # node.toml stays as it is, but the later steps still install the credentials.
+    # They read `report.settings`, so fill in from the request any setting that an edit has deleted.
+    report.settings = requested | wanted
+    report.problems.append(f"the node would not start with {SETTINGS_FILE} ({why_refused}); correct that file")
 
 
 def _report_replaced_settings(request: Request, record: Record, present: Settings, wanted: Settings, report: Report) -> None:
@@ -120,31 +134,40 @@ def _report_kept_edits(wanted: Settings, requested: Settings, report: Report) ->
     ]
 
 
-def _check_data_directory(request: Request, present: Settings, wanted: Settings, service: Service, report: Report) -> None:
-    """Check that the wanted `data_dir` leads to the node's data.
+def _data_directory_problem(request: Request, present: Settings, wanted: Settings, service: Service) -> str:
+    """Return why an unchanged `data_dir` does not lead to the node's data, or "".
 
-    A `data_dir` that misses the data is an error if this request sets it. If it is set already, it is only
-    reported as a problem.
+    Raises:
+        InstallError: The request changes `data_dir`, and the node cannot move there.
     """
-    old_directory = directory_of(present or wanted)
+    old_directory = directory_of(present)
     new_directory = directory_of(wanted)
     check_move(request, old_directory, new_directory, is_running=service.is_running)
-    if why := why_data_is_elsewhere(request, new_directory):
-        is_set_by_request = not present or old_directory != new_directory
-        if is_set_by_request:
-            raise InstallError(why)
-        report.problems.append(why)
+    why = why_data_is_elsewhere(request, new_directory)
+    if why and old_directory != new_directory:
+        raise InstallError(why)
+    return why
 
 
-def _plan_node_toml(request: Request, present: Settings, wanted: Settings, service: Service, changes: Changes) -> Settings:
-    """Add the change of node.toml that is due, and return the settings that the file then has."""
+def _put_first_file(request: Request, wanted: Settings, changes: Changes) -> None:
+    """Add the change that creates node.toml, with all settings at once."""
+    if why := why_data_is_elsewhere(request, directory_of(wanted)):
+        raise InstallError(why)
+    changes.put(SETTINGS_FILE, as_plain_toml(request.files["node.toml"]))
+
+
+def _put_edited_file(
+    request: Request, present: Settings, wanted: Settings, service: Service, software: Software, changes: Changes
+) -> Settings:
+    """Add the change of an existing node.toml, and return the settings that the file then has."""
     report = changes.report
-    if not present:
-        changes.put(SETTINGS_FILE, as_plain_toml(request.files["node.toml"]))
-        return wanted
+    data_problem = _data_directory_problem(request, present, wanted, service)
+    if data_problem:
+        report.problems.append(data_problem)
 
-    gets_all_now = not report.problems and (request.switches or service.is_to_start(request))
-    if gets_all_now:
+    can_start = software.starts and not data_problem
+    precedes_start = request.switches or service.is_to_start(request)
+    if can_start and precedes_start:
         written = wanted
         moves_directory = directory_of(present) != directory_of(wanted)
         if moves_directory and not service.is_new:

@@ -81,10 +81,10 @@ def origins_after(request: Request, record: Record, present: Settings, intended:
         value = intended.get(name)
         if value == previous.get(name):
             origin = _origin_of(record, name, value) or Origin(value)
-            if request.copy in origin.copies:
-                continue  # the value is unchanged, and this copy has applied it before
         else:
             origin = Origin(value, by=request.sender, at=time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()))
+        if request.copy in origin.copies:
+            continue
         copies = [*origin.copies, request.copy][-_COPIES_MAX:]
         origins[name] = _with_latest(origins.get(name, []), replace(origin, copies=copies))
     return origins

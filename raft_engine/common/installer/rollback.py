@@ -45,7 +45,8 @@ def previous_of(record: Record, present: Settings, names: list[str]) -> Previous
         boot_count=boot_count_in(directory_of(present)),
         outdated=record.outdated,
     )
-    settings = {name: present.get(name) for name in names} | earlier.settings
+    present_values = {name: present.get(name) for name in names}
+    settings = present_values | earlier.settings  # the earlier value wins
     return replace(earlier, settings=settings, changed_at=time.time())
 
 
@@ -97,6 +98,7 @@ def _record_while_writing(record: Record, restored: Settings) -> Record:
 
 def _record_after_rollback(record: Record, previous: Previous, restored: Settings) -> Record:
     """Return the record in which the `restored` values count as installed, and nothing is left to apply or roll back."""
+    # An empty `sent` marks a machine that was set up by hand, and must stay empty.
     sent = overlaid(record.sent, restored) if record.sent else {}
     return replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated)
 

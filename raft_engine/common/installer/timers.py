@@ -13,7 +13,6 @@ from raft_engine.common.installer.machine import (
     UNITS,
     Changes,
     InstallError,
-    Report,
     Request,
     property_of,
     run,
@@ -71,7 +70,10 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     context_text = text_of(context_file)
     is_on = token_file.exists() and property_of(unit, "UnitFileState") == "enabled"
     is_wanted = request.timers.get(name, is_on)
-    _report_timer(report, name, timer, is_on_afterwards=is_on if request.dry_run else is_wanted)
+    is_on_afterwards = is_on if request.dry_run else is_wanted
+    if is_on_afterwards:
+        # The changes are carried out later, so this is the digest of the machine's old token, or of "" if it has none.
+        report.timers[name] = digest_of_token(timer)
 
     if timer.token in request.files:
         changes.put(token_file, request.files[timer.token])
@@ -80,16 +82,6 @@ def _put_timer(request: Request, name: str, timer: Timer, unit: str, changes: Ch
     if is_wanted != is_on:
         verb = "enable" if is_wanted else "disable"
         changes.add(f"{verb} {unit}", partial(run, "systemctl", verb, "--now", unit))
-
-
-def _report_timer(report: Report, name: str, timer: Timer, *, is_on_afterwards: bool) -> None:
-    """List a timer in the report, with the digest of its token, if the timer is enabled when the request has ended.
-
-    The changes are carried out later, so this is the token that the machine had before the request. If the
-    machine had none, the digest is that of an empty text.
-    """
-    if is_on_afterwards:
-        report.timers[name] = digest_of_token(timer)
 
 
 def _should_write_context(present_text: str, endpoints: list[str]) -> bool:
