@@ -181,24 +181,27 @@ class LeadershipWatch:
     async def _follow(self, watch: Watch) -> None:
         try:
             async for metrics in _changes(watch, leading_term):
-                await self._change(leading_term(metrics))
+                await self._end_leadership()  # every change of the led term ends the previous leadership
+                if (term := leading_term(metrics)) is not None:
+                    await self._begin_leadership(term)
         finally:
             if self._leading is not None:
                 _term, work = self._leading
                 await _cancel(work)
 
-    async def _change(self, led_term: Term | None) -> None:
-        """Call `stop` for an earlier term, and then `start` for `led_term`, in which this node leads now."""
-        if self._leading is not None:
-            term, work = self._leading
-            if term != led_term:
-                await _cancel(work)
-                self._leading = None
-                await _call(self._stop, term)
-        if led_term is not None and self._leading is None:
-            self._leading = led_term, asyncio.create_task(_call(self._start, led_term), name=f"raft-leading-{led_term}")
-            # Let a callback that never awaits finish before the next change.
-            await asyncio.sleep(0)
+    async def _begin_leadership(self, term: Term) -> None:
+        self._leading = term, asyncio.create_task(_call(self._start, term), name=f"raft-leading-{term}")
+        # Let a callback that never awaits finish before the next change.
+        await asyncio.sleep(0)
+
+    async def _end_leadership(self) -> None:
+        """If this node was leading, cancel `start` and call `stop`."""
+        if self._leading is None:
+            return
+        term, work = self._leading
+        await _cancel(work)
+        self._leading = None
+        await _call(self._stop, term)
 
 
 async def _cancel(work: asyncio.Task[None]) -> None:
