@@ -93,19 +93,16 @@ def _run(directory: Path, options: argparse.Namespace) -> int:
     report = _describe(directory)
     if options.export != _STDOUT:
         _print(directory, report, options)
-    is_export_complete = options.export is None or _write_export(directory, report, options.export)
-    lacks_entries = _warn_if_entries_are_missing(report["log"], options.entries)
+    is_export_complete = True
+    if options.export is not None:
+        is_export_complete = _write_export(directory, report, options.export)
+    log = report["log"]
+    lacks_entries = options.entries is not None and log is not None and not _has_any(log, *options.entries)
+    if lacks_entries:
+        say(f"warning: none of these entries is in the log: {_extent(log)}")
     if report["problems"] or not is_export_complete:
         return DAMAGED
     return NOT_FOUND if lacks_entries else DONE
-
-
-def _warn_if_entries_are_missing(log: Report | None, wanted: tuple[LogIndex, LogIndex] | None) -> bool:
-    """Warn if the log has none of the entries that `--entries` asks for, and return whether that is so."""
-    if wanted is None or log is None or _has_any(log, *wanted):
-        return False
-    say(f"warning: none of these entries is in the log: {_extent(log)}")
-    return True
 
 
 def _describe(directory: Path) -> Report:

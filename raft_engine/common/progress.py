@@ -82,7 +82,9 @@ class ProgressBar:
         if unit.startswith("bytes"):
             amount = f"{human_bytes(done)} of {human_bytes(total)}{unit.removeprefix('bytes')}"
         is_due = self._printed_at is None or time.monotonic() - self._printed_at >= _LINE_EVERY_S
-        self._show(min(99, int(self._share * 100)), amount + self._time_left(), as_line=is_due)
+        self._record_share()
+        percent = min(99, int(self._share * 100))  # only `finish` shows 100 %
+        self._show(percent, amount + self._time_left(), as_line=is_due)
 
     def finish(self) -> None:
         """Show 100 %, and leave the bar on the screen if it `stays`."""
@@ -98,15 +100,18 @@ class ProgressBar:
             sys.stderr.write(f"      {self._title}: {percent} %, {text}\n")
             sys.stderr.flush()
 
-    def _time_left(self) -> str:
-        """Record the present share, and return a clause such as `, 3.4 s left`, or "" while the rate is unknown."""
+    def _record_share(self) -> None:
         now = time.monotonic()
         self._recent_shares.append((now, self._share))
         while now - self._recent_shares[0][0] > _RATE_OVER_S:
             self._recent_shares.popleft()
+
+    def _time_left(self) -> str:
+        """Return a clause such as `, 3.4 s left`, or "" while the rate is unknown."""
         oldest_at, oldest_share = self._recent_shares[0]
-        elapsed_s = now - oldest_at
-        gained_share = self._share - oldest_share
+        newest_at, newest_share = self._recent_shares[-1]
+        elapsed_s = newest_at - oldest_at
+        gained_share = newest_share - oldest_share
         if elapsed_s <= 0.2 or gained_share == 0:
             return ""
         return f", {human_seconds((1 - self._share) * elapsed_s / gained_share)} left"
