@@ -56,20 +56,20 @@ def path_in_use(chain: Sequence[Certificate], authorities: Sequence[Certificate]
         chain: A certificate, followed by its intermediates in any order.
         authorities: The trusted CAs.
     """
-    path = [chain[0]]
+    own = chain[0]
+    if own in authorities:
+        return CertificatePath(own)
     unused = list(chain[1:])
-    if chain[0] in authorities:
-        return CertificatePath(chain[0])
-    while True:
-        trusted = _issuer_of(path[-1], authorities, now)
-        if trusted is not None:
-            return CertificatePath(path[0], tuple(path[1:]), trusted)
-        sent = _issuer_of(path[-1], unused, now)
-        if sent is None or has_signed(sent, sent):  # a root counts only if it is trusted
+    intermediates: list[Certificate] = []
+    last = own
+    while (authority := _issuer_of(last, authorities, now)) is None:
+        issuer = _issuer_of(last, unused, now)
+        if issuer is None or has_signed(issuer, issuer):  # a root counts only if it is trusted
             break
-        unused.remove(sent)
-        path.append(sent)
-    return CertificatePath(path[0], tuple(path[1:]))
+        unused.remove(issuer)
+        intermediates.append(issuer)
+        last = issuer
+    return CertificatePath(own, tuple(intermediates), authority)
 
 
 def _issuer_of(certificate: Certificate, candidates: Sequence[Certificate], now: float) -> Certificate | None:
