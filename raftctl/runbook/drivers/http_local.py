@@ -65,18 +65,20 @@ class HttpDriver(Driver):
                 a later one is refused. Otherwise the error of the last attempt.
         """
         again = self.run.poll(self.limit_s)
-        failures: list[CtlError] = []
+        has_announced_retries = False
+        was_any_reply_lost = False
         while True:
             try:
                 return ask()
             except CtlError as error:
-                failures.append(error)
-                is_retryable = error.outcome_unknown or error.code == "unreachable"
-                if is_retryable and len(failures) == 1:
-                    self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
-                if is_retryable and again():
-                    continue
-                if not any(failure.outcome_unknown for failure in failures):
+                was_any_reply_lost = was_any_reply_lost or error.outcome_unknown
+                if error.outcome_unknown or error.code == "unreachable":
+                    if not has_announced_retries:
+                        self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
+                        has_announced_retries = True
+                    if again():
+                        continue
+                if not was_any_reply_lost:
                     raise
                 message = f"a reply of node {self.node} was lost, and repeating the request failed: {error.message}"
                 raise CtlError("reply_lost", message, hint=error.hint) from error

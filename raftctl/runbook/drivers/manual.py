@@ -42,9 +42,11 @@ class ManualDriver(Driver):
             polls_down_in_a_row = 0 if self._is_up() else polls_down_in_a_row + 1
             return polls_down_in_a_row >= POLLS_UNTIL_DOWN
 
+        what = f"stop the process of node {self.node}"
         # The person is asked even if the engine is stopped already, because its process still locks the directory.
-        is_gone = status_if_answering(self.run.client, self.node) is None
-        self._ask(f"stop the process of node {self.node}", seen, "stop", is_done=is_gone)
+        if status_if_answering(self.run.client, self.node) is not None:
+            self._ask(what, service_verb="stop")
+        self._await(what, seen, guarded=True)
 
     def _wipe(self, order: WipeOrder) -> str:
         boot = order.engine_run.boot_count if order.engine_run is not None else None
@@ -62,7 +64,10 @@ class ManualDriver(Driver):
             # The node may have caught up between two polls. The runbook checks afterwards that it was wiped.
             return order.engine_run is not None and status.boot_count > order.engine_run.boot_count
 
-        self._ask(f"wipe node {self.node}, then start it", seen, "start", first=command, is_done=seen())
+        what = f"wipe node {self.node}, then start it"
+        if not seen():
+            self._ask(what, command, service_verb="start")
+        self._await(what, seen, guarded=True)
         return _UNNAMED
 
     def _restore(self, retired: str) -> None:
@@ -73,23 +78,23 @@ class ManualDriver(Driver):
 
         name = PurePosixPath(retired).name
         command = EngineCommand("restore", config="node.toml", retired=NAME if retired == _UNNAMED else name)
-        self._ask(f"restore the data of node {self.node} ({retired}), then start it", seen, "start", first=command)
+        what = f"restore the data of node {self.node} ({retired}), then start it"
+        self._ask(what, command, service_verb="start")
+        self._await(what, seen, guarded=True)
 
     def start(self) -> None:
-        self._ask(f"start the process of node {self.node}", self._is_up, "start", is_done=self._is_up())
+        what = f"start the process of node {self.node}"
+        if not self._is_up():
+            self._ask(what, service_verb="start")
+        self._await(what, self._is_up, guarded=False)  # a start destroys nothing
 
-    def _ask(
-        self, what: str, seen: Callable[[], bool], verb: str, *, first: Command | None = None, is_done: bool = False
-    ) -> None:
-        """Ask the person to run `first`, and then to stop or start the service. Wait until the effect is `seen`.
+    def _ask(self, what: str, command: Command | None = None, *, service_verb: str) -> None:
+        """Ask the person to run `command`, if there is one, and then to stop or start the service."""
+        for_machine = self._site.fit(command) if command is not None else None
+        waiting = f"waiting for at most {human_seconds(self.limit_s)}"
+        self.run.output.say(Advice(f"please {what}", for_machine, self._site.service(service_verb), waiting))
 
-        The rules of the step are checked during the wait, unless the person only starts the node.
-
-        With `is_done`, the effect is there already, so the person is not asked.
-        """
-        limit = human_seconds(self.limit_s)
-        if not is_done:
-            fitted = self._site.fit(first) if first is not None else None
-            self.run.output.say(Advice(f"please {what}", fitted, self._site.service(verb), f"waiting for at most {limit}"))
-        is_harmless = verb == "start" and first is None
-        self.run.wait(seen, self.limit_s, f"this was not done within {limit}: {what}", guarded=not is_harmless)
+    def _await(self, what: str, seen: Callable[[], bool], *, guarded: bool) -> None:
+        """Wait until the effect is `seen`. With `guarded`, the rules of the step are checked during the wait."""
+        otherwise = f"this was not done within {human_seconds(self.limit_s)}: {what}"
+        self.run.wait(seen, self.limit_s, otherwise, guarded=guarded)

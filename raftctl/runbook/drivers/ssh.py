@@ -51,12 +51,15 @@ _NUMBER: Final = r"([0-9]+)"
 _ASSIGNMENT: Final = rf"^\s*{_KEY}\s*=\s*({_DOUBLE_QUOTED}|{_SINGLE_QUOTED}|{_NUMBER}).*"
 """Matches a line of node.toml. The value is in one of the groups 2 to 4, and the other two are empty."""
 _DEFINE_SETTING: Final = rf'setting() {{ text | LC_ALL=C sed -nE "s/{_ASSIGNMENT}/\2\3\4/p"; }}'
-"""Defines `setting PATTERN`, which prints the value of the key that matches the pattern."""
+"""Defines `setting PATTERN`, which prints the value of the key that matches the pattern.
+
+The pattern is a regular expression, so `node.id` matches both `node-id` and `node_id`.
+"""
 
 _FIND_IDS: Final = """grep -Easo '"cluster_id": *"[0-9a-f]*"|"replaces"' "$(setting data.dir)/identity.json\""""
 """Prints each cluster id in identity.json with its key, and the key `replaces`, one on each line."""
 _FIRST_VALUE: Final = """head -n 1 | cut -d '"' -f 4"""
-"""Prints the value in the first of these lines, which is empty for `replaces`.
+"""Prints the value in the first of these lines: `5f3a` for `"cluster_id": "5f3a"`, and nothing for `"replaces"`.
 
 `replaces` has the ids of the clusters before a recovery or a restore. The node's own id stands before that key, so the
 node has none if `replaces` comes first.
@@ -76,9 +79,6 @@ shift 2 && exec "$@"
 """
 """Runs the command in `$3` and the later arguments, but only on the machine of the intended node.
 
-`$1` is the text "node N of cluster NAME", which must agree with the machine's node.toml. `$2` is the cluster id. It
-must agree with the id in identity.json, unless either of the two is empty.
-
 The script needs no Python, so that it can stop a node whose environment is broken.
 """
 
@@ -89,7 +89,8 @@ class SshDriver(CommandDriver):
     def __init__(self, run: Run, node: int) -> None:
         entry = NodeEntry(time_limit=run.session.settings.node(node).time_limit, **_COMMANDS)
         super().__init__(run, node, entry)
-        self._identity = f"node {node} of cluster {run.state.cluster}", run.cluster_id
+        self._expected_node = f"node {node} of cluster {run.state.cluster}"
+        self._expected_cluster_id = run.cluster_id
 
     def on_machine(self, words: Sequence[str], verb: str) -> str:
         """Run a command as root, and return its standard output.
@@ -98,7 +99,7 @@ class SshDriver(CommandDriver):
             CtlError: As for `run_on`; `command_failed` also if the machine does not have the node.
         """
         what = f"{verb} of node {self.node}"
-        checked = ["sh", "-c", _IF_THIS_NODE, "sh", *self._identity, *words]
+        checked = ["sh", "-c", _IF_THIS_NODE, "sh", self._expected_node, self._expected_cluster_id, *words]
         status, stdout, stderr = run_on(self.host, checked, what, limit_s=self.limit_s, poll=self.run.poll, check=False)
         if status == 0:
             return stdout
@@ -120,9 +121,9 @@ class SshDriver(CommandDriver):
         except CtlError as error:
             if error.code == "lock_lost":
                 raise
-            has_failed_to_start = verb == "start" and error.code == "command_failed"
-            logged = self._error_since(began) if has_failed_to_start else ""
-            message = f"node {self.node} on {self.host} did not start{logged}" if logged else error.message
+            message = error.message
+            if verb == "start" and error.code == "command_failed" and (logged := self._error_since(began)):
+                message = f"node {self.node} on {self.host} did not start{logged}"
             # A failure of ssh must not keep its code: a step would take `unreachable` or `login_failed` as coming from
             # the node itself.
             raise CtlError("command_failed", message, hint=error.hint) from error
