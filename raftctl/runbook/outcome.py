@@ -67,14 +67,19 @@ def _fields_of(error: CtlError, file: RunFile | None, runbook: Runbook | None) -
         "step": last_step.get("step"),
         "retry": retry,
     }
-
-    commands = [*file.next_commands] if file is not None else []
-    if retry and runbook is not None and isinstance(runbook.command, Command):
-        commands.append(runbook.command)
-    commands += error.hint.commands
-    if not commands:
+    command = _next_command(error, file, runbook, retry=retry)
+    if command is None:
         return fields | {"next": None, "next_commands": []}
-    return fields | {"next": Advice(commands[0])}  # `Output` derives `next_commands` from the advice
+    return fields | {"next": Advice(command)}  # `Output` derives `next_commands` from the advice
+
+
+def _next_command(error: CtlError, file: RunFile | None, runbook: Runbook | None, *, retry: bool) -> Command | None:
+    """Return the command that continues the run, or else the one that repeats it, or else the first one of the hint."""
+    if file is not None and (continuing := file.next_commands):
+        return continuing[0]
+    if retry and runbook is not None and isinstance(runbook.command, Command):
+        return runbook.command
+    return next(iter(error.hint.commands), None)
 
 
 def _last_step(file: RunFile) -> Mapping[str, object]:
@@ -86,16 +91,14 @@ def _last_step(file: RunFile) -> Mapping[str, object]:
 
 
 def _may_succeed_later(error: CtlError, last_step: Mapping[str, object]) -> bool:
-    """Return the field `retry`.
-
-    If the run was refused, or a rule caused its rollback, all failed rules must be temporary. After any other
-    rollback, the error's code is only `undone`, so the code of the failed step is checked too.
-    """
+    """Return the field `retry`."""
     was_rolled_back = error.code == "undone"
-    was_stopped_by_rules = error.exit_code is ExitCode.REFUSED or (was_rolled_back and bool(error.rule_ids))
-    if was_stopped_by_rules:
-        return bool(error.rule_ids) and {*error.rule_ids} <= _RETRYABLE_RULES
-    exit_code_of_step = EXIT_CODES.get(str(last_step.get("code")))
-    if was_rolled_back and exit_code_of_step in _LASTING:
+    was_refused = error.exit_code is ExitCode.REFUSED
+    if error.rule_ids and (was_refused or was_rolled_back):
+        return all(rule in _RETRYABLE_RULES for rule in error.rule_ids)
+    if was_refused or error.exit_code in _LASTING or error.code == "journal_damaged":
         return False
-    return error.exit_code not in _LASTING and error.code != "journal_damaged"
+    if was_rolled_back:  # `undone` names no cause, so the error of the failed step decides
+        exit_code_of_step = EXIT_CODES.get(str(last_step.get("code")))
+        return exit_code_of_step not in _LASTING
+    return True

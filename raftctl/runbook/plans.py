@@ -76,15 +76,14 @@ def rest_of(run: Run, what: str, tier: Tier, *, undo: bool) -> Plan:
 
 def _findings_to_resume(run: Run, observed: Observation, steps: Sequence[Step]) -> list[Finding]:
     """Return the findings of the remaining steps, in their order. Only those of the next step can refuse."""
-    findings: list[Finding] = []
-    for step in steps:
-        is_next = step is steps[0]
-        if is_next and rules_can_block_resume(run, observed, step):
-            if step.rules is not None:
-                findings += run.judge(step.rules)
-        else:
-            findings += _as_warnings(run, observed, step.rules)
-    return findings
+    if not steps:
+        return []
+    next_step, *later_steps = steps
+    if rules_can_block_resume(run, observed, next_step):
+        of_next = run.judge(next_step.rules) if next_step.rules is not None else []
+    else:
+        of_next = _as_warnings(run, observed, next_step.rules)
+    return of_next + [one for step in later_steps for one in _as_warnings(run, observed, step.rules)]
 
 
 def _findings_to_undo(run: Run, observed: Observation, steps: Sequence[Step]) -> list[Finding]:

@@ -126,9 +126,11 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
     with run.output.progress() as bar:
         while not _is_done(observed := run.client.observe(full_timeout_for=[target]), target, until):
             _check_node(observed, target, incarnation)
-            replication = observed.replication(target)
-            if replication is not None and replication.state == Flow.REVERTED and not replication.revert_armed:
-                _allow_again(run, observed, target, watch)
+            if _needs_new_permission(observed, target):
+                watch.rearmed += 1
+                fenced = f"the new leader (term {observed.term}) has fenced node {target}"
+                run.note(f"{fenced}; renewing the node's permission to rejoin")
+                grant_permission(run, target)
             watch.note(observed, target)
             show_catch_up(bar, observed, target, until.index)
             _check_time(watch, observed, target, limit.timeout_s)
@@ -157,6 +159,7 @@ def _is_done(observed: Observation, target: int, until: LogId) -> bool:
     replication = observed.replication(target)
     if status is None or status.recovering is not None or status.stopped:
         return False
+    # The node may have become the leader, which reports no replication to itself.
     is_confirmed = replication is None or index_of(replication.matching) >= until.index
     return observed.has_caught_up(target, LAG_SMALL) and is_confirmed and index_of(status.applied) >= until.index
 
@@ -173,14 +176,12 @@ def _check_node(observed: Observation, target: int, incarnation: str) -> None:
         raise CtlError("needs_attention", message, hint=Advice("to find the fix", Command("doctor")))
 
 
-def _allow_again(run: Run, observed: Observation, target: int, watch: Watch) -> None:
-    """Grant the permission again, but only while the node is recovering. A later loss of data must not be excused."""
+def _needs_new_permission(observed: Observation, target: int) -> bool:
+    """Return whether the leader has fenced the node during its recovery. A later loss of data must not be excused."""
+    replication = observed.replication(target)
+    is_fenced = replication is not None and replication.state == Flow.REVERTED and not replication.revert_armed
     status = observed.status(target)
-    if status is None or status.recovering is None:
-        return
-    watch.rearmed += 1
-    run.note(f"the new leader (term {observed.term}) has fenced node {target}; renewing the node's permission to rejoin")
-    grant_permission(run, target)
+    return is_fenced and status is not None and status.recovering is not None
 
 
 def progress_text(observed: Observation, target: int) -> str:

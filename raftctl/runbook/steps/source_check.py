@@ -73,25 +73,22 @@ def check_source(run: Run, target: int) -> str:
     begun = time.monotonic()
     observed = run.client.observe()
     has_unconfirmed_leader = observed.leader is not None and observed.leader.node_id not in run.sources
-    if not run.sources or has_unconfirmed_leader:
-        result = _confirm_sources(run, observed, target)
-        run.state.source_check = SourceCheck(result.verdict, result.measured, round(time.monotonic() - begun, 3))
-    assert run.state.source_check is not None
-    return run.state.source_check.measured
+    if run.sources and not has_unconfirmed_leader:
+        assert run.state.source_check is not None  # it is set below, together with `run.sources`
+        return run.state.source_check.measured
 
-
-def _confirm_sources(run: Run, observed: Observation, target: int) -> Finding:
-    """Compare the data, enforce the rule, and set `run.sources` to the nodes whose data is accepted."""
     agreement = _compare_with_retries(run, target)
     (result,) = run.overridden([agreement.finding])
     enforce([result], f"copy unconfirmed data to node {target}")
     if result.verdict is not Verdict.OK and str(result) not in run.output.warnings:
         run.output.warn(str(result))
+
     if result.verdict is Verdict.OVERRIDDEN:
         run.sources = observed.membership.voters  # an override accepts the data of whichever voter leads
     else:
         run.sources = agreement.agreeing
-    return result
+    run.state.source_check = SourceCheck(result.verdict, result.measured, round(time.monotonic() - begun, 3))
+    return result.measured
 
 
 def source_agrees(source: int, digests: dict[int, DigestReply]) -> Agreement:
