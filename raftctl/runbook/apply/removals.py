@@ -41,8 +41,8 @@ class Removals(msgspec.Struct, kw_only=True):
     Attributes:
         urls: The removed nodes whose machines may still run something.
         changes: The planned changes of each machine.
-        failed: Why a machine is not disabled.
-        serving: The nodes that are known to run.
+        failed: Why a machine is not disabled. `examine` fills this field, and the step `disable` adds to it.
+        serving: The removed nodes that still answer.
     """
 
     urls: dict[int, str] = msgspec.field(default={})

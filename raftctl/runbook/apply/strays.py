@@ -61,7 +61,7 @@ def decide(
     all_strays = strays_in(folder, reports)
     revoked_ids = revocations(folder, reports)
     _check_ids(folder, {one.id for one in all_strays}, revoked_ids, keep, revoke)
-    strays = Strays([], [], [])
+    strays = Strays(kept=[], revoked=[], undecided=[])
     for one in all_strays:
         if one.id in revoked_ids or one.id in revoke:
             strays.revoked.append(one)

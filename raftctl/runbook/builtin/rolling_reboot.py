@@ -80,22 +80,22 @@ class RollingReboot(RollingRestart):
                 self._hand_over(run, node)
             service.stop()
             run.guard()
-            self._reboot(run, machine, boot_id)
+            self._reboot(run, machine, old_boot_id=boot_id)
         service.start()
         wait_until_healthy(run, self.params.timeout_s)
         return f"{machine.host} has booted again, and node {node} has caught up"
 
-    def _reboot(self, run: Run, machine: SshDriver, before: str) -> None:
+    def _reboot(self, run: Run, machine: SshDriver, old_boot_id: str) -> None:
         """Request the reboot, and return when the machine has a new boot id."""
         limit = human_seconds(self.params.timeout_s)
         run.note(f"rebooting {machine.host}, and waiting for at most {limit}")
         with ignoring("connection_lost", "unreachable"):  # a reboot may end the connection before any reply
-            machine.on_machine(["sh", "-c", _REBOOT_ONCE, "sh", before], "reboot")
+            machine.on_machine(["sh", "-c", _REBOOT_ONCE, "sh", old_boot_id], "reboot")
         again = run.poll(self.params.timeout_s, every_s=2.0)
         why = ""
         while again():
             try:
-                if _boot_id(machine) != before:
+                if _boot_id(machine) != old_boot_id:
                     return
                 why = "it still runs, and its node stays stopped because the reboot may be pending"
             except CtlError as error:

@@ -36,7 +36,7 @@ class Needs(msgspec.Struct, frozen=True):
     """What a run is going to do with a member, besides stopping and starting it.
 
     Attributes:
-        wipes: The member loses its data, and joins again.
+        wipes: The run is a rebuild: the member loses its data, and joins again.
         load_bytes: The space that the restored data takes on the member's disk; None if no data is loaded.
         join_bytes: The space that the member fills after the wipe, which keeps the old data on the same disk.
     """
@@ -99,7 +99,7 @@ class MachineReport:
             finds_directories: Whether the driver's script looks up the member's directories itself. For a static
                 pod, the directories that it reports must then be those of the manifest.
             peer_url: The member's peer URL. A machine that reports another name is accepted if it has this URL,
-                unless the run wipes the member, because a join needs the right name.
+                unless the run rebuilds the member, because a join needs the right name.
 
         Raises:
             CtlError: `refused` if the machine cannot do what the run needs.
@@ -117,7 +117,7 @@ class MachineReport:
         """Refuse the run if the report comes from the machine of another member."""
         if not self.name or self.name == name:
             return
-        if peer_url in self._peer_urls.split(",") and not needs.wipes:
+        if peer_url in self._peer_urls.split(",") and not needs.is_rebuild:
             return
         message = f"the commands for {name} reach the machine of {printable(self.name)}"
         raise CtlError("refused", message, hint="correct the commands of this node in the context")
@@ -170,5 +170,5 @@ def _check_manifest(manifest: Manifest, name: str, needs: Needs) -> None:
     if manifest.options.get("force-new-cluster", "false") != "false":
         message = f"{manifest.where} has --force-new-cluster, so {name} would start as a cluster of its own"
         raise CtlError("refused", message, hint="remove that option")
-    if needs.wipes:
+    if needs.is_rebuild:
         manifest.joining(f"{name}=https://localhost:2380")  # a trial edit, which raises if the real one would

@@ -96,7 +96,8 @@ class EtcdRestart(RollingRestart):
         driver = self._member(run, node)
         state = self.state
         if node not in state.stopped:
-            if run.client.observe(full_timeout_for=ALL_NODES).up_without(node):
+            possible_successors = run.client.observe(full_timeout_for=ALL_NODES).up_without(node)
+            if possible_successors:
                 hand_over(run, node)
             state.stopping[node] = True
             run.save()

@@ -114,7 +114,8 @@ def static_pod(path: Path, name: str, peer_url: str, client_url: str = "") -> St
         CtlError: `usage` if the manifest cannot be read; `refused` as for `directories_of`.
     """
     manifest = own_manifest(path)
-    host = (host_and_port(peer_url) or (name, 0))[0]
+    address = host_and_port(peer_url)
+    host = address[0] if address else name
     if manifest is None or not is_pod_of(manifest, name, peer_url, client_url):
         return StaticPod(str(path), host)
     return StaticPod(str(path), host, *directories_of(manifest, os.environ.get("DATA_DIR"), os.environ.get("WAL_DIR")))
@@ -132,11 +133,16 @@ def directories_of(manifest: Manifest, data: str | None = None, wal: str | None 
     """
     data = data or manifest.on_host("data-dir")
     wal = wal or manifest.on_host("wal-dir")
-    if data is None or (wal is None and manifest.options.get("wal-dir")):
-        option, variable = ("data-dir", "DATA_DIR") if data is None else ("wal-dir", "WAL_DIR")
-        hint = f"set {variable} to that directory on its machine, or use --driver manual"
-        raise CtlError("refused", f"{manifest.where} mounts no hostPath for --{option}", hint=hint)
+    if data is None:
+        raise _not_mounted(manifest, "data-dir", "DATA_DIR")
+    if wal is None and manifest.options.get("wal-dir"):
+        raise _not_mounted(manifest, "wal-dir", "WAL_DIR")
     return data, wal
+
+
+def _not_mounted(manifest: Manifest, option: str, variable: str) -> CtlError:
+    hint = f"set {variable} to that directory on its machine, or use --driver manual"
+    return CtlError("refused", f"{manifest.where} mounts no hostPath for --{option}", hint=hint)
 
 
 def _aside(manifest: Path) -> Path:
