@@ -82,14 +82,20 @@ def interrupt(number: int, frame: FrameType | None) -> None:
     """
     if number == signal.SIGTERM:
         _sigterm_came.append(number)
-    # If an import is running anywhere on the stack, raise the signal again in a moment instead.
+    if not _is_inside_import(frame):
+        raise KeyboardInterrupt
+    # A timer raises the signal again in a moment.
+    _handle(signal.SIGALRM, lambda *_: signal.raise_signal(number))
+    signal.setitimer(signal.ITIMER_REAL, _AGAIN_S)
+
+
+def _is_inside_import(frame: FrameType | None) -> bool:
+    """Return whether an import is running anywhere on the stack."""
     while frame is not None:
         if frame.f_code.co_filename.startswith("<frozen importlib"):
-            _handle(signal.SIGALRM, lambda *_: signal.raise_signal(number))
-            signal.setitimer(signal.ITIMER_REAL, _AGAIN_S)
-            return
+            return True
         frame = frame.f_back
-    raise KeyboardInterrupt
+    return False
 
 
 def _ignore(_number: int, _frame: FrameType | None) -> None:
@@ -124,7 +130,7 @@ def deferred() -> Iterator[None]:
 @contextlib.contextmanager
 def restored() -> Iterator[None]:
     """Restore the handlers of a process that continues afterwards."""
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())  # blocks nothing, and returns the present mask
     handlers = {number: signal.getsignal(number) for number in _ALL}
     try:
         yield

@@ -51,30 +51,32 @@ def with_advice(data: object, aim: Callable[[Hint], Advice]) -> Any:
         all_advice.append(aim(hint))
         return {_ADVICE: len(all_advice) - 1}
 
-    def filled(value: Any, advice_of_field: list[Advice]) -> Any:
-        """Return the value with text in place of each mark.
-
-        The advice of each mark is also appended to `advice_of_field`. Every field of an object starts a collection of its
-        own, which becomes its `x_commands`. The items of a list share the collection of the field that holds the list.
-        """
-        if isinstance(value, list | tuple):
-            return [filled(item, advice_of_field) for item in value]
-        if not isinstance(value, dict):
-            return value
-        if _ADVICE in value:
-            advice_of_field.append(all_advice[value[_ADVICE]])
-            return str(advice_of_field[-1])
-        fields = {}
-        commands = {}
-        for name, item in value.items():
-            advice: list[Advice] = []
-            fields[name] = filled(item, advice)
-            if advice:
-                commands[f"{name}_commands"] = [command.argv for one in advice for command in one.commands]
-        return fields | commands
-
     plain = msgspec.to_builtins(data, str_keys=True, enc_hook=marked)
-    return filled(plain, []) if all_advice else plain
+    return _filled(plain, all_advice) if all_advice else plain
+
+
+def _filled(value: Any, all_advice: Sequence[Advice]) -> Any:
+    """Return the value with text in place of each mark, and with `x_commands` beside each field `x` that has advice."""
+    if isinstance(value, list | tuple):
+        return [_filled(item, all_advice) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if _ADVICE in value:
+        return str(all_advice[value[_ADVICE]])
+    fields = {name: _filled(item, all_advice) for name, item in value.items()}
+    for name, item in value.items():
+        if advice := _advice_of_field(item, all_advice):
+            fields[f"{name}_commands"] = [command.argv for one in advice for command in one.commands]
+    return fields
+
+
+def _advice_of_field(value: Any, all_advice: Sequence[Advice]) -> list[Advice]:
+    """Return the advice of a mark, or of the marks in a list. The advice in a nested object belongs to its own fields."""
+    if isinstance(value, list | tuple):
+        return [one for item in value for one in _advice_of_field(item, all_advice)]
+    if isinstance(value, dict) and _ADVICE in value:
+        return [all_advice[value[_ADVICE]]]
+    return []
 
 
 def with_changed(plain: dict[str, Any]) -> dict[str, Any]:

@@ -53,6 +53,8 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
         CtlError: `declined` if the user says no; `confirmation_needed`, with the missing options as its hint,
             if the user cannot be asked.
     """
+    if tier is Tier.MILD:
+        return
     flags = settings.flags
     needs_name = tier is Tier.SEVERE
     if needs_name:
@@ -62,7 +64,7 @@ def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster
         missing.append("--yes")
     if needs_name and flags.confirm is None:
         missing.append(f"--confirm {cluster}")
-    if tier is Tier.MILD or not missing:
+    if not missing:
         return
     if not is_interactive(settings):
         message = f"confirmation is needed to {action}, and {_why_not_asked(settings, cluster, needs_name=needs_name)}"
