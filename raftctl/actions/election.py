@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-import enum
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from msgspec.structs import replace
 
 from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
@@ -20,61 +22,56 @@ from raftctl.output.prompt import Tier
 from raftctl.session import Session
 
 
-class _Way(enum.Enum):
-    """How a node is to become the leader."""
-
-    PRE_VOTE = enum.auto()
-    """The node campaigns if its pre-vote succeeds."""
-    AT_ONCE = enum.auto()
-    """The node campaigns without a pre-vote."""
-    CHECKED = enum.auto()
-    """There is no leader. The node campaigns without a pre-vote, unless it is known to be unable to win."""
-    HANDOVER_FIRST = enum.auto()
-    """The leader is asked to hand over. If that fails, the node campaigns as with `CHECKED`."""
-
-    @property
-    def is_forced(self) -> bool:
-        """Whether this is one of the two ways of `trigger elect --force`."""
-        return self in {_Way.CHECKED, _Way.HANDOVER_FIRST}
-
-
-def _way_to_elect(observed: Observation, node: int, *, pre_vote: bool, may_hand_over: bool) -> _Way:
-    """Choose the way. `may_hand_over` asks for a forced election, which is made as gentle as the cluster allows."""
-    if pre_vote:
-        return _Way.PRE_VOTE
-    if not may_hand_over:
-        return _Way.AT_ONCE
-    if _lacks_quorum(observed):
-        return _Way.PRE_VOTE  # a pre-vote finds out whether the silent voters run, and raises no term if they do not
-    if observed.leads(node):
-        return _Way.AT_ONCE  # the node stays the leader, so there is nothing to force
-    return _Way.CHECKED if observed.leader is None else _Way.HANDOVER_FIRST
-
-
 def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool, hands_over: bool = False) -> Action:
     """Return the action that starts an election on a node.
 
     Without a pre-vote, the action is severe if there is a leader, because it deposes that leader.
 
     Args:
-        hands_over: Whether an election without a pre-vote may begin with a handover (see `_Way`).
+        pre_vote: Whether the node may campaign only after a successful pre-vote. This overrules `hands_over`.
+        hands_over: Whether a leader is first asked to hand over. That is a *forced* election (`trigger elect --force`).
     """
-    status = reachable_status(observed, node)
-    way = _way_to_elect(observed, node, pre_vote=pre_vote, may_hand_over=hands_over)
-    uses_pre_vote = way is _Way.PRE_VOTE
+    if hands_over and not pre_vote:
+        return _forced_election(session, observed, node)
+    return _campaign(session, observed, node, pre_vote=pre_vote)
+
+
+def _forced_election(session: Session, observed: Observation, node: int) -> Action:
+    """Return the gentlest action that can make the node the leader."""
+    if _lacks_quorum(observed):
+        # Force cannot replace votes. A pre-vote finds out whether the silent voters run, and raises no term if they do not.
+        return _campaign(session, observed, node, pre_vote=True)
+    if observed.leads(node):  # the node stays the leader, so there is nothing to force
+        return _campaign(session, observed, node, pre_vote=False)
+    if observed.leader is None:  # no node can hand over
+        return _campaign(session, observed, node, pre_vote=False, is_forced=True)
+    return _handover_or_campaign(session, observed, node)
+
+
+def _handover_or_campaign(session: Session, observed: Observation, node: int) -> Action:
+    """Return the action in which the leader hands over. It may end in a forced campaign, so it has the same rules."""
 
     def send() -> ActionReply:
-        try:
-            if way is _Way.HANDOVER_FIRST:
-                return force_election(session, observed, node)
-            expect = expectation(status) if observed.leader is not None else None
-            with explaining_blank(observed, status):
-                return session.engine.elect(node, pre_vote=uses_pre_vote, expect=expect, wait_s=wait_s(session))
-        except CtlError as error:
-            if error.code not in {"pre_vote_refused", "election_lost"}:
-                raise
-            after = _observe_after_defeat(session, error, observed)
-            raise _defeat(error, observed, after, node, way) from error
+        with _explaining_defeat(session, observed, node, is_forced=True):
+            return force_election(session, observed, node)
+
+    campaign = _campaign(session, observed, node, pre_vote=False, is_forced=True)
+    return replace(campaign, what=_what(observed, node), steps=_handover_steps(observed, node), send=send)
+
+
+def _campaign(session: Session, observed: Observation, node: int, *, pre_vote: bool, is_forced: bool = False) -> Action:
+    """Return the action in which the node asks for votes.
+
+    Args:
+        is_forced: Whether `force_rules` apply, which also refuse a campaign that is known to fail. This changes
+            the advice after a defeat too, but not the request.
+    """
+    status = reachable_status(observed, node)
+
+    def send() -> ActionReply:
+        expect = expectation(status) if observed.leader is not None else None
+        with _explaining_defeat(session, observed, node, is_forced=is_forced), explaining_blank(observed, status):
+            return session.engine.elect(node, pre_vote=pre_vote, expect=expect, wait_s=wait_s(session))
 
     def describe_success(after: Observation) -> str | None:
         candidate = after.status(node)
@@ -82,26 +79,25 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
             return f"node {node} leads term {candidate.term}"
         return None
 
-    if way is _Way.HANDOVER_FIRST:
-        steps = _handover_steps(observed, node)
-        manner = ""
-    else:
-        steps = _campaign_steps(observed, node, pre_vote=uses_pre_vote)
-        manner = "" if uses_pre_vote else " without a pre-vote"
-    rules = force_rules(observed, status) if way.is_forced else elect_rules(observed, node)
+    manner = "" if pre_vote else " without a pre-vote"
+    rules = force_rules(observed, status) if is_forced else elect_rules(observed, node)
     return Action(
         name="elect",
-        what=f"start an election on node {node} of cluster {observed.cluster}{manner}",
+        what=_what(observed, node) + manner,
         node=node,
-        requested=requests.Elect(uses_pre_vote),
-        tier=_tier(observed, node, pre_vote=uses_pre_vote),
+        requested=requests.Elect(pre_vote),
+        tier=_tier(observed, node, pre_vote=pre_vote),
         has_work=not observed.leads(node),
         cluster=observed.cluster,
         send=send,
         seen=describe_success,
-        findings=[*rules, *foreseen(session, observed, status, pre_vote=uses_pre_vote)],
-        steps=steps,
+        findings=[*rules, *foreseen(session, observed, status, pre_vote=pre_vote)],
+        steps=_campaign_steps(observed, node, pre_vote=pre_vote),
     )
+
+
+def _what(observed: Observation, node: int) -> str:
+    return f"start an election on node {node} of cluster {observed.cluster}"
 
 
 def _tier(observed: Observation, node: int, *, pre_vote: bool) -> Tier:
@@ -141,7 +137,19 @@ def _campaign_steps(observed: Observation, node: int, *, pre_vote: bool) -> list
     return [campaign, f"{leads} and will be deposed", f"while clients write, node {node} often loses to a longer log"]
 
 
-def _defeat(error: CtlError, before: Observation, after: Observation, node: int, way: _Way) -> CtlError:
+@contextmanager
+def _explaining_defeat(session: Session, before: Observation, node: int, *, is_forced: bool) -> Iterator[None]:
+    """Replace the error of a lost election with one that gives the cause and the next step."""
+    try:
+        yield
+    except CtlError as error:
+        if error.code not in {"pre_vote_refused", "election_lost"}:
+            raise
+        after = _observe_after_defeat(session, error, before)
+        raise _defeat(error, before, after, node, is_forced=is_forced) from error
+
+
+def _defeat(error: CtlError, before: Observation, after: Observation, node: int, *, is_forced: bool) -> CtlError:
     """Return the error of a lost election. The node knows only its votes, so the cause comes from the poll `after`."""
     if _lacks_quorum(after) and error.leader is None:
         _why, hint = no_leader(after)
@@ -155,7 +163,7 @@ def _defeat(error: CtlError, before: Observation, after: Observation, node: int,
 
     new_leader = f"; node {leader.node_id} now leads term {leader.term}" if leader.term > before.term else ""
     # `how_to_elect` may advise a forced election, which is of no use if one has just failed.
-    next_step = see("doctor") if way.is_forced else how_to_elect(after, node)
+    next_step = see("doctor") if is_forced else how_to_elect(after, node)
     return _reworded(error, error.code, not_elected + new_leader, next_step)
 
 

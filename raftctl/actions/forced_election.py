@@ -6,7 +6,7 @@ meantime. In a handover, the leader holds writes until the node has every entry 
 
 from __future__ import annotations
 
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,15 +29,11 @@ _CANNOT_WIN: Final = frozenset({"target_lagging", "target_unreachable", "target_
 """The refusals of a handover whose cause would also defeat a campaign."""
 
 
-class _FailedHandover(NamedTuple):
-    """The error of the last handover that was tried, and the poll that followed it."""
-
-    failure: CtlError
-    observed: Observation
-
-
 def force_election(session: Session, observed: Observation, node: int) -> ActionReply:
     """Make `node` the leader. If `reply.observed` is false, the caller must watch for the effect.
+
+    Each attempt waits until the node has caught up, and then requests a handover. A failure either ends the election,
+    or is followed by a fresh poll, on which the next attempt or the campaign relies.
 
     Args:
         observed: The poll that the confirmed plan is based on.
@@ -45,18 +41,6 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
     Raises:
         CtlError: The cluster has changed since that poll, the outcome of a request is unknown, the node cannot
             win, or the campaign failed. After an unknown outcome nothing more is sent.
-    """
-    outcome = _try_handovers(session, observed, node)
-    if isinstance(outcome, _FailedHandover):
-        return _campaign(session, outcome.observed, node, outcome.failure)
-    return outcome
-
-
-def _try_handovers(session: Session, observed: Observation, node: int) -> ActionReply | _FailedHandover:
-    """Ask the leader up to `HANDOVERS` times to hand over. Return the reply, or the failure that calls for a campaign.
-
-    Each attempt waits until the node has caught up, and then requests the handover. A failure that is not raised is
-    followed by a fresh poll, on which the next attempt or the campaign relies.
     """
     elected = ActionReply(action="elect", node=node, requested={"pre_vote": False}, changed=True)
     attempt = 1
@@ -70,31 +54,29 @@ def _try_handovers(session: Session, observed: Observation, node: int) -> Action
         except CtlError as error:
             failure = error
 
-        next_step = _after_failure(failure, attempt)
-        if next_step == "raise" or session.deadline.is_over:
+        # If leadership moves after the first attempt, an earlier handover may be the cause, which the plan allows.
+        is_plan_outdated = attempt == 1 and _has_leadership_moved(failure)
+        if failure.outcome_unknown or is_plan_outdated or session.deadline.is_over:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
-        if next_step == "retry" and not session.deadline.again(_PAUSE_S):  # `again` pauses if there is time left
-            next_step = "campaign"
+        may_retry = _pause_for_retry(session, failure)
 
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
             return elected
-        if next_step == "campaign" or observed.leader is None or attempt == HANDOVERS:
-            return _FailedHandover(failure, observed)
+        if not may_retry or observed.leader is None or attempt == HANDOVERS:
+            return _campaign(session, observed, node, failure)
         attempt += 1
 
 
-def _after_failure(failure: CtlError, attempt: int) -> Literal["raise", "retry", "campaign"]:
-    """Return what a failed handover calls for. The first attempt has the number 1."""
-    if failure.outcome_unknown:
-        return "raise"
-    has_leadership_moved = failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
-    if has_leadership_moved:
-        # At the first attempt, something else has moved it, so the confirmed plan is outdated.
-        # At a later attempt, an earlier handover of this command may have moved it, which the plan allows.
-        return "raise" if attempt == 1 else "retry"
-    return "retry" if failure.code in _TRANSIENT else "campaign"
+def _has_leadership_moved(failure: CtlError) -> bool:
+    return failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
+
+
+def _pause_for_retry(session: Session, failure: CtlError) -> bool:
+    """Pause and return True, if another handover may succeed and there is time for it."""
+    may_succeed = failure.code in _TRANSIENT or _has_leadership_moved(failure)
+    return may_succeed and session.deadline.again(_PAUSE_S)
 
 
 def _campaign(session: Session, observed: Observation, node: int, failure: CtlError) -> ActionReply:
