@@ -113,8 +113,7 @@ class Search:
         self._http = http
         self._url = url
         self._expected_nodes = nodes
-        self._first_id = str(first_node)
-        self._ids_met: set[str] = set()
+        self._ids_met = {str(first_node)}
         """The ids of the nodes that have answered, as their header `x-raft-node` gives them."""
         self._deadline = Deadline(max(http.full_timeout_s, 0.001))
 
@@ -134,8 +133,10 @@ class Search:
             reply = self._http.send("GET", self._url, headers={"connection": "close"}, within_s=self._http.poll_timeout_s)
         except CtlError as error:
             return error
-        self._ids_met |= {self._first_id, reply.headers.get("x-raft-node", self._first_id)}
-        self.is_balancer |= len(self._ids_met) > 1
+        if (answering := reply.headers.get("x-raft-node")) is not None:
+            self._ids_met.add(answering)
+        if len(self._ids_met) > 1:
+            self.is_balancer = True
         return reply
 
     def _tries_max(self) -> int:

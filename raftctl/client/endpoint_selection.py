@@ -80,39 +80,30 @@ class EndpointSelector:
 
     def next(self) -> str | None:
         """Return the next endpoint, or None if every endpoint was tried or does not answer."""
-        # Each turn takes an endpoint, or awaits one probe. Its result makes an endpoint ready, or drops it as silent.
         while self._untried:
-            if (chosen := self._take_ready()) is not None:
-                return chosen
             first = self._untried[0]
-            # After any sign of trouble, waiting for the first endpoint alone would only lose time.
-            if self.silent or first in self._history.unanswered:
+            if not self._has_choice or first in self._history.answered:
+                return self._untried.pop(0)
+
+            ready = [url for url in self._untried if url in self._history.answered]
+            if ready and self._head_start_is_over:
+                self._history.move_to_end(first)  # it was overtaken, so later requests try it last
+                self._untried.remove(ready[0])
+                return ready[0]
+
+            # No endpoint can be chosen yet. The result of a probe makes one ready, or drops it from `_untried`.
+            has_seen_trouble = bool(self.silent) or first in self._history.unanswered
+            if self._head_start_is_over or has_seen_trouble:
                 self._head_start_is_over = True
-            if self._head_start_is_over:
                 self._start_probes(self._untried)
-                if not self._await_probe(None):
+                has_result = self._await_probe(within_s=None)
+                if not has_result:
                     return None  # no probe is left to wait for
             else:
                 self._start_probes([first])
-                if not self._await_probe(ALONE_S):
-                    self._head_start_is_over = True
+                has_result = self._await_probe(within_s=ALONE_S)
+                self._head_start_is_over = not has_result
         return None
-
-    def _take_ready(self) -> str | None:
-        """Remove and return an endpoint that can be used without waiting for a probe, if there is one.
-
-        The first endpoint is preferred. Once that has had its time alone, any endpoint that has answered is taken,
-        and later requests try the first endpoint last.
-        """
-        first = self._untried[0]
-        if not self._has_choice or first in self._history.answered:
-            return self._untried.pop(0)
-        ready = [url for url in self._untried if url in self._history.answered]
-        if not ready or not self._head_start_is_over:
-            return None
-        self._history.move_to_end(first)
-        self._untried.remove(ready[0])
-        return ready[0]
 
     def reach(self, url: str) -> None:
         """Make sure that this endpoint answers.
@@ -124,7 +115,7 @@ class EndpointSelector:
             self._start_probes([url])
         # Wait for this endpoint's probe, which `next` may have started. Without a probe, it is assumed to answer.
         while url in self._probed and self._lacks_probe_result(url):
-            has_result = self._await_probe(None)  # the result may be that of another endpoint
+            has_result = self._await_probe(within_s=None)  # the result may be that of another endpoint
             if not has_result:
                 break
         if url in self.silent:
