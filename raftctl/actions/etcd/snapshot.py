@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import io
 import os
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -93,25 +93,22 @@ def _suspects(session: Session, observed: Observation, named_node: int | None) -
     hashes, why_missing = session.etcd.hashes(observed, session.deadline.server_wait_s(WAIT_S_MAX))
     confirmed = agreeing(observed, hashes)
     hashes_differ = len({*hashes.values()}) > 1
-    if not confirmed and not hashes_differ:
+    has_too_few_hashes = not confirmed and not hashes_differ
+    if has_too_few_hashes:
         if is_in_doubt(observed):
             session.output.warn(f"the data may be corrupt, and was not compared: {why_missing or 'too few members answer'}")
         return _members_named_corrupt(observed)
 
     suspects = {status.node_id for status in observed.statuses if status.node_id not in confirmed}
-    if named_node is not None and _may_lack_hash_by_chance(observed, named_node, hashed=hashes):
-        suspects.discard(named_node)  # that is no reason to overrule the user's choice
+    # In a busy cluster a hash may be missing by chance. Without an alarm, that does not overrule the user's choice.
+    if named_node is not None and named_node not in hashes and not observed.has_alarm("corrupt"):
+        suspects.discard(named_node)
     return suspects
 
 
 def _members_named_corrupt(observed: Observation) -> set[int]:
     alarms = [alarm for status in observed.statuses for alarm in status.alarms if alarm.code == "corrupt"]
     return {alarm.node for alarm in alarms if alarm.node is not None}
-
-
-def _may_lack_hash_by_chance(observed: Observation, node: int, *, hashed: Container[int]) -> bool:
-    """Return whether a member's hash is missing although no alarm is raised, as may happen in a busy cluster."""
-    return node not in hashed and not observed.has_alarm("corrupt")
 
 
 def save(pieces: Iterable[bytes], path: Path) -> tuple[int, str]:

@@ -27,8 +27,9 @@ from raftctl.client.etcd.messages import Member
 
 _FIELDS: Final = {"peerURLs": "peer_urls", "clientURLs": "client_urls", "isLearner": "is_learner"}
 """The fields of a member that have other names in the database."""
-_HEADER_BYTES: Final = 16
-"""The size of the header of a page, of each element of a page, and of a bucket."""
+_PAGE_HEADER_BYTES: Final = 16
+_ELEMENT_BYTES: Final = 16
+_BUCKET_HEADER_BYTES: Final = 16
 _BRANCH: Final = 1
 """The flag of a page whose elements point to other pages."""
 _ELEMENTS_MAX: Final = 1000
@@ -44,7 +45,7 @@ def members_in(database: bytes | mmap.mmap) -> list[Member]:
         bucket_offset, _end = buckets[b"members"]
         # A bucket's header names its root page. A small bucket has 0 there, and its only page follows the header.
         (members_page,) = struct.unpack_from("<Q", database, bucket_offset)
-        members_offset = members_page * page_bytes if members_page else bucket_offset + _HEADER_BYTES
+        members_offset = members_page * page_bytes if members_page else bucket_offset + _BUCKET_HEADER_BYTES
         values = [database[start:end] for _key, (start, end) in _leaves(database, members_offset, page_bytes)]
         return [_member(value) for value in values]
     except (struct.error, KeyError, OverflowError, ValueError):
@@ -78,9 +79,9 @@ def _leaves(database: bytes | mmap.mmap, root_offset: int, page_bytes: int) -> I
         elements_seen += element_count
         if elements_seen > _ELEMENTS_MAX:
             raise ValueError("too many elements")
-        first_element_offset = page_offset + _HEADER_BYTES
+        first_element_offset = page_offset + _PAGE_HEADER_BYTES
         for position in range(element_count):
-            element_offset = first_element_offset + position * _HEADER_BYTES
+            element_offset = first_element_offset + position * _ELEMENT_BYTES
             if flags & _BRANCH:
                 (child_page,) = struct.unpack_from("<8xQ", database, element_offset)
                 page_offsets.append(child_page * page_bytes)

@@ -84,26 +84,24 @@ class Identity:
         """
         if not self.id:
             return 0
+        self.is_in_use = True
         before = self.known
         if _has_gone_back(before, peers, max(revisions.values(), default=0), is_latest=is_latest):
-            known = msgspec.structs.replace(before, went_back=True)
-        else:
-            known = KnownCluster(
-                id=self.id,
-                name=self._context or self.id,
-                nodes=dict(nodes),
-                peers=dict(peers),
-                revision=max(_reached_by_majority(peers, revisions), before.revision),
-            )
-        # These are the present URLs, and also the earlier ones while the cluster has gone back.
-        self.urls = tuple({**nodes, **known.nodes})
-        self.is_in_use = True
-        self._last_record = known
-        self._save_if_due(known, before)
-        return known.revision if known.went_back else 0
+            self.urls = tuple({**nodes, **before.nodes})  # the earlier members may still have the data
+            self._record(msgspec.structs.replace(before, went_back=True), before)
+            return before.revision
 
-    def _save_if_due(self, known: KnownCluster, before: KnownCluster) -> None:
-        """Remember the cluster for its context: at intervals while only the revision changes, and otherwise at once."""
+        revision = max(_reached_by_majority(peers, revisions), before.revision)
+        present = KnownCluster(
+            id=self.id, name=self._context or self.id, nodes=dict(nodes), peers=dict(peers), revision=revision
+        )
+        self.urls = tuple(nodes)
+        self._record(present, before)
+        return 0
+
+    def _record(self, known: KnownCluster, before: KnownCluster) -> None:
+        """Replace the record, and save it for the context: at intervals while only the revision changes, or else at once."""
+        self._last_record = known
         has_other_changes = known != msgspec.structs.replace(before, revision=known.revision)
         is_due = time.monotonic() >= self._next_save_at or has_other_changes
         if self._context is not None and is_due:
