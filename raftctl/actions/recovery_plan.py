@@ -48,10 +48,11 @@ def plan_recovery(
     error = refusal(findings, f"recover cluster {choice.cluster}")
     warn_of(session, findings)
 
-    destination = to if error is None else None
-    if destination is not None:
-        _write(path_of(destination, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
-    written_file = None if session.flags.dry_run else destination
+    written_file = None
+    if to is not None and error is None:
+        _write(path_of(to, "--to", code="usage"), encode_plan(plan), dry_run=session.flags.dry_run)
+        if not session.flags.dry_run:
+            written_file = to
 
     data = msgspec.to_builtins(plan, str_keys=True) | {
         "committed": msgspec.to_builtins(choice.committed),
@@ -59,7 +60,7 @@ def plan_recovery(
         "loses_nothing": choice.loses_nothing and not plan.skips_damaged,
         "rules": list(findings),
         "file": written_file,
-        "changed": destination is not None,
+        "changed": to is not None and error is None,  # in a dry run: whether the file would be written
     }
     view = recovery_view(choice, written_file, is_refused=error is not None)
     session.output.show("recovery-plan", data, view, names=[plan.chosen])
