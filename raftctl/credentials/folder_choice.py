@@ -132,8 +132,12 @@ def _owning_context_elsewhere(folder: CertificateFolder, endpoints: set[object])
 
     Each endpoint is a host and a port. A context that shares one may be just another name for the same cluster.
     """
-    with suppress(CtlError):
-        for name in read_config().contexts:
+    try:
+        contexts = read_config().contexts
+    except CtlError:
+        return None
+    for name in contexts:
+        with suppress(CtlError):  # a context with an invalid endpoint must not hide the later ones
             other = Settings(Flags(context=name))
             owns_folder = _owner_of(folder, other) is _Owner.THIS_CLUSTER
             if owns_folder and endpoints.isdisjoint(map(host_and_port, other.endpoints)):

@@ -113,6 +113,17 @@ def test_without_tls_the_own_token_identifies_the_directory(raftctl, tmp_path):
     raftctl("-c here token revoke a")
 
 
+def test_a_context_with_an_invalid_endpoint_does_not_hide_the_owner_of_the_directory(raftctl, changed, tmp_path):
+    cacert = f'cacert = "{tmp_path}/staging/certs/ca.crt"'
+    raftctl.config.write_text(
+        f'[contexts.mistyped]\nendpoints = ["127.0.0.1:91020"]\n{cacert}\n'
+        f'[contexts.staging]\nendpoints = ["127.0.0.1:9102"]\n{cacert}\n'
+    )
+    add_context(raftctl, "plain")
+    error = raftctl("-c plain token revoke shop -o json", code=5).error
+    assert (error["code"], changed()) == ("other_cluster", [])
+
+
 def test_confirm_takes_the_name_that_the_nodes_reported(raftctl):
     remember("orders", KnownCluster("1" * 32, "shop.eu", {}))
     raftctl("-c orders token revoke shop --confirm shop", code=5)
