@@ -10,7 +10,7 @@ import queue
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -38,14 +38,24 @@ class Event(msgspec.Struct, frozen=True):
     data: Mapping[str, Any]
 
 
-_Item = RawEvent | CtlError | str | None
-"""What the queue holds for a node:
+class _StreamLost(NamedTuple):
+    """The node's stream has ended, or could not be opened."""
 
-- `RawEvent`: The node has sent this event.
-- `CtlError`: The node has refused the credentials.
-- `str`: The stream has ended or could not be opened, for this reason.
-- None: `FIRST_EVENT_S` have passed since raftctl began to follow the node.
-"""
+    why: str
+
+
+class _Refused(NamedTuple):
+    """The node has refused the credentials."""
+
+    error: CtlError
+
+
+class _FirstEventDue:
+    """`FIRST_EVENT_S` have passed since raftctl began to follow the node."""
+
+
+_Item = RawEvent | _StreamLost | _Refused | _FirstEventDue
+"""What the queue holds for a node."""
 
 
 class Watch:
@@ -72,23 +82,23 @@ class Watch:
         if node not in self._listening:
             self._listening.add(node)
             threading.Thread(target=self._listen, args=(node,), daemon=True, name=f"watch-{node}").start()
-            timer = threading.Timer(FIRST_EVENT_S, self._queue.put, [(node, None)])  # None: the first event is due
+            timer = threading.Timer(FIRST_EVENT_S, self._queue.put, [(node, _FirstEventDue())])
             timer.daemon = True
             timer.start()
 
     def _listen(self, node: int) -> None:
         last_id: str | None = None
         while not self._closed.is_set():
-            why: CtlError | str = "the stream ended"
+            ending: _StreamLost | _Refused = _StreamLost("the stream ended")
             try:
                 for event in self._client.listen(node, last_id):
                     last_id = event.event_id or last_id
                     self._queue.put((node, event))
             except CtlError as error:
-                why = error if error.code in _REFUSALS else error.message
+                ending = _Refused(error) if error.code in _REFUSALS else _StreamLost(error.message)
             except ValueError as error:
-                why = str(error)
-            self._queue.put((node, why))
+                ending = _StreamLost(str(error))
+            self._queue.put((node, ending))
             self._closed.wait(RETRY_S)
 
     def events(self, deadline: float | None) -> Iterator[Event]:
@@ -113,11 +123,11 @@ class Watch:
         self._nodes_with_items.add(node)
         if isinstance(received, RawEvent):
             yield from self._delivered(node, received)
-        elif isinstance(received, CtlError):
-            yield from self._refused(node, received)
-        elif received is not None:
-            yield from self._disconnected(node, received)
-        elif is_first:  # the timer has expired before anything arrived from the node
+        elif isinstance(received, _Refused):
+            yield from self._refused(node, received.error)
+        elif isinstance(received, _StreamLost):
+            yield from self._disconnected(node, received.why)
+        elif is_first:  # `_FirstEventDue` has come before anything from the node
             yield from self._disconnected(node, f"no status within {FIRST_EVENT_S:g} s; does a proxy buffer the stream?")
 
     def _delivered(self, node: int, raw: RawEvent) -> Iterator[Event]:

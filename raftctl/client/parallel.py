@@ -30,13 +30,13 @@ class ParallelCalls(Generic[T, R]):
     def __init__(self, ask: Callable[[T], R]) -> None:
         self._ask = ask
         self._waiting: deque[T] = deque()
-        self._came: queue.SimpleQueue[tuple[T, R] | BaseException] = queue.SimpleQueue()
+        self._outcomes: queue.SimpleQueue[tuple[T, R] | BaseException] = queue.SimpleQueue()
         self._running = 0
 
     def add(self, items: Sequence[T]) -> None:
         self._waiting.extend(items)
         if len(items) > 1 or self._running:  # a single call is left to `next`, which may make it without a thread
-            self._begin()
+            self._start_waiting_calls()
 
     def next(self, within_s: float | None = None) -> tuple[T, R] | None:
         """Return an item and its result. Return None if no call is left, or if no call finished within `within_s`.
@@ -46,29 +46,29 @@ class ParallelCalls(Generic[T, R]):
         if within_s is None and not self._running and len(self._waiting) == 1:
             item = self._waiting.popleft()
             return item, self._ask(item)
-        self._begin()
+        self._start_waiting_calls()
         if not self._running:
             return None
         try:
-            came = self._came.get(timeout=within_s)
+            outcome = self._outcomes.get(timeout=within_s)
         except queue.Empty:
             return None
         self._running -= 1
-        self._begin()
-        if isinstance(came, BaseException):
-            raise came
-        return came
+        self._start_waiting_calls()
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
 
-    def _begin(self) -> None:
+    def _start_waiting_calls(self) -> None:
         while self._waiting and self._running < AT_ONCE_MAX:
             self._running += 1
             in_background(partial(self._run, self._waiting.popleft()))
 
     def _run(self, item: T) -> None:
         try:
-            self._came.put((item, self._ask(item)))
+            self._outcomes.put((item, self._ask(item)))
         except BaseException as error:  # noqa: BLE001  # raised where the result is awaited
-            self._came.put(error)
+            self._outcomes.put(error)
 
 
 def call_all(ask: Callable[[T], R], items: Sequence[T]) -> list[R]:

@@ -37,10 +37,13 @@ def await_last_entry(observed: Observation, observe: Callable[[], Observation], 
             behind = [node for node, index in leader.positions.items() if index < awaited]
             lacking = [node for node in behind if observed.is_up(node)]  # a stalled member does not count as up
         has_or_can_elect_leader = leader is not None or observed.quorum.reached
-        keeps_waiting = lacking and has_or_can_elect_leader and limit.again(_POLL_EVERY_S)
-        if not keeps_waiting:
-            return _with_stalled(observed, lacking)
+        if not lacking or not has_or_can_elect_leader:
+            break
+        has_time_left = limit.again(_POLL_EVERY_S)  # sleeps until the next poll
+        if not has_time_left:
+            break
         observed = observe()
+    return _with_stalled(observed, lacking)
 
 
 def _with_stalled(observed: Observation, nodes: list[int]) -> Observation:
@@ -62,12 +65,12 @@ class ProgressSampler:
     def observe(self, poll: Callable[[], Observation]) -> Observation:
         """Poll, and fill in both fields if the leader does not report them.
 
-        A single poll cannot show progress. So the first call goes on polling while a member lacks the last entry.
+        A single poll cannot show progress. So after the first sample, polling goes on while a member lacks the last entry.
         """
-        if self._waits:  # there are earlier samples to compare with
-            return self._sample(poll)
+        has_earlier_samples = bool(self._waits)
         observed = self._sample(poll)
-        if not self._waits:  # no sample was taken: there is no leader, or it reports the fields itself
+        is_first_sample = bool(self._waits) and not has_earlier_samples
+        if not is_first_sample:
             return observed
         limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
         if limit_s < _LEAST_WAIT_S:

@@ -140,11 +140,11 @@ def _with_the_id_of_another(statuses: Mapping[str, NodeStatus]) -> dict[str, Ctl
         other_owner = _other_member_at(url, status, member_at)
         accepted_url = accepted_urls.get(status.node_id)
         if accepted_url is not None:
-            if not _are_one(status, statuses[accepted_url]):
+            if not _are_same_process(status, statuses[accepted_url]):
                 right_id = _unused_id(statuses, membership) if other_owner is None else other_owner
                 message = f"answers as a second node {status.node_id}, besides {accepted_url}"
                 errors[url] = _wrong_id(message, right_id=right_id)
-        elif other_owner is not None and not _is_member(membership, status):
+        elif other_owner is not None and not _has_known_incarnation(membership, status):
             message = f"answers as node {status.node_id}, but is the address of node {other_owner}"
             errors[url] = _wrong_id(message, right_id=other_owner)
         else:
@@ -159,7 +159,7 @@ def _most_credible_first(
 
     def credibility(url: str) -> tuple[bool, bool]:
         is_at_own_address = member_at.get(url) == statuses[url].node_id
-        return _is_member(membership, statuses[url]), is_at_own_address
+        return _has_known_incarnation(membership, statuses[url]), is_at_own_address
 
     return sorted(statuses, key=credibility, reverse=True)  # equally credible URLs keep their order
 
@@ -185,10 +185,10 @@ def _membership(statuses: Mapping[str, NodeStatus]) -> Membership:
     return latest.membership if latest is not None else Membership()
 
 
-def _is_member(membership: Membership, status: NodeStatus) -> bool:
+def _has_known_incarnation(membership: Membership, status: NodeStatus) -> bool:
     return status.incarnation in membership.incarnations.get(status.node_id, ())
 
 
-def _are_one(status: NodeStatus, other: NodeStatus) -> bool:
+def _are_same_process(status: NodeStatus, other: NodeStatus) -> bool:
     """Whether two URLs lead to one process."""
     return (status.incarnation, status.advertised) == (other.incarnation, other.advertised)
