@@ -17,7 +17,7 @@ from raftctl.config.settings import Engine
 from raftctl.credentials.machines import machines_in_use
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
-from raftctl.runbook.apply.planning import ApplyParams
+from raftctl.runbook.apply.planning import NOWHERE, ApplyParams
 from raftctl.runbook.apply.runbook import Apply
 from raftctl.runbook.outcome import reporting
 from raftctl.runbook.runner import start
@@ -102,8 +102,8 @@ def _nodes_by_host(folder: CertificateFolder) -> dict[str, int]:
 
 
 def _timers(session: Session, typed: Mapping[str, str | None], nodes_by_host: Mapping[str, int]) -> dict[str, int]:
-    """Return the node of each timer whose option was given. The word `none` becomes 0."""
-    ids_by_word = {"none": 0, **nodes_by_host}
+    """Return the node of each timer whose option was given."""
+    ids_by_word = {"none": NOWHERE, **nodes_by_host}
     timers = {}
     for timer, node in typed.items():
         if node is not None:

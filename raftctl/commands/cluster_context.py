@@ -32,9 +32,8 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
     2. The context that was made for this copy of the directory.
     3. The endpoint in the environment.
     4. A context that trusts the directory's CA, such as an imported one.
-    5. The current context, if it has no CA and names one of the directory's machines.
-    6. A new context that is derived from the directory, if the directory has machines.
-    7. The current cluster.
+    5. The current cluster, if the directory has no machines, or if the current context names one of them and has no CA.
+    6. A new context that is derived from the directory.
 
     Raises:
         CtlError: The context belongs to another cluster, or none can be derived.
@@ -46,7 +45,7 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
     if flags.context:
         # `-c CLUSTER` also works in a fresh clone, in which that context does not exist yet.
         if _is_name_of_cluster(flags.context, folder) and flags.context not in read_config().contexts:
-            _derive(session, folder, flags.context)
+            _use_derived_context(session, folder, flags.context)
         return
     if own := context_of(folder):  # case 2
         own_name, _entry = own
@@ -55,10 +54,10 @@ def use_context_of(session: Session, folder: CertificateFolder) -> None:
         _refuse_folder_of_other_cluster(session, folder)
     elif trusting_name := _context_trusting_authority(settings, folder):  # case 4
         _switch_unless_current(session, trusting_name)
-    elif folder.machines and not _current_context_fits(settings, folder):  # case 6
-        _derive(session, folder, _free_context_name(folder))
-    else:  # cases 5 and 7: the session stays as it is
+    elif not folder.machines or _current_context_fits(settings, folder):  # case 5: the session stays as it is
         _refuse_folder_of_other_cluster(session, folder)
+    else:  # case 6
+        _use_derived_context(session, folder, _free_context_name(folder))
 
 
 def _switch_unless_current(session: Session, name: str) -> None:
@@ -114,7 +113,7 @@ def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
     return any(host_and_port(url) in places for url in settings.endpoints_if_any)
 
 
-def _derive(session: Session, folder: CertificateFolder, name: str | None) -> None:
+def _use_derived_context(session: Session, folder: CertificateFolder, name: str | None) -> None:
     """Derive a context from the directory, and use it.
 
     It is also saved under `name`, unless that is None, so that the commands in advice reach this cluster too.

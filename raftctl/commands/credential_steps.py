@@ -113,8 +113,8 @@ def tell_to_deliver(session: Session, folder: CertificateFolder, files: str) -> 
     if any(not one.is_local for one in machines):
         tell(session, f"To bring {files} to the nodes:", to_apply(folder))
         return
-    all_run_in_their_directories = bool(machines and folder.machines)  # `folder.machines` has directories
-    if all_run_in_their_directories:
+    has_machine_directories = bool(folder.machines)
+    if machines and has_machine_directories:  # all nodes run on this machine, in those directories
         return
     if not session.flags.dry_run:
         session.output.note(f"Copy {files} to the nodes. On Kubernetes, replace their secret instead.")

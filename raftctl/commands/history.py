@@ -39,14 +39,14 @@ def history(
     """
     if wrong := sorted(set(kind or ()) - set(KINDS)):
         raise usage(f"--kind {wrong[0]} is not one of {', '.join(KINDS)}")
-    begin = _begin(since)
+    begin = _earliest_time(since)
     logs = Reports(session.observe(), "history", session.engine.audit_lines)
     logs.require_any(session)
     _warn_of_missing_events(session, logs.found, begin)
     has_incomplete_logs = bool(session.output.warnings)  # the calls above warn of a missing or shortened log
     lines_of_nodes = [log.items for log in logs.found.values()]
     nodes = sorted(logs.found)
-    clock_warnings = _clock_warnings(session, lines_of_nodes, nodes, begin)
+    clock_warnings = [*_conflict_warnings(lines_of_nodes, begin), *_wrong_clock_warnings(session, nodes)]
     for text in clock_warnings:
         session.output.warn(text)
     may_have_cut_by_wrong_time = since is not None and bool(clock_warnings)
@@ -70,7 +70,7 @@ def _shortened(session: Session, events: list[Event], limit: int | None, *, has_
     return events
 
 
-def _begin(since: str | None) -> str:
+def _earliest_time(since: str | None) -> str:
     """Return the time of the oldest event to show, in the form of the audit logs. "" sorts before every time."""
     if since is None:
         return ""
@@ -89,15 +89,18 @@ def _warn_of_missing_events(session: Session, logs: Mapping[int, AuditLines], be
             session.output.warn(f"events that node {node} recorded before {oldest} are only in its file audit.jsonl")
 
 
-def _clock_warnings(
-    session: Session, logs: Sequence[Sequence[Mapping[str, object]]], nodes: Sequence[int], begin: str
-) -> list[str]:
-    """Return a warning if the times since `begin` contradict each other, and one for each clock that is wrong now."""
+def _conflict_warnings(logs: Sequence[Sequence[Mapping[str, object]]], begin: str) -> list[str]:
+    """Return one warning if the recorded times since `begin` contradict each other."""
     conflicts = [one for one in clock_conflicts(logs, _CLOCKS_APART_S) if one.earlier >= begin]
+    if not conflicts:
+        return []
+    latest_conflict = max(conflicts)  # conflicts are tuples that begin with a time
+    return [str(latest_conflict)]
+
+
+def _wrong_clock_warnings(session: Session, nodes: Sequence[int]) -> list[str]:
+    """Ask the nodes for the time, and return a warning for each clock that is wrong now."""
     warnings = []
-    if conflicts:
-        latest_conflict = max(conflicts)  # conflicts are tuples that begin with a time
-        warnings.append(str(latest_conflict))
     # A clock's offset is known only as a range, which is negative if the clock is behind. The end that is closer to zero
     # is certain: (7, 8) is at least 7 s ahead, and (-8, -7) is at least 7 s behind.
     for node, (least_ahead_s, most_ahead_s) in session.client.clocks(nodes).items():

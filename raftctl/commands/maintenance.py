@@ -4,7 +4,6 @@ brings back an engine that was left stopped.
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, Final
 
 from raftctl.actions import triggers
@@ -30,8 +29,10 @@ from raftctl.runbook.runner import start
 from raftctl.session import Session
 
 _CATCH_UP_S: Final = 900.0
-_BACK_S: Final = 120.0
+_RESTART_S: Final = 120.0
 """The time limit for one node to start, replay its log and follow the leader."""
+_REBOOT_S: Final = 900.0
+"""The same limit for a node whose machine reboots first."""
 
 
 @timeout_means(TIMEOUT_S, "Time limit for planning")
@@ -57,7 +58,7 @@ def start_engine(session: Session, node: NodeArgument) -> None:
     perform(session, [triggers.start_engine(session, observed, node, current_run(session, observed))])
 
 
-@timeout_means(_BACK_S, "How long to wait for each node to come back")
+@timeout_means(_RESTART_S, "How long to wait for each node to come back")
 def rolling_restart(
     session: Session,
     only: Annotated[
@@ -86,10 +87,9 @@ def rolling_restart(
         is_etcd = session.settings.engine is Engine.ETCD
         if reboot and driver not in {None, "ssh"}:
             raise usage("--reboot needs the driver ssh", "leave out --driver, or reboot by hand with --driver manual")
-        choose = partial(member_driver, wipes=False) if is_etcd else driver_name
         order = restart_order(session.observe(), nodes)
-        drivers = {node: "ssh" if reboot else choose(session, node, driver) for node in order}
-        timeout_s = session.settings.timeout_s(_CATCH_UP_S) if reboot else session.timeout_s
+        drivers = {node: "ssh" if reboot else _restart_driver(session, node, driver) for node in order}
+        timeout_s = session.settings.timeout_s(_REBOOT_S) if reboot else session.timeout_s
         params = RestartParams(only=nodes, drivers=drivers, timeout_s=timeout_s)
         if is_etcd:
             start(session, EtcdRestart(params))
@@ -97,6 +97,12 @@ def rolling_restart(
             start(session, RollingReboot(params))
         else:
             start(session, RollingRestart(params))
+
+
+def _restart_driver(session: Session, node: int, typed_driver: str | None) -> str:
+    if session.settings.engine is Engine.ETCD:
+        return member_driver(session, node, typed_driver, wipes=False)
+    return driver_name(session, node, typed_driver)
 
 
 @timeout_means(_CATCH_UP_S, "How long to wait for the new node to catch up", is_extended=True)

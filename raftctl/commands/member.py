@@ -13,6 +13,7 @@ from raftctl.actions.membership import observe_settled
 from raftctl.actions.perform import perform, perform_in_turn
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import NODE, Advice, Command, see
+from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.commands.member_addresses import ask_member, ask_members
 from raftctl.commands.options import NodeArgument, NodesArgument, argument, option
@@ -42,10 +43,18 @@ def add(
     if len(members) == 1 and not voter:
         node, address = members.popitem()
         perform(session, [membership.add(session, at_plan, node, address)])
-        return
+    else:
+        _add_in_turn(session, at_plan, members, as_voters=voter)
+
+
+def _add_in_turn(session: Session, at_plan: Observation, members: dict[int, Address], *, as_voters: bool) -> None:
+    """Add the nodes one at a time. With `as_voters`, promote them together at the end.
+
+    The operator confirms the whole change once. Each step is planned only when its turn comes, from a new poll.
+    """
 
     def observe() -> Observation:
-        now = observe_settled(session, full_timeout_for=ALL_NODES if voter else ())
+        now = observe_settled(session, full_timeout_for=ALL_NODES if as_voters else ())
         if now.membership.voters != at_plan.membership.voters:
             raise CtlError("precondition_failed", "the voters have changed since the plan", hint="repeat the command")
         return now
@@ -57,11 +66,11 @@ def add(
         # A node that has just installed a snapshot still lacks the entries that were written meanwhile.
         return settled_plan(session, observe, functools.partial(membership.promote, session, nodes=list(members)))
 
-    # The operator confirms the whole change once. Each step is planned only when its turn comes, from a new poll.
     steps: list[Callable[[], Action]] = [functools.partial(plan_addition, node) for node in members]
-    if voter:
+    if as_voters:
         steps.append(plan_promotion)
-    perform_in_turn(session, membership.add_all(session, at_plan, members, as_voters=voter), steps)
+    whole_change = membership.add_all(session, at_plan, members, as_voters=as_voters)
+    perform_in_turn(session, whole_change, steps)
 
 
 def set_address(
@@ -108,4 +117,5 @@ def remove(session: Session, node: NodesArgument) -> None:
         return membership.remove(session, now, target)
 
     steps = [functools.partial(plan_removal, target, nodes[:at]) for at, target in enumerate(nodes)]
-    perform_in_turn(session, membership.remove(session, at_plan, *nodes), steps)
+    whole_change = membership.remove(session, at_plan, *nodes)
+    perform_in_turn(session, whole_change, steps)

@@ -130,17 +130,11 @@ def _ask(session: Session, named: _Named) -> tuple[int, Address]:
     # Everything was typed, so the node need not answer.
     answer = client.statuses_at([asked_url])[asked_url]
     _warn_of_wrong_answer(session, answer, asked_url, named.node)
-    stored_url = _url_to_store(session, named.node, answer, typed_url=typed_url, asked_url=asked_url)
-    return named.node, Address(named.raft, stored_url)
-
-
-def _url_to_store(session: Session, node: int, answer: NodeStatus | CtlError, *, typed_url: str, asked_url: str) -> str:
-    """Return the typed URL, or its form with https if raftctl has asked there and the node requires TLS."""
     was_typed_without_tls = typed_url != asked_url
     if was_typed_without_tls and _requires_tls(session, answer):
-        session.output.note(f"TLS is required, so node {node} gets the URL {asked_url}")
-        return asked_url
-    return typed_url
+        session.output.note(f"TLS is required, so node {named.node} gets the URL {asked_url}")
+        return named.node, Address(named.raft, asked_url)
+    return named.node, Address(named.raft, typed_url)
 
 
 def _warn_of_wrong_answer(session: Session, answer: NodeStatus | CtlError, url: str, typed_id: int) -> None:
@@ -192,13 +186,20 @@ def _await_status(session: Session, client: HttpClusterClient, url: str) -> Node
     starting = Starting(session)
     status = client.statuses_at([url])[url]
     while isinstance(status, CtlError):
-        if not may_be_starting(status) or not starting.again(f" for {url}"):
-            message = f"cannot ask the node for its addresses: {status.message}"
-            # If the node is not trusted, typing its addresses would not help.
-            otherwise = None if _is_not_trusted(status) else f"or {_OTHERWISE}"
-            raise CtlError(status.code, message, hint=Advice(status.hint or "start the node", otherwise))
+        if not may_be_starting(status):
+            raise _cannot_ask_error(status)
+        has_time_left = starting.again(f" for {url}")  # sleeps until the next try
+        if not has_time_left:
+            raise _cannot_ask_error(status)
         status = ask_again(client, {url: status})[url]
     return status
+
+
+def _cannot_ask_error(cause: CtlError) -> CtlError:
+    message = f"cannot ask the node for its addresses: {cause.message}"
+    # If the node is not trusted, typing its addresses would not help.
+    otherwise = None if _is_not_trusted(cause) else f"or {_OTHERWISE}"
+    return CtlError(cause.code, message, hint=Advice(cause.hint or "start the node", otherwise))
 
 
 def _advertised(status: NodeStatus, url: str) -> tuple[int, Address]:

@@ -52,9 +52,14 @@ def remove(
     """
     observed = session.observe_with_leader()
     directories, have_all_answered = _list_directories(session, observed, node)
-    chosen = _chosen(directories, names or [])
-    kept_lines = _kept_lines(chosen if names else directories)
-    objections = kept_lines if names else []  # data that is still needed makes the command fail only if it was named
+    if names:
+        chosen = _named(directories, names)
+        kept_lines = _kept_lines(chosen)
+        objections = kept_lines  # naming data that is still needed makes the command fail
+    else:
+        chosen = [(node_id, one) for node_id, one in directories if one.kept is None]
+        kept_lines = _kept_lines(directories)
+        objections = []
     rules = [*_rules(session, observed), _not_needed(objections)]
     plan = _plan(observed.cluster, chosen, kept_lines, rules)
     if not approve(session, plan):
@@ -70,10 +75,8 @@ def remove(
         session.exit_code = ExitCode.DEGRADED
 
 
-def _chosen(directories: _Directories, names: list[str]) -> _Directories:
-    """Return the named directories or, without names, all that are no longer needed."""
-    if not names:
-        return [(node_id, one) for node_id, one in directories if one.kept is None]
+def _named(directories: _Directories, names: list[str]) -> _Directories:
+    """Return the directories with these names, each of which must exist."""
     if absent := sorted(set(names) - {one.name for _, one in directories}):
         raise CtlError("not_found_here", f"there is no retired data {absent[0]}", hint=see("retired list"))
     return [(node_id, one) for node_id, one in directories if one.name in names]
