@@ -95,18 +95,18 @@ def machine_host(text: str, where: str) -> str:
         CtlError: `usage` if the text is not the host of one machine.
     """
     hint = "write a name or an address, as in 10.0.0.1"
+    is_bare_ipv6 = text.count(":") > 1 and "[" not in text and "/" not in text
     try:
-        is_bare_ipv6 = text.count(":") > 1 and "[" not in text and "/" not in text
         host = host_named(f"[{text}]" if is_bare_ipv6 else text)
         looks_like_address = re.fullmatch(r"\[.*|[0-9.]+", host) is not None  # a bracket, or only digits and dots
-        if looks_like_address:
-            address = ipaddress.ip_address(host.strip("[]"))
-            if address.is_unspecified or "%" in host:  # `%` begins a zone, as in fe80::1%eth0
-                raise usage(f"{where}: {address} is not the address of one machine", hint)
-            return f"[{address}]" if address.version == 6 else host
+        if not looks_like_address:
+            return host
+        address = ipaddress.ip_address(host.strip("[]"))
     except ValueError as error:
         raise usage(f"{where}: {error}", hint) from error
-    return host
+    if address.is_unspecified or "%" in host:  # `%` begins a zone, as in fe80::1%eth0
+        raise usage(f"{where}: {address} is not the address of one machine", hint)
+    return f"[{address}]" if address.version == 6 else host
 
 
 def _with_ascii_host(url: str) -> str:

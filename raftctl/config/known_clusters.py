@@ -122,16 +122,24 @@ def remember(context: str, cluster: KnownCluster) -> bool:
         with exclusive(path):
             replace_file(path, msgspec.json.encode(_read() | {key: cluster}))
     except OSError as error:
-        if not cluster.is_bound:
-            warn(f"context {context} stays bound to its earlier cluster, as {path} cannot be written: {error.strerror}")
-        elif (known := recall(context)) is None or known.id != cluster.id:
-            warn(
-                f"{path} cannot be written: {error.strerror}",
-                f"the cluster of context {context} cannot be remembered, so another cluster at its addresses would not be noticed",
-                f'set RAFTCTL_STATE to a writable directory, or write cluster-id = "{cluster.id}" into the context',
-            )
+        _warn_of_failed_write(context, cluster, f"{path} cannot be written: {error.strerror}")
         return False
     return True
+
+
+def _warn_of_failed_write(context: str, unsaved: KnownCluster, why: str) -> None:
+    """Warn, unless the context is already bound to this cluster, so that only details of the entry are out of date."""
+    if not unsaved.is_bound:
+        warn(f"context {context} stays bound to its earlier cluster, as {why}")
+        return
+    stored = recall(context)
+    if stored is not None and stored.id == unsaved.id:
+        return
+    warn(
+        why,
+        f"the cluster of context {context} cannot be remembered, so another cluster at its addresses would not be noticed",
+        f'set RAFTCTL_STATE to a writable directory, or write cluster-id = "{unsaved.id}" into the context',
+    )
 
 
 def _key(context: str) -> str:

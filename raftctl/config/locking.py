@@ -41,13 +41,16 @@ def exclusive(path: str | Path, *, dry_run: bool = False) -> Iterator[None]:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
             cleanup.callback(os.close, handle)
-            try:
-                fcntl.flock(handle, fcntl.LOCK_EX)
-            except OSError as error:
-                warn(
-                    f"{folder} cannot be locked ({error.strerror}), so a change by another command at the same time may be lost"
-                )
+            _lock_or_warn(handle, folder)
         yield
+
+
+def _lock_or_warn(handle: int, folder: Path) -> None:
+    """Wait for the lock on an open directory. Closing the handle releases it."""
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX)
+    except OSError as error:
+        warn(f"{folder} cannot be locked ({error.strerror}), so a change by another command at the same time may be lost")
 
 
 def inherit(descriptor: int, target: Path) -> None:

@@ -43,13 +43,27 @@ def driver_of_others(context: ContextEntry) -> str:
 def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
     """Return the context with new members of etcd. `numbers` has their node ids, by name. No node's driver changes."""
     # A new member without a driver would make the defaults that 0.5.0 wrote look like choices, so they are erased first.
-    numbered = _with_member_names(_with_only_chosen_drivers(context), numbers)
-    # The reverse can happen too. Suppose that the context says `ssh`, and that the operator wrote the default, `manual`,
-    # into a table that only gets its member here. If every member has a driver, that choice is ignored, and `ssh` wins.
-    # Removing `ssh` from the context leaves that member with `manual`. The other members have drivers of their own.
-    if _has_ignored_choice(numbered) and context.driver is not None:
-        return replace(numbered, driver=None)
-    return numbered
+    only_choices = _with_only_chosen_drivers(context)
+    numbered = _with_member_names(only_choices, numbers)
+    return _with_choices_in_effect(numbered)
+
+
+def _with_choices_in_effect(context: ContextEntry) -> ContextEntry:
+    """Remove the context's driver if it would override a choice. Every driver in the tables must be a choice.
+
+    For example, the context says `ssh`, and the operator chose `manual` in each table before the members were known:
+
+        the tables have    the context's driver    a member gets
+        no members         ssh                     manual, as its choice
+        members            ssh                     ssh, because `manual` looks as if 0.5.0 had written it
+        members            none                    manual, as the default
+
+    A choice is ignored only if every member has a driver, so no member needs the context's.
+    """
+    is_choice_ignored = any(_choice(context, node) != node.driver for node in context.nodes.values())
+    if is_choice_ignored and context.driver is not None:
+        return replace(context, driver=None)
+    return context
 
 
 def _with_only_chosen_drivers(context: ContextEntry) -> ContextEntry:
@@ -62,11 +76,6 @@ def _with_member_names(context: ContextEntry, numbers: Mapping[str, int]) -> Con
     for member, number in numbers.items():
         nodes[number] = replace(nodes.get(number, NodeEntry()), member=member)
     return replace(context, nodes=nodes)
-
-
-def _has_ignored_choice(context: ContextEntry) -> bool:
-    """Return whether the driver in some node's table does not count as the operator's choice."""
-    return any(_choice(context, node) != node.driver for node in context.nodes.values())
 
 
 def _choice(context: ContextEntry, node: NodeEntry) -> str:

@@ -57,7 +57,8 @@ def numbered(
     unused = {node_id: one for node_id, one in earlier.items() if node_id not in members}
     typed_ids = {one.node_id for one in typed if one.node_id}
     keepable_id_by_place = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
-    remaining_spare_ids = [] if typed_ids else _spare_ids(typed, unused, is_formed=bool(members))
+    may_be_corrected_list = not typed_ids  # a typed id corrects only its own machine
+    remaining_spare_ids = _spare_ids(typed, unused, is_formed=bool(members)) if may_be_corrected_list else []
     highest_id = max([0, *earlier, *members, *typed_ids])
     machines = []
     for one in typed:
