@@ -192,11 +192,13 @@ class _Connector(aiohttp.TCPConnector):
             if is_new:
                 self._generation_of[connection.protocol] = self.generation
                 return connection
-            if transport is not None and generation == self.generation:
-                kept_socket = transport.get_extra_info("socket")
-                is_open = kept_socket is not None and kept_socket.fileno() >= 0
-                if is_open and not connections.is_readable(kept_socket.fileno()):
-                    return connection
+            if transport is None or generation != self.generation:
+                connection.close()
+                continue
+            kept_socket = transport.get_extra_info("socket")
+            is_open = kept_socket is not None and kept_socket.fileno() >= 0
+            if is_open and not connections.is_readable(kept_socket.fileno()):
+                return connection
             connection.close()
 
     def __del__(self, _warnings: object = None) -> None:

@@ -103,7 +103,7 @@ class Batches(Generic[Call, Answer]):
             while not me.is_done:
                 await me.signal.wait(math.inf)
         finally:
-            self._leave(destination, queue, me, part=me)
+            self._leave(destination, queue, me)
         if me.error is not None:
             raise me.error
         return me.answer
@@ -131,6 +131,9 @@ class Batches(Generic[Call, Answer]):
         batch: list[_Caller[Call, Answer]],
         send: Send[Call, Answer],
     ) -> None:
+        """Send a batch as its first caller, and give each caller its answer or the request's error."""
+        open_parts = batch[0].open_parts
+        assert open_parts is not None, "the sender is in its batch"
         # The other callers get this error if the request ends with an exception that is not shared.
         error: Exception | None = SenderInterruptedError("the caller that sent the request was interrupted")
         try:
@@ -145,29 +148,25 @@ class Batches(Generic[Call, Answer]):
                 caller.is_done = True
             for caller in batch[1:]:
                 caller.signal.set()
-            sender = batch[0]
-            self._leave(destination, queue, sender, part=_REQUEST)
+            with self._guard:
+                open_parts.discard(_REQUEST)
+                if not open_parts:  # every caller has left already
+                    self._pass_turn(destination, queue)
 
-    def _leave(
-        self, destination: Hashable, queue: list[_Caller[Call, Answer]], caller: _Caller[Call, Answer], part: object
-    ) -> None:
-        """Record that a part of the batch of `caller` has ended, or that `caller` has given up in the queue.
-
-        Unless another part of that batch is unfinished, wake the first queued caller, which then sends the queue.
-
-        Args:
-            part: `caller` itself, or `_REQUEST`. For the request, `caller` is its sender, and only identifies the batch.
-        """
+    def _leave(self, destination: Hashable, queue: list[_Caller[Call, Answer]], me: _Caller[Call, Answer]) -> None:
+        """Take a caller out of the queue or out of its batch, because it has its answer or has given up."""
         with self._guard:
-            open_parts = caller.open_parts
-            if open_parts is None:  # the caller gives up while it is queued
-                queue.remove(caller)
-            else:
-                open_parts.discard(part)
-                is_batch_over = not open_parts
-                if not is_batch_over:
-                    return
-            if queue:
-                queue[0].signal.set()
-            elif self._queues.get(destination) is queue:  # batches can overlap, so a newer queue may be listed by now
-                del self._queues[destination]
+            if me.open_parts is None:
+                queue.remove(me)
+                self._pass_turn(destination, queue)  # it may have been this caller's turn
+                return
+            me.open_parts.discard(me)
+            if not me.open_parts:
+                self._pass_turn(destination, queue)
+
+    def _pass_turn(self, destination: Hashable, queue: list[_Caller[Call, Answer]]) -> None:
+        """Wake the first queued caller, which then sends the queue, or drop an empty queue. `_guard` must be held."""
+        if queue:
+            queue[0].signal.set()
+        elif self._queues.get(destination) is queue:  # batches can overlap, so a newer queue may be listed by now
+            del self._queues[destination]

@@ -72,9 +72,11 @@ class SessionWriter:
             left_s = deadline - self._style.now()
             if self._session is not None:
                 return self._session
-            with contextlib.suppress(OutcomeUnknown):  # only the opening of the session is in doubt, not the command
-                if left_s > 0:
-                    session = self._session = await open_session(left_s)
+            if left_s > 0:
+                with contextlib.suppress(OutcomeUnknown):
+                    session = await open_session(left_s)
+                    self._session = session
                     return session
+            # Even if the opening of the session is in doubt, the command itself was not carried out.
             cause = self._cause() or "no leader accepted the write in time"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, f"{cause}; the command was not carried out"))
