@@ -91,15 +91,20 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     try:
         while (term := terms.get()) is not None:
             if raft.leads(term):
-                before = raft.working_for.set(term)  # inside the work, `raft.is_leader` refers to this term
-                try:
-                    work(term)
-                finally:
-                    raft.working_for.reset(before)
+                _work_for_term(raft, work, term)
         engine_end.result()  # raises if the engine has failed
     finally:
         with contextlib.suppress(Fatal):  # the engine was already shut down
             raft.run(unsubscribe)
+
+
+def _work_for_term(raft: SyncRaft, work: Callable[[int], object], term: int) -> None:
+    """Run the work so that `raft.is_leader` inside it refers to this term."""
+    before = raft.working_for.set(term)
+    try:
+        work(term)
+    finally:
+        raft.working_for.reset(before)
 
 
 async def _while_leading(raft: Raft, work: Callable[[int], Awaitable[object]]) -> None:

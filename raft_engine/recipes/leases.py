@@ -64,6 +64,16 @@ class Recorded(msgspec.Struct):
     waiters: dict[str, dict[str, int]] = {}
 
 
+def _needs_note(age_ms: int, recorded_ms: int, ttl_ms: int) -> bool:
+    """Return whether the log lacks a lease's expiry, or is too far behind its age."""
+    if recorded_ms >= ttl_ms:  # the log already shows the expiry
+        return False
+    if age_ms >= ttl_ms:
+        return True
+    interval_ms = min(max(ttl_ms // NOTES_PER_TTL, NOTE_MS_MIN), NOTE_MS_MAX)
+    return age_ms - recorded_ms >= interval_ms
+
+
 class Leases:
     """The ages of the leases, as one node knows them. Use this object only inside `apply`, or while
     `apply` is not running.
@@ -108,12 +118,7 @@ class Leases:
             live_ids.append(lease_id)
             age_ms = self.age_ms(lease_id)
             recorded_ms = self.recorded.ages.get(lease_id, 0)
-            if recorded_ms >= ttl_ms:  # the log already shows the expiry
-                continue
-            interval_ms = min(max(ttl_ms // NOTES_PER_TTL, NOTE_MS_MIN), NOTE_MS_MAX)
-            has_expired = age_ms >= ttl_ms
-            is_record_stale = age_ms - recorded_ms >= interval_ms
-            if has_expired or is_record_stale:
+            if _needs_note(age_ms, recorded_ms, ttl_ms):
                 due_ages[lease_id] = age_ms
         self._forget_all_but(live_ids)
 

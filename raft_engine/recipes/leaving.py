@@ -24,7 +24,7 @@ logger = logging.getLogger("raft_engine.recipes")
 
 
 class Use(Protocol):
-    """One use of a lock. See `locks.Holder`."""
+    """One caller's use of a lock: it waits in the queue, then holds the lock, and then is over. See `locks.Holder`."""
 
     name: str
     client: Watcher
@@ -39,7 +39,8 @@ class Use(Protocol):
     def dismiss(self) -> bool:
         """Keep the caller from getting the lock. Return False if it is too late."""
 
-    async def leave(self) -> bool: ...
+    async def leave(self) -> bool:
+        """Release the lock, or the place in its queue."""
 
 
 UNRELEASED: Final[set[Use]] = set()
@@ -79,8 +80,14 @@ async def _withdraw_despite_cancellation(use: Use) -> None:
 async def before_shutdown(handle: object) -> None:
     """Withdraw the waiters of a member, and finish its releases, while its engine can still write."""
     member_uses = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
-    ended = [use for use in member_uses if _end_unless_holding(use)]
-    still_holding = {*member_uses} - {*ended}
+    ended: list[Use] = []
+    still_holding: set[Use] = set()
+    for use in member_uses:
+        was_waiting = use.dismiss()
+        if was_waiting or use.is_over:
+            ended.append(use)
+        else:
+            still_holding.add(use)
     for use in still_holding:
         logger.warning("the lock %r stays taken until it expires (hint: end its holder before shutdown())", use.name)
     if ended:
@@ -98,17 +105,10 @@ def _at_exit() -> None:
     process_uses = [use for use in UNRELEASED.copy() if not use.is_inherited]
     ended: list[Use] = []
     for use in process_uses:
-        has_ended = _end_unless_holding(use)
-        may_still_work = not has_ended and use.thread in other_threads
-        if not may_still_work:
+        was_waiting = use.dismiss()
+        if was_waiting or use.is_over or use.thread not in other_threads:
             ended.append(use)
     _release(ended)
-
-
-def _end_unless_holding(use: Use) -> bool:
-    """Dismiss a caller that still waits for its lock. Return False if the caller may be working under the lock."""
-    was_waiting = use.dismiss()
-    return was_waiting or use.is_over
 
 
 def _release(uses: Sequence[Use]) -> None:
