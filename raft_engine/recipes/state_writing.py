@@ -139,22 +139,14 @@ def content(state: State, parts: dict[str, str]) -> Iterator[bytes]:
 
     From version 4 on, reading them puts the digest of each attribute into `parts`.
     """
-    is_before_version_3 = not state.is_exact
-    if is_before_version_3:
-        chunks = _content_of_version_2(state)
-        if chunks is not None:
-            return iter(chunks)
     if state.is_recorded:
         return _content_from_version_4(state, parts)
-    return _content_of_version_3(state)
-
-
-def _content_of_version_2(state: State) -> list[bytes] | None:
-    """Return the encoded map, or None if version 2 cannot hold the state. Version 3 then takes its place."""
-    try:
-        return [*encode_in_slices(_version_2(state))]
-    except NOT_VERSION_2:
-        return None
+    if state.is_exact:
+        return _content_of_version_3(state)
+    with contextlib.suppress(*NOT_VERSION_2):
+        chunks = [*encode_in_slices(_version_2(state))]
+        return iter(chunks)
+    return _content_of_version_3(state)  # version 2 cannot hold this state
 
 
 def _content_of_version_3(state: State) -> Iterator[bytes]:

@@ -71,6 +71,7 @@ class Frozen:
 
     def __init__(self, value: object) -> None:
         self._root = [value]
+        """A list around the value, so that the root is never a leaf."""
         self._contents: dict[int, Contents] = {}
         """The contents of each object, by its address. They keep all objects alive."""
         self._hashes: dict[int, bytes] = {}
@@ -86,6 +87,15 @@ class Frozen:
 
     def digest(self) -> str:
         """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
+        cyclic = self._hash_acyclic()
+        for _ in range(CYCLE_DEPTH):  # a round stores its hashes only at its end, so the order of `cyclic` has no effect
+            self._hashes |= {id(item): self._hash(item) for item in cyclic}
+        root_token = self._token(self._root)
+        cyclic_hashes = {self._hashes[id(item)] for item in cyclic}
+        return self._hash_all(chain([root_token], in_order(cyclic_hashes))).hex()
+
+    def _hash_acyclic(self) -> list[Any]:
+        """Hash the objects from which no cycle can be reached, and return the others."""
         # Children come first. So a child without a hash is an ancestor of the item, or leads to a cycle itself.
         cyclic = []
         for item in self._inside_out():
@@ -93,11 +103,7 @@ class Frozen:
                 self._hashes[id(item)] = self._hash(item)
             else:
                 cyclic.append(item)
-        for _ in range(CYCLE_DEPTH):  # a round stores its hashes only at its end, so the order of `cyclic` has no effect
-            self._hashes |= {id(item): self._hash(item) for item in cyclic}
-        root_token = self._token(self._root)
-        cyclic_hashes = {self._hashes[id(item)] for item in cyclic}
-        return self._hash_all(chain([root_token], in_order(cyclic_hashes))).hex()
+        return cyclic
 
     def _children(self, item: object) -> Iterator[Any]:
         """Return the objects that `item` refers to, without the leaves."""
@@ -155,24 +161,28 @@ def _copier(cls: type) -> Callable[[Any], Contents]:
     The contents of a class or function are its name. Any other object that no snapshot can hold counts as empty.
     """
     kind = kind_of(cls)
-    layout = layout_of(cls)
     if kind is None:
         return lambda item: (getattr(item, "__qualname__", None),)
     if cls in (list, tuple, set, frozenset):
         return tuple
     if kind in (OBJECT, STRUCT):
-        slots, cached_properties = layout or ((), frozenset())
-        has_only_dict = cls.__dictoffset__ and not slots and not cached_properties
-        if has_only_dict:
-            return lambda item: item.__dict__.copy()
-        return _fields
+        return _fields_copier(cls)
     # The parts of a set come sorted, which is slow. So a set is merely copied here, and `Frozen._hash` sorts it.
     is_set = kind.parts is in_order  # only the kinds of sets sort their parts
     parts_of = frozenset if is_set else kind.parts
-    may_have_fields = layout is not None
-    if may_have_fields:
+    may_have_fields = layout_of(cls) is not None
+    if may_have_fields:  # such as a subclass of `list`; its fields count as one more part
         return lambda item: (sorted(_fields(item).items()), *parts_of(item))
     return lambda item: (*parts_of(item),)
+
+
+def _fields_copier(cls: type) -> Callable[[Any], Contents]:
+    """Return the copier for an ordinary object or a struct, whose contents are its fields."""
+    slots, cached_properties = layout_of(cls) or ((), frozenset())
+    has_dict = cls.__dictoffset__ != 0
+    if has_dict and not slots and not cached_properties:  # the dict holds all fields, and nothing else
+        return lambda item: item.__dict__.copy()
+    return _fields
 
 
 def _fields(item: object) -> dict[str, Any]:

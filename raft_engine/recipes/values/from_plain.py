@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, is_typeddict
 
@@ -46,21 +47,33 @@ def convert(value: Any, annotation: Any) -> Any:
             except msgspec.ValidationError:
                 continue
         raise refusal_by_msgspec
-    if isinstance(cls, type) and isinstance(value, dict):
-        return _from_dict(value, cls, arguments, refusal_by_msgspec)
-    if isinstance(cls, type) and isinstance(value, list | tuple):
-        return _from_list(value, cls, arguments, refusal_by_msgspec)
-    raise refusal_by_msgspec
-
-
-def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], refusal_by_msgspec: Exception) -> Any:
-    """Return a dict as a record or a mapping of the class `cls`. Raise `refusal_by_msgspec` if the class is neither."""
-    if is_typeddict(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct):
-        hints = hints_of(cls)
-        fields = {name: convert(item, hints[name]) for name, item in value.items() if name in hints}
-        return _new_record(cls, fields)
-    if not issubclass(cls, Mapping):
+    converter = _converter_for(value, cls, arguments) if isinstance(cls, type) else None
+    if converter is None:
         raise refusal_by_msgspec
+    return converter(value, cls)
+
+
+def _converter_for(value: Any, cls: Any, arguments: tuple[Any, ...]) -> Callable[[Any, Any], Any] | None:
+    """Return the function that builds a `cls` from the parts of `value`, or None if their structures differ."""
+    if isinstance(value, dict):
+        if is_typeddict(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct):
+            return _as_record
+        if issubclass(cls, Mapping):
+            return partial(_as_mapping, arguments=arguments)
+    if isinstance(value, list | tuple):
+        if hasattr(cls, "_fields"):
+            return _as_named_tuple
+        if _accepts_list(cls) or issubclass(cls, list | tuple | set | frozenset | deque):
+            return partial(_as_collection, arguments=arguments)
+    return None
+
+
+def _accepts_list(cls: Any) -> bool:
+    """Return whether a list is an instance of `cls`, as it is of `Sequence` or `Iterable`."""
+    return issubclass(list, cls)
+
+
+def _as_mapping(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...]) -> Any:
     key_type = arguments[0] if arguments else Any
     item_type = arguments[1] if len(arguments) > 1 else Any
     items = {convert(key, key_type): convert(item, item_type) for key, item in value.items()}
@@ -72,8 +85,10 @@ def _from_dict(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...], refu
     return cls(items) if issubclass(cls, dict) else items
 
 
-def _new_record(cls: Any, fields: dict[str, Any]) -> Any:
-    """Return a TypedDict, a Struct or a dataclass with these fields."""
+def _as_record(value: dict[Any, Any], cls: Any) -> Any:
+    """Return a dict as a TypedDict, a Struct or a dataclass. Keys that the class does not annotate are dropped."""
+    hints = hints_of(cls)
+    fields = {name: convert(item, hints[name]) for name, item in value.items() if name in hints}
     if is_typeddict(cls):
         return fields
     if issubclass(cls, msgspec.Struct):
@@ -83,22 +98,18 @@ def _new_record(cls: Any, fields: dict[str, Any]) -> Any:
     return record
 
 
-def _from_list(value: Any, cls: Any, arguments: tuple[Any, ...], refusal_by_msgspec: Exception) -> Any:
-    """Return a list or a tuple as a collection of the class `cls`. Raise `refusal_by_msgspec` for any other class."""
-    is_named_tuple = hasattr(cls, "_fields")
-    if is_named_tuple:
-        hints = hints_of(cls)
-        return cls(*(convert(item, hints.get(name, Any)) for name, item in zip(cls._fields, value, strict=False)))
+def _as_named_tuple(value: Any, cls: Any) -> Any:
+    hints = hints_of(cls)
+    return cls(*(convert(item, hints.get(name, Any)) for name, item in zip(cls._fields, value, strict=False)))
+
+
+def _as_collection(value: Any, cls: Any, arguments: tuple[Any, ...]) -> Any:
     has_type_for_each_item = cls is tuple and len(arguments) == len(value) and ... not in arguments
     if has_type_for_each_item:
         return tuple(map(convert, value, arguments))
-    is_concrete_collection = issubclass(cls, list | tuple | set | frozenset | deque)
-    accepts_list = issubclass(list, cls)  # such as `Sequence` or `Iterable`
-    if not (is_concrete_collection or accepts_list):
-        raise refusal_by_msgspec
     item_type = arguments[0] if arguments else Any
     items = [convert(item, item_type) for item in value]
-    return items if accepts_list else cls(items)
+    return items if _accepts_list(cls) else cls(items)
 
 
 def like(value: Any, first: Any) -> Any:
