@@ -109,7 +109,8 @@ async def retire(call: Call, body: schema.RetireRequest) -> Reply:
                 raise ProblemError("is_leader", f"node {node.node_id} is the leader, so its data is in use")
             retired = await node.member.retire()
     detail = f"the old data is kept in {retired}" if retired else "the node already has a different incarnation"
-    return acted(call, "retire", {"incarnation": body.incarnation}, TriggerOutcome(bool(retired), True, detail))
+    outcome = TriggerOutcome(changed=bool(retired), observed=True, detail=detail)
+    return acted(call, "retire", {"incarnation": body.incarnation}, outcome)
 
 
 @routes.add(
@@ -147,12 +148,13 @@ async def remove_retired(call: Call, body: schema.RemoveRetiredRequest) -> Reply
         _check_confirmation(context, body.confirm_node, body.confirm_cluster)
         context.check_expectation(body.expect)
         found = next((one for one in await _retired(context, discard=body.discard) if one.name == body.retired), None)
-        if found is not None and found.kept is not None:
-            raise ProblemError("would_lose", f"{found.name} is kept: {found.kept}")
         if found is not None:
+            if found.kept is not None:
+                raise ProblemError("would_lose", f"{found.name} is kept: {found.kept}")
             await context.node.remove_retired(found.name)
     detail = "there is no such retired data" if found is None else f"{found.name} is removed"
-    return acted(call, "remove_retired", {"retired": body.retired}, TriggerOutcome(found is not None, True, detail))
+    outcome = TriggerOutcome(changed=found is not None, observed=True, detail=detail)
+    return acted(call, "remove_retired", {"retired": body.retired}, outcome)
 
 
 async def _retired(context: Context, *, discard: bool = False) -> list[schema.RetiredBody]:
@@ -161,15 +163,19 @@ async def _retired(context: Context, *, discard: bool = False) -> list[schema.Re
     Until the node is a working member again, all of them are kept. `discard` overrides only this reason.
     """
     found = await context.node.retired()
-    metrics = metrics_of(context.node)
-    why_all_needed = None
-    if metrics.recovery is not None:
-        why_all_needed = "the node has not caught up, so its wipe may still be undone"
-    elif metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
-        why_all_needed = "the node is not a running member with a leader"
+    why_all_needed = _why_all_retired_are_needed(context)
     if discard:
         return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept) for one in found]
     return [schema.RetiredBody(one.name, one.size_bytes, one.reason, one.kept or why_all_needed) for one in found]
+
+
+def _why_all_retired_are_needed(context: Context) -> str | None:
+    metrics = metrics_of(context.node)
+    if metrics.recovery is not None:
+        return "the node has not caught up, so its wipe may still be undone"
+    if metrics.leader is None or not metrics.committed_membership.membership.is_member(metrics.me):
+        return "the node is not a running member with a leader"
+    return None
 
 
 def _check_confirmation(context: Context, node_id: int, cluster_name: str) -> None:
