@@ -10,7 +10,6 @@ from __future__ import annotations
 import dataclasses
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
-from functools import partial
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin, is_typeddict
 
@@ -47,24 +46,24 @@ def convert(value: Any, annotation: Any) -> Any:
             except msgspec.ValidationError:
                 continue
         raise refusal_by_msgspec
-    converter = _converter_for(value, cls, arguments) if isinstance(cls, type) else None
+    converter = _converter_for(value, cls) if isinstance(cls, type) else None
     if converter is None:
         raise refusal_by_msgspec
-    return converter(value, cls)
+    return converter(value, cls, arguments)
 
 
-def _converter_for(value: Any, cls: Any, arguments: tuple[Any, ...]) -> Callable[[Any, Any], Any] | None:
+def _converter_for(value: Any, cls: Any) -> Callable[[Any, Any, tuple[Any, ...]], Any] | None:
     """Return the function that builds a `cls` from the parts of `value`, or None if their structures differ."""
     if isinstance(value, dict):
         if is_typeddict(cls) or dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct):
             return _as_record
         if issubclass(cls, Mapping):
-            return partial(_as_mapping, arguments=arguments)
+            return _as_mapping
     if isinstance(value, list | tuple):
         if hasattr(cls, "_fields"):
             return _as_named_tuple
         if _accepts_list(cls) or issubclass(cls, list | tuple | set | frozenset | deque):
-            return partial(_as_collection, arguments=arguments)
+            return _as_collection
     return None
 
 
@@ -85,7 +84,7 @@ def _as_mapping(value: dict[Any, Any], cls: Any, arguments: tuple[Any, ...]) -> 
     return cls(items) if issubclass(cls, dict) else items
 
 
-def _as_record(value: dict[Any, Any], cls: Any) -> Any:
+def _as_record(value: dict[Any, Any], cls: Any, _arguments: tuple[Any, ...]) -> Any:
     """Return a dict as a TypedDict, a Struct or a dataclass. Keys that the class does not annotate are dropped."""
     hints = hints_of(cls)
     fields = {name: convert(item, hints[name]) for name, item in value.items() if name in hints}
@@ -98,7 +97,7 @@ def _as_record(value: dict[Any, Any], cls: Any) -> Any:
     return record
 
 
-def _as_named_tuple(value: Any, cls: Any) -> Any:
+def _as_named_tuple(value: Any, cls: Any, _arguments: tuple[Any, ...]) -> Any:
     hints = hints_of(cls)
     return cls(*(convert(item, hints.get(name, Any)) for name, item in zip(cls._fields, value, strict=False)))
 
