@@ -106,13 +106,9 @@ class CertificateWatch:
             try:
                 await self._switch_to(present.settings, self._management)
             except ConfigError as error:
-                now = time.monotonic()
-                self._failing_since = self._failing_since or now
-                if now >= self._failing_since + ALARM_AFTER_S:
-                    self._files_alarm = self._alarm(self._files_alarm, error)
+                self._note_unusable_files(error, alarm_after_s=ALARM_AFTER_S)
             else:
-                self._files_alarm = None
-                self._failing_since = None
+                self._note_usable_files()
 
     async def use(self, settings: TlsSettings | None, management: str = "") -> bool:
         """Switch to other settings, or reload the files of the same settings. Return whether the
@@ -131,14 +127,12 @@ class CertificateWatch:
             except ConfigError as error:
                 is_reload = present is not None and settings == present.settings
                 if is_reload:
-                    self._failing_since = self._failing_since or time.monotonic()
-                    self._files_alarm = self._alarm(self._files_alarm, error)
+                    self._note_unusable_files(error, alarm_after_s=0)
                 else:
-                    self._settings_alarm = self._alarm(self._settings_alarm, error)
+                    self._note_unusable_settings(error)
                 return False
-            self._files_alarm = None
+            self._note_usable_files()
             self._settings_alarm = None
-            self._failing_since = None
             return True
 
     async def _switch_to(self, settings: TlsSettings | None, management: str) -> None:
@@ -173,10 +167,26 @@ class CertificateWatch:
             raise ConfigError(f"tls: {why}")
         return loaded
 
-    def _alarm(self, before: Alarm | None, error: ConfigError) -> Alarm:
-        """Return the alarm that replaces `before`. The error is logged only if there was no alarm before."""
-        if before is None:
-            logger.warning("the new certificates cannot be used, so the earlier certificates stay in use: %s", error)
+    def _note_usable_files(self) -> None:
+        self._files_alarm = None
+        self._failing_since = None
+
+    def _note_unusable_files(self, error: ConfigError, *, alarm_after_s: float) -> None:
+        """Record that the files of the present settings fail, and raise the alarm once that has lasted `alarm_after_s`."""
+        now = time.monotonic()
+        self._failing_since = self._failing_since or now
+        if now < self._failing_since + alarm_after_s:
+            return
+        if self._files_alarm is None:
+            _log_not_loaded(error)
+        self._files_alarm = self._alarm_for(error)
+
+    def _note_unusable_settings(self, error: ConfigError) -> None:
+        if self._settings_alarm is None:
+            _log_not_loaded(error)
+        self._settings_alarm = self._alarm_for(error)
+
+    def _alarm_for(self, error: ConfigError) -> Alarm:
         hint = f"correct the files; {command_line('raft-engine check-config --config node.toml')} checks them"
         return Alarm("certificates_not_loaded", f"{error}; the earlier settings stay in use", hint, self._node_id)
 
@@ -184,6 +194,10 @@ class CertificateWatch:
     def alarms(self) -> tuple[Alarm, ...]:
         not_loaded = [alarm for alarm in (self._files_alarm, self._settings_alarm) if alarm is not None]
         return (*not_loaded, *alarms_of(self._tls.loaded, self._node_id))
+
+
+def _log_not_loaded(error: ConfigError) -> None:
+    logger.warning("the new certificates cannot be used, so the earlier certificates stay in use: %s", error)
 
 
 def _files_of(settings: TlsSettings) -> tuple[Path, ...]:

@@ -37,7 +37,7 @@ class SettingsFile:
         self._path = path
         self.watch = FileWatch()
         self.alarms: tuple[Alarm, ...] = ()
-        self._kept: NodeConfig | None = None
+        self._in_use_since_refusal: NodeConfig | None = None
         """The settings in use, for as long as the file has a change that `take_up` has refused."""
         self._reading = asyncio.Lock()
         """Allows one read at a time, so that the alarm describes the latest content."""
@@ -46,21 +46,17 @@ class SettingsFile:
         """Check the file if it has changed. Also check an unchanged file that is invalid, because
         the cause may be in another file that it names.
         """
-        if any(alarm.code == _INVALID for alarm in self.alarms) or await self.watch.has_changed([self._path]):
-            async with self._reading:
-                in_file = await self._load()
-                if in_file is not None:
-                    self._refresh_alarm(in_file)
+        is_invalid = any(alarm.code == _INVALID for alarm in self.alarms)
+        if is_invalid or await self.watch.has_changed([self._path]):
+            await self._read_and_update_alarm()
 
     async def read_security(self, present: NodeConfig) -> NodeConfig:
         """Return the present settings with [security] and [tls] taken from the file, if those two
         sections can be used now. This works even if other settings need a restart of the process.
         """
-        async with self._reading:
-            in_file = await self._load()
-            if in_file is None:
-                return present
-            self._refresh_alarm(in_file)
+        in_file = await self._read_and_update_alarm()
+        if in_file is None:
+            return present
         names = ", ".join(token.name for token in in_file.security.tokens) or "none"
         logger.info("[security] in %s was read again; tokens: %s", self._path, names)
         return msgspec.structs.replace(
@@ -73,11 +69,11 @@ class SettingsFile:
         These are the settings in the file, or the present settings if the file cannot be used now.
         """
         async with self._reading:
-            in_file = await self._load()
+            in_file = await self._load_or_warn()
             if in_file is None:
                 return present
             if changed := _needing_process_restart(in_file, present):
-                self._kept = present
+                self._in_use_since_refusal = present
                 self._warn_of_restart(changed, present)
                 return present
             self._clear_alarm()
@@ -85,7 +81,23 @@ class SettingsFile:
             logger.info("the engine now uses the changed settings in %s", self._path)
         return in_file
 
-    async def _load(self) -> NodeConfig | None:
+    async def _read_and_update_alarm(self) -> NodeConfig | None:
+        """Return the settings in the file, or None if it is invalid.
+
+        A valid file clears the alarm, unless `take_up` has refused the file and would do so again.
+        """
+        async with self._reading:
+            in_file = await self._load_or_warn()
+            if in_file is None:
+                return None
+            in_use = self._in_use_since_refusal
+            if in_use is not None and (changed := _needing_process_restart(in_file, in_use)):
+                self._warn_of_restart(changed, in_use)
+            else:
+                self._clear_alarm()
+            return in_file
+
+    async def _load_or_warn(self) -> NodeConfig | None:
         """Return the settings, or None if the file is invalid. An alarm then says why."""
         try:
             return await self.watch.read([self._path], lambda: _load_with_safe_error(self._path))
@@ -94,15 +106,8 @@ class SettingsFile:
             self._warn(Alarm(_INVALID, detail, command_line("raft-engine check-config --config", self._path)))
             return None
 
-    def _refresh_alarm(self, in_file: NodeConfig) -> None:
-        """Clear the alarm, unless the valid file still has a change that `take_up` has refused."""
-        if self._kept is not None and (changed := _needing_process_restart(in_file, self._kept)):
-            self._warn_of_restart(changed, self._kept)
-        else:
-            self._clear_alarm()
-
     def _clear_alarm(self) -> None:
-        self._kept = None
+        self._in_use_since_refusal = None
         self.alarms = ()
 
     def _warn_of_restart(self, changed: list[str], present: NodeConfig) -> None:
