@@ -86,8 +86,9 @@ def node_config_of(given: Arguments) -> NodeConfig:
         tls=tls,
         tokens_file=tokens_file,
     )
-    risk_alarms = _check_exposure(config, given.insecure_allow_plaintext)
-    return msgspec.structs.replace(config, alarms=(*alarms, *risk_alarms))
+    if not given.insecure_allow_plaintext:
+        _refuse_exposed_management(config)
+    return msgspec.structs.replace(config, alarms=(*alarms, *_exposure_alarms(config)))
 
 
 def _tls_settings(given: Arguments, base: Path) -> TlsSettings | None:
@@ -108,26 +109,30 @@ def _with_management_url(address: NodeAddress, listen: str, tls: TlsSettings | N
     return NodeAddress(address.raft, f"{scheme}://{listen}")
 
 
-def _check_exposure(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
-    """Refuse the risks that need consent and lack it, and return an alarm for each risk that remains.
+def _plaintext_risk(config: NodeConfig) -> str:
+    return f"management={config.listen_management!r} can be reached from other machines, without encryption"
 
-    A raft port without TLS needs no consent, so that a first program runs without certificates.
 
-    Raises:
-        ConfigError: The management endpoint is exposed, and the caller has not accepted that risk.
+def _anyone_risk(config: NodeConfig) -> str:
+    return f"every client that reaches management={config.listen_management!r} has all permissions"
+
+
+def _refuse_exposed_management(config: NodeConfig) -> None:
+    """Raise `ConfigError` if the management endpoint is exposed.
+
+    A raft port without TLS only gets an alarm, so that a first program runs without certificates.
     """
     exposure = config.exposure
-    endpoint = f"management={config.listen_management!r}"
-    plaintext_risk = f"{endpoint} can be reached from other machines, without encryption"
-    anyone_risk = f"every client that reaches {endpoint} has all permissions"
-    if not is_accepted:
-        if exposure.plaintext_management:
-            raise ConfigError(
-                f"{plaintext_risk}; pass tls=…, listen on 127.0.0.1, or accept the risk with insecure_allow_plaintext=True"
-            )
-        if exposure.admits_anyone:
-            raise ConfigError(f"{anyone_risk}; pass tokens=FILE")
+    if exposure.plaintext_management:
+        advice = "pass tls=…, listen on 127.0.0.1, or accept the risk with insecure_allow_plaintext=True"
+        raise ConfigError(f"{_plaintext_risk(config)}; {advice}")
+    if exposure.admits_anyone:
+        raise ConfigError(f"{_anyone_risk(config)}; pass tokens=FILE")
 
+
+def _exposure_alarms(config: NodeConfig) -> list[Alarm]:
+    """Return the alarms about ports that other machines can use without encryption or without a token."""
+    exposure = config.exposure
     unencrypted = []
     if exposure.plaintext_raft:
         unencrypted.append(
@@ -135,12 +140,13 @@ def _check_exposure(config: NodeConfig, is_accepted: bool) -> list[Alarm]:
         )
     if exposure.plaintext_management:
         no_tokens = "" if exposure.has_tokens else " and without tokens: every client has all permissions"
-        unencrypted.append(plaintext_risk + no_tokens)
+        unencrypted.append(_plaintext_risk(config) + no_tokens)
 
     alarms = []
     if unencrypted:
         hint = "open the engine with tls=…, or use a network that only members reach"
         alarms.append(Alarm("insecure_plaintext", "; ".join(unencrypted), hint))
     if exposure.admits_anyone:
-        alarms.append(Alarm("insecure_anyone", anyone_risk, "pass tokens=FILE, and leave out insecure_allow_plaintext"))
+        hint = "pass tokens=FILE, and leave out insecure_allow_plaintext"
+        alarms.append(Alarm("insecure_anyone", _anyone_risk(config), hint))
     return alarms
