@@ -35,6 +35,7 @@ class EnginesWatch:
         """
         self.failure = failure
         self._home = Home()
+        """The engine's event loop, to which callers on other loops hand their waits."""
         self._watch: MetricsWatch | None = None
         self._versions_before = 0
         """The versions that earlier engines have used up, so that `version` never goes back."""
@@ -70,11 +71,11 @@ class EnginesWatch:
 
     def current(self) -> RaftMetrics:
         metrics = self._engine.current()
-        if self._is_between(metrics):
+        if self._expects_next_engine(metrics):
             return msgspec.structs.replace(metrics, state=ServerState.FOLLOWER)
         return metrics
 
-    def _is_between(self, metrics: RaftMetrics) -> bool:
+    def _expects_next_engine(self, metrics: RaftMetrics) -> bool:
         """Return whether the engine has stopped, and another one is expected to start."""
         return metrics.state is ServerState.SHUTDOWN and not (self._is_closed or self.failure())
 
@@ -82,11 +83,13 @@ class EnginesWatch:
         if not self._home.is_current:
             return await self._home.run(lambda: self.wait_change(version, timeout_s))
         metrics = self._engine.current()
-        if self.version == version and timeout_s > 0:
-            if metrics.state is ServerState.SHUTDOWN:
-                await wait_set(self._changed, min(timeout_s, LOOK_S))
-            else:
-                await self._engine.wait_change(self._engine.version, timeout_s)
+        should_wait = self.version == version and timeout_s > 0
+        if not should_wait:
+            return self.current()
+        if metrics.state is ServerState.SHUTDOWN:  # a stopped engine reports nothing, so wait for `switch` or `close`
+            await wait_set(self._changed, min(timeout_s, LOOK_S))
+        else:
+            await self._engine.wait_change(self._engine.version, timeout_s)
         return self.current()
 
     async def wait_over(self) -> None:

@@ -75,8 +75,10 @@ class ApplicationHost(Host):
         self._home = Home()
         self._results = LocalResults()
         self._machine: ServiceMachine | None = None
+        """The state machine of the latest engine. It wraps the application's own object, which is its `inner`."""
         self._handle: ServiceRaft | None = None
         self._announcing: asyncio.Task[None] | None = None
+        """The task in which a replicated class (`ServedMachine`) writes its version to the log after each start."""
         self._app: ManagementApp | None = None
 
     @property
@@ -127,7 +129,9 @@ class ApplicationHost(Host):
 
     def engine_started(self, raft: Raft) -> None:
         assert self._machine is not None, "an engine has a state machine"
-        handle = self._handle = self._handle or self._new_handle(raft)
+        if self._handle is None:
+            self._handle = self._new_handle(raft)
+        handle = self._handle
         handle.look = self._machine.look
         handle.follow(raft, self._machine.inner)
         if self._announcing is not None:
@@ -154,14 +158,19 @@ class ApplicationHost(Host):
     def set_aside(self) -> SetAside | None:
         if (machine := self._running_class()) is None:
             return None
-        return machine._raft_set_aside(outline_of(self.handle).membership.membership.nodes)  # noqa: SLF001 (a subclass may have any public name)
+        members = outline_of(self.handle).membership.membership.nodes
+        return machine._raft_set_aside(members)  # noqa: SLF001 (a subclass may have any public name)
 
-    def _new_handle(self, first: Raft) -> ServiceRaft:
+    def _new_handle(self, first_engine: Raft) -> ServiceRaft:
+        """Create the handle. Its parts get callbacks, because they outlast the present engine and state machine."""
         node = self.node
-        handle = ServiceRaft(first, self._end_node, self._management_app, node.member.final_failure, self.exclusion)
-        watch = functools.partial(QueryWatch, handle, lambda: cast("ServiceMachine", self._machine), self._results)
-        handle.queries = watch(is_timed=True)
-        handle.value_queries = watch(is_timed=False)
+        handle = ServiceRaft(first_engine, self._end_node, self._management_app, node.member.final_failure, self.exclusion)
+
+        def current_machine() -> ServiceMachine:
+            return cast("ServiceMachine", self._machine)
+
+        handle.queries = QueryWatch(handle, current_machine, self._results, is_timed=True)  # for locks and queues
+        handle.value_queries = QueryWatch(handle, current_machine, self._results, is_timed=False)  # for `watch`
         handle.ask_member = node.member.ask_status
         handle.forwarder = Forwarder(
             handle,

@@ -74,25 +74,25 @@ class _Write:
 class _Queue:
     """A queue of writes between two threads.
 
-    `put` schedules the callback `woken` on the receiving loop, which calls `take`. One callback serves
+    `put` schedules the callback `drain` on the receiving loop, which calls `take`. One callback serves
     all the writes that are queued until it runs.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, woken: Callable[[], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, drain: Callable[[], None]) -> None:
         self._loop = loop
-        self._woken = woken
+        self._drain = drain
         self._writes: list[_Write] = []
-        self._is_woken = False
+        self._is_drain_scheduled = False
 
     def put(self, write: _Write) -> None:
         self._writes.append(write)
-        if not self._is_woken:
-            self._is_woken = True
+        if not self._is_drain_scheduled:
+            self._is_drain_scheduled = True
             with contextlib.suppress(RuntimeError):  # the target loop is closed, so no caller waits there
-                self._loop.call_soon_threadsafe(self._woken)
+                self._loop.call_soon_threadsafe(self._drain)
 
     def take(self) -> list[_Write]:
-        self._is_woken = False  # clear this first, so that later writes cause a new wake-up
+        self._is_drain_scheduled = False  # clear this first, so that later writes cause a new wake-up
         taken = self._writes.copy()
         del self._writes[: len(taken)]  # the other thread may have appended since
         return taken
