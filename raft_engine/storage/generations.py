@@ -91,14 +91,8 @@ def save_generations(path: Path, files: Files, **changes: str) -> None:
 def claim_log(path: Path, files: Files) -> None:
     """Check at a start that the log belongs to the vote.
 
-    There are five cases:
-
-    - No log exists yet. The log that is about to be created gets the stored generation.
-    - The log has the stored generation, and nothing needs to be done.
-    - No generation is stored with the vote yet, so the log's own is stored.
-    - The log is neither the current nor the retired one, and is refused.
-    - The retired log was moved back by hand. The node continues with it and keeps recovering. The log
-      that it has displaced becomes the retired one.
+    If the retired log was moved back by hand, the node continues with it and keeps recovering. The log
+    that it has displaced becomes the retired one.
 
     Raises:
         Damaged: The log does not belong to the vote.
@@ -108,18 +102,18 @@ def claim_log(path: Path, files: Files) -> None:
         if not _has_log(path, files):
             _name_next_log(path, files)
             return
-        generation = read_generation(path, files)
-        stored = read_generations(path, files)
-        if generation == stored.generation:
+        of_log = read_generation(path, files)
+        with_vote = read_generations(path, files)
+        if not belongs(of_log, with_vote):
+            raise _foreign(path, of_log, with_vote)
+        if of_log == with_vote.generation:
             return
-        if not stored.generation:
-            _remove_wipe_note(path, files)
+        _remove_wipe_note(path, files)
+        if not with_vote.generation:  # the vote names no log yet, so it takes this one
             save_generations(path, files, generation=ensure_generation(path, files))
             return
-        if not _is_retired(generation, stored):
-            raise _foreign(path, generation, stored)
-        _remove_wipe_note(path, files)
-        _adopt_restored_log(path, files, displaced=stored.generation)
+        # The only other log that belongs to the vote is the retired one.
+        _adopt_restored_log(path, files, displaced=with_vote.generation)
     _logger.warning(
         "the log that the last wipe put aside was moved back by hand (%s): the node continues with it and keeps recovering",
         path / LOG_DIRECTORY,

@@ -45,14 +45,14 @@ class Generations(msgspec.Struct, frozen=True):
     retired: str = ""
 
 
-class _Kept(HardState, frozen=True):
+class _Content(HardState, frozen=True):
     """The content of the file: the hard state and its generations, in one map."""
 
     generation: str = ""
     retired: str = ""
 
 
-class _Owned(_Kept, frozen=True):
+class _ContentWithOwner(_Content, frozen=True):
     """The content of a file that names its owner."""
 
     owner: str = ""
@@ -62,7 +62,7 @@ class _Owned(_Kept, frozen=True):
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(HardState)
 _generations_decoder = msgspec.msgpack.Decoder(Generations)
-_owner_decoder = msgspec.msgpack.Decoder(_Owned)
+_owner_decoder = msgspec.msgpack.Decoder(_ContentWithOwner)
 
 
 class HardStateFile:
@@ -98,7 +98,7 @@ class HardStateFile:
         if hard_state.recovery is None and generations.retired:
             generations = Generations(generations.generation, retired="")
         fields = asdict(_bounded(hard_state)) | asdict(generations)
-        content = _Owned(**fields, owner=self.owner) if self.owner else _Kept(**fields)
+        content = _ContentWithOwner(**fields, owner=self.owner) if self.owner else _Content(**fields)
         self._slots.write(_encoder.encode(content))
         self.value = hard_state
         self.generations = generations

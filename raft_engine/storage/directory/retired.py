@@ -56,16 +56,20 @@ class _Cluster(NamedTuple):
     taken_over: LogId = BEFORE_LOG
 
 
+_PRESENT_CLUSTER: Final = _Cluster(is_present=True)
+_UNKNOWN_CLUSTER: Final = _Cluster(is_present=False)
+
+
 class _Verdict(NamedTuple):
     """What a replaced directory shows about itself and about the older directories.
 
     Attributes:
         may_be_only_copy: Whether the directory may hold writes that the present cluster lacks.
-        cluster: The cluster to which the wipes just before this directory belong.
+        cluster_of_older_wipes: The cluster to which the wipes just before this directory belong.
     """
 
     may_be_only_copy: bool
-    cluster: _Cluster
+    cluster_of_older_wipes: _Cluster
 
 
 def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> list[Retired]:
@@ -91,62 +95,61 @@ def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: 
     """
     with disk_errors("listing retired data", path):
         listed: list[Retired] = []
-        cluster = _Cluster(is_present=True)  # of the wipes up to the next older replaced directory
+        cluster_of_wipes = _PRESENT_CLUSTER
         for directory in _newest_first(path, files):
             reason = why_replaced(directory, files) or ""
             if is_replaced(directory, files):
-                verdict = _judge_replaced(directory, path, taken_over_by_cluster, cluster, files)
-                cluster = verdict.cluster
+                verdict = _judge_replaced(directory, path, taken_over_by_cluster, cluster_of_wipes, files)
+                cluster_of_wipes = verdict.cluster_of_older_wipes
                 why_kept = _ONLY_COPY if verdict.may_be_only_copy else None
             elif (wipe := read_note(directory, files)) is None:
                 why_kept = _NO_NOTE
             else:
                 reason = wipe.recovery.reason
                 barrier = wipe.recovery.until  # the leader wrote it after the node had stopped for the wipe
-                why_kept = None if _present_cluster_holds(cluster, barrier) else _ONLY_COPY
-                if why_kept:
+                if cluster_of_wipes.is_present or barrier <= cluster_of_wipes.taken_over:
+                    why_kept = None
+                else:
+                    why_kept = _ONLY_COPY
                     listed = _with_replaced_kept(path, listed, files)
             listed.append(Retired(directory.name, _size_bytes(directory), reason, why_kept))
     return listed[::-1]
 
 
-def _present_cluster_holds(cluster: _Cluster, upto: LogId) -> bool:
-    """Return whether the present cluster holds what `cluster` has written up to the entry `upto`."""
-    return cluster.is_present or upto <= cluster.taken_over
-
-
-def _with_replaced_kept(path: Path, newer: list[Retired], files: Files) -> list[Retired]:
+def _with_replaced_kept(data_dir: Path, newer: list[Retired], files: Files) -> list[Retired]:
     """Return `newer` with every replaced directory marked as kept, for the sake of an older wipe that is kept.
 
     Those directories are the only evidence that the wipe belongs to an earlier cluster. Without them, it
     would look removable.
     """
-    return [retired._replace(kept=_ONLY_COPY) if is_replaced(path / retired.name, files) else retired for retired in newer]
+    return [
+        retired._replace(kept=_ONLY_COPY) if is_replaced(data_dir / retired.name, files) else retired for retired in newer
+    ]
 
 
 def _size_bytes(directory: Path) -> int:
     return sum(file.lstat().st_size for file in directory.rglob("*"))
 
 
-def _newest_first(path: Path, files: Files) -> Iterator[Path]:
+def _newest_first(data_dir: Path, files: Files) -> Iterator[Path]:
     """Yield the retired directories in a data directory, without links and plain files of such a name."""
-    names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(path)), key=age_of)
+    names = sorted(filter(RETIRED_PATTERN.fullmatch, files.names(data_dir)), key=age_of)
     for name in reversed(names):
-        directory = path / name
+        directory = data_dir / name
         if not directory.is_symlink() and directory.is_dir():
             yield directory
 
 
 def _judge_replaced(
-    directory: Path, path: Path, taken_over_by_cluster: Mapping[str, LogId], newer_cluster: _Cluster, files: Files
+    directory: Path, data_dir: Path, taken_over_by_cluster: Mapping[str, LogId], newer_cluster: _Cluster, files: Files
 ) -> _Verdict:
     """Judge a replaced directory. `newer_cluster` is the cluster of the data that was retired after it."""
-    if not _is_earlier_incarnation(directory, path, files):
+    if not _is_earlier_incarnation(directory, data_dir, files):
         return _judge_earlier_cluster(directory, taken_over_by_cluster, files)
     # The present cluster holds the writes of an earlier incarnation, unless the node was in another cluster since.
     # The same doubt then applies to the older wipes, so they inherit `newer_cluster`.
     may_have_left_cluster = not newer_cluster.is_present
-    return _Verdict(may_be_only_copy=may_have_left_cluster, cluster=newer_cluster)
+    return _Verdict(may_be_only_copy=may_have_left_cluster, cluster_of_older_wipes=newer_cluster)
 
 
 def _judge_earlier_cluster(directory: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> _Verdict:
@@ -154,21 +157,29 @@ def _judge_earlier_cluster(directory: Path, taken_over_by_cluster: Mapping[str, 
 
     A directory whose identity or log cannot be read may be the only copy.
     """
-    taken_over = BEFORE_LOG
-    with suppress(StorageError, FileNotFoundError):
+    try:
         identity = load_identity(directory, files)
-        if identity is not None:
-            taken_over = taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG)
-            has_later_entries = identity.log_created and last_log_id(directory, files) > taken_over
-            return _Verdict(may_be_only_copy=has_later_entries, cluster=_Cluster(is_present=False, taken_over=taken_over))
-    return _Verdict(may_be_only_copy=True, cluster=_Cluster(is_present=False, taken_over=taken_over))
+    except (StorageError, FileNotFoundError):
+        identity = None
+    if identity is None:
+        return _Verdict(may_be_only_copy=True, cluster_of_older_wipes=_UNKNOWN_CLUSTER)
+    cluster = _Cluster(is_present=False, taken_over=taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG))
+    has_later_entries = identity.log_created and _may_have_entries_after(directory, cluster.taken_over, files)
+    return _Verdict(may_be_only_copy=has_later_entries, cluster_of_older_wipes=cluster)
 
 
-def _is_earlier_incarnation(directory: Path, path: Path, files: Files) -> bool:
+def _may_have_entries_after(directory: Path, after: LogId, files: Files) -> bool:
+    try:
+        return last_log_id(directory, files) > after
+    except (StorageError, FileNotFoundError):
+        return True
+
+
+def _is_earlier_incarnation(directory: Path, data_dir: Path, files: Files) -> bool:
     """Return whether a replaced directory is an earlier incarnation of the node in the same cluster."""
     with suppress(StorageError, FileNotFoundError):
         old = load_identity(directory, files)
-        present = load_identity(path, files)
+        present = load_identity(data_dir, files)
         if old is not None and present is not None:
             is_same_cluster = old.cluster_id != "" and old.cluster_id == present.cluster_id
             return is_same_cluster and old.incarnation != present.incarnation
