@@ -19,6 +19,8 @@ PROGRESS_S: Final = 0.03
 """A thread has made progress when it has used this much CPU time: 1 % of the default stall timeout."""
 WRITES_EVERY_MS: Final = 250.0
 """How often the writes of a waiting thread are counted. Counting releases the GIL, so it is not done at each tick."""
+_JUST_PROGRESSED: Final = float("-inf")
+"""A CPU time so long ago that the next tick finds progress, whatever the thread's clock says."""
 _calls: Final[set[DiskCall]] = set()
 os.register_at_fork(after_in_child=_calls.clear)
 
@@ -40,13 +42,11 @@ class DiskCall:
     def __init__(self, path: Path | None) -> None:
         self.path = path
         self._thread = threading.get_native_id()
-        self._cpu_s = float("-inf")
-        """The thread's CPU time at its last progress. With minus infinity, the next look counts as progress."""
+        self._cpu_at_progress_s = _JUST_PROGRESSED
         self._waited_ms = 0.0
         self._writes: int | None = None
         """The thread's number of completed writes when they were last counted."""
-        self._counted_at_ms = 0.0
-        """The value of `_waited_ms` at that count."""
+        self._waited_at_count_ms = 0.0
 
     def __enter__(self) -> None:
         _calls.add(self)
@@ -59,29 +59,32 @@ class DiskCall:
         """Record that the disk has just completed some work for this thread."""
         for call in _calls.copy():
             if call._thread == threading.get_native_id():  # noqa: SLF001 (an instance of this class)
-                call._cpu_s = float("-inf")  # noqa: SLF001 (as above)
+                call._cpu_at_progress_s = _JUST_PROGRESSED  # noqa: SLF001 (as above)
 
     def waited_ms(self, elapsed_ms: float) -> float:
         """Add the time since the last call of this method, and return for how long the thread has made no progress."""
         self._waited_ms += elapsed_ms
         with suppress(OSError):  # the thread has just ended
             cpu_s = _cpu_s_of(self._thread)
-            if cpu_s >= self._cpu_s + PROGRESS_S:
-                self._cpu_s = cpu_s
-                self._waited_ms = 0.0
-                self._writes = None
-                self._counted_at_ms = 0.0
-        if self._waited_ms >= self._counted_at_ms + WRITES_EVERY_MS:
-            self._count_writes()
+            if cpu_s >= self._cpu_at_progress_s + PROGRESS_S:
+                self._restart_wait(cpu_s)
+        if self._waited_ms >= self._waited_at_count_ms + WRITES_EVERY_MS:
+            self._shorten_wait_if_written()
         return self._waited_ms
 
-    def _count_writes(self) -> None:
-        """If the thread has written since the last count, let its wait begin at that count."""
+    def _restart_wait(self, cpu_s: float) -> None:
+        self._cpu_at_progress_s = cpu_s
+        self._waited_ms = 0.0
+        self._writes = None
+        self._waited_at_count_ms = 0.0
+
+    def _shorten_wait_if_written(self) -> None:
+        """Count the thread's writes. If it has written since the last count, let its wait begin at that count."""
         writes = _writes_of(self._thread)
         if writes is not None and self._writes is not None and writes > self._writes:
-            self._waited_ms -= self._counted_at_ms
+            self._waited_ms -= self._waited_at_count_ms
         self._writes = writes
-        self._counted_at_ms = self._waited_ms
+        self._waited_at_count_ms = self._waited_ms
 
 
 def _cpu_s_of(thread: int) -> float:

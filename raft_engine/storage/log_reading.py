@@ -94,20 +94,31 @@ def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, fi
     for first in _segments_between(segments, begin, latest_first_index):
         segment = segments[first]
         data = files.read_whole(segment)
-        damaged: Damaged | None = None
-        try:
-            header, scan = load_segment(data, segment, previous, marks, is_newest=first == marks.newest)
-        except Damaged as error:
-            if error.record is None:  # the segment as a whole is wrong, so none of its records can be used
-                raise
-            damaged = error
-            header, scan = salvaged(data, segment)
+        header, scan, damaged = _load_until_damage(data, segment, previous, marks, is_newest=first == marks.newest)
         previous = scan.last
         for index, offset in enumerate(scan.offsets, header.first_index):
             if begin <= index <= upto:
                 yield decode_record(data, offset)
         if damaged is not None:
             raise damaged
+
+
+def _load_until_damage(
+    data: bytes, segment: Path, previous: LogId | None, marks: Marks, *, is_newest: bool
+) -> tuple[SegmentHeader, Scan, Damaged | None]:
+    """Return a segment's header, its records before the first damaged one, and that record's error if there is one.
+
+    Raises:
+        Damaged: The segment as a whole is wrong, so none of its records can be used.
+    """
+    try:
+        header, scan = load_segment(data, segment, previous, marks, is_newest=is_newest)
+    except Damaged as error:
+        if error.record is None:
+            raise
+        header, scan = salvaged(data, segment)
+        return header, scan, error
+    return header, scan, None
 
 
 def _segments_between(first_indexes: Iterable[LogIndex], begin: int, end: int) -> list[LogIndex]:

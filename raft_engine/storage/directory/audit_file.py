@@ -50,7 +50,7 @@ class AuditFile:
                     line = b"\n" + line
                 self._files.pwrite(file, line + b"\n", size)
                 return
-        self._move_older()
+        self._rotate()
         with open_file(self._files, self._path, create=True) as file:
             self._files.pwrite(file, line + b"\n", 0)
 
@@ -62,17 +62,20 @@ class AuditFile:
         """
         for path in filter(self._files.exists, map(self._numbered, range(FILES_KEPT))):
             with open_file(self._files, path, write=False) as file:
-                end = self._files.size(file)
-                rest = b""
-                while end:
-                    start = max(0, end - _READ_BYTES)
-                    lines = (self._files.pread(file, end - start, start) + rest).split(b"\n")
-                    if start:
-                        rest = lines.pop(0)  # this line may begin in the part that is read next
-                    yield from filter(None, reversed(lines))
-                    end = start
+                yield from self._lines_backwards(file)
 
-    def _move_older(self) -> None:
+    def _lines_backwards(self, file: int) -> Iterator[bytes]:
+        """Yield the lines of an open file that are not empty, reading it in blocks from its end."""
+        partial_line = b""
+        for end in range(self._files.size(file), 0, -_READ_BYTES):
+            start = max(0, end - _READ_BYTES)
+            block = self._files.pread(file, end - start, start)
+            lines = (block + partial_line).split(b"\n")
+            if start > 0:
+                partial_line = lines.pop(0)  # it may begin in the block that is read next
+            yield from filter(None, reversed(lines))
+
+    def _rotate(self) -> None:
         """Rename each file to the next number. The oldest file is replaced."""
         for number in range(FILES_KEPT - 1, 0, -1):
             newer = self._numbered(number - 1)

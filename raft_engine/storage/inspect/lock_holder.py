@@ -57,14 +57,20 @@ def _as_in_locks(path: Path) -> str:
         fields = dict(line.split(":", 1) for line in Path(f"/proc/self/fdinfo/{descriptor}").read_text("ascii").splitlines())
     finally:
         os.close(descriptor)
-    major = os.major(status.st_dev)
-    minor = os.minor(status.st_dev)
+    mount_id = fields.get("mnt_id", "").strip()
+    major, minor = _device_of_mount(mount_id) or (os.major(status.st_dev), os.minor(status.st_dev))
+    return f"{major:02x}:{minor:02x}:{status.st_ino}"
+
+
+def _device_of_mount(mount_id: str) -> tuple[int, int] | None:
+    """Return the major and minor number of a mount's device, or None if the mount table lacks the mount."""
     for line in _MOUNTS.read_text("utf-8", "replace").splitlines():
         # 36 35 98:0 /mnt1 /mnt2 rw,noatime - ext3 /dev/root rw
-        mount, _parent, device, *_rest = line.split()
-        if mount == fields.get("mnt_id", "").strip():
+        listed_id, _parent, device, *_rest = line.split()
+        if listed_id == mount_id:
             major, minor = map(int, device.split(":"))
-    return f"{major:02x}:{minor:02x}:{status.st_ino}"
+            return major, minor
+    return None
 
 
 def fingerprint(path: Path) -> Fingerprint:
