@@ -404,14 +404,17 @@ class Raft(Writes, EngineView):
 
         self._check_trusted()
 
+        time_limit = asyncio.timeout(timeout_s)
         try:
-            async with asyncio.timeout(timeout_s):
+            async with time_limit:
                 return await self._running.backups.make(
                     backup_id=backup_id,
                     confirm=None if stale else lambda: self.read_index(timeout_s=CONFIRMED_WITHIN_S),
                     cover=lambda: self.trigger.snapshot(wait_s=SNAPSHOT_WAIT_S),
                 )
         except TimeoutError:
+            if not time_limit.expired():  # the error comes from a store
+                raise
             detail = f"the backup was not finished within {timeout_s:g} s"
             raise Refused(Refusal(RefusalCode.TIMED_OUT, detail, hint="allow more time; nothing was changed")) from None
 

@@ -110,6 +110,17 @@ class Gated(Words):
         return chunks()
 
 
+@pytest.mark.parametrize("timeout_s", [None, 60])
+async def test_a_timeout_of_the_store_reaches_the_caller(alone, monkeypatch, timeout_s):
+    def time_out(*_):
+        raise TimeoutError
+
+    await alone.client_write(b"word")
+    monkeypatch.setattr("raft_engine.api.backup.read_chunks", time_out)
+    with pytest.raises(TimeoutError):
+        await alone.backup(timeout_s=timeout_s)
+
+
 async def test_a_caller_that_timed_out_gets_an_error_and_the_next_a_backup(make):
     cluster = await make(1, make_machine=Gated)
     leader = await cluster.leader()
