@@ -80,7 +80,7 @@ class Raft(Writes, EngineView):
 
     def __init__(self, running: RunningEngine, watch: Watch | None = None) -> None:
         """Create the interface of an engine. A handle that outlasts the engine passes its own `watch`."""
-        self._use(running)  # initialises the other base class, `Writes`
+        self._use(running)  # calls `Writes.__init__`
         EngineView.__init__(self, running.loop, watch or running.loop.watch)
         self.state_machine = running.state_machine
         # The stores are looked up at each call, because `_use` may replace the engine.
@@ -309,41 +309,37 @@ class Raft(Writes, EngineView):
         """
         check_addressable("add_learners", add_learners or (), self._running.transport)
 
-        async def change(learners: Mapping[PeerId, NodeAddress], expected: Expectation, within_s: float) -> TriggerOutcome:
-            outcome = await self._ask(
-                lambda ticket: MembershipChangeRequested(
-                    ticket,
-                    within_s * 1000,
-                    voters=None if voters is None else _ids(voters),
-                    retain=retain,
-                    add_learners=dict(learners),
-                    remove_learners=_ids(remove_learners),
-                    blocking=blocking,
-                    add_voters=_ids(add_voters),
-                    remove_voters=_ids(remove_voters),
-                    remove_members=_ids(remove_members),
-                    set_addresses={NodeId(node_id): address for node_id, address in (set_addresses or {}).items()},
-                    expect=expected,
-                ),
-                within_s,
-                change_refused,
+        if blocking and _promotes_new_learner(add_learners or (), voters or (), add_voters):
+            deadline = asyncio.get_running_loop().time() + wait_s
+            joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
+            if not joined.observed:
+                return joined
+            joined_at = joined.effective["log_id"]
+            assert isinstance(joined_at, LogId), joined_at
+            # The learners have caught up. The rest of the request follows, unless another change has come in between.
+            add_learners = None
+            expect = Expectation(membership_log_id=joined_at)
+            wait_s = max(0.0, deadline - asyncio.get_running_loop().time())
+
+        def request(ticket: Ticket) -> MembershipChangeRequested:
+            return MembershipChangeRequested(
+                ticket,
+                wait_s * 1000,
+                voters=None if voters is None else _ids(voters),
+                retain=retain,
+                add_learners=dict(add_learners or {}),
+                remove_learners=_ids(remove_learners),
+                blocking=blocking,
+                add_voters=_ids(add_voters),
+                remove_voters=_ids(remove_voters),
+                remove_members=_ids(remove_members),
+                set_addresses={NodeId(node_id): address for node_id, address in (set_addresses or {}).items()},
+                expect=expect,
             )
-            assert isinstance(outcome, TriggerOutcome), outcome
-            return outcome
 
-        takes_two_changes = blocking and _promotes_new_learner(add_learners or (), voters or (), add_voters)
-        if not takes_two_changes:
-            return await change(add_learners or {}, expect, wait_s)
-
-        # First add only the learners, and wait until they have caught up. Then make the rest of the change.
-        deadline = asyncio.get_running_loop().time() + wait_s
-        joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
-        if not joined.observed:
-            return joined
-        joined_at = joined.effective["log_id"]
-        assert isinstance(joined_at, LogId), joined_at
-        remaining_s = max(0.0, deadline - asyncio.get_running_loop().time())
-        return await change(learners={}, expected=Expectation(membership_log_id=joined_at), within_s=remaining_s)
+        outcome = await self._ask(request, wait_s, change_refused)
+        assert isinstance(outcome, TriggerOutcome), outcome
+        return outcome
 
     def forget(self, ticket: Ticket) -> None:
         """Cancel the callback of the request with this `ticket`. A write still continues."""

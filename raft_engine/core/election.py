@@ -114,12 +114,10 @@ def campaign(
     candidate = CandidateState(term, pre_vote, transfer, started_at=now, deadline=now + timeout)
     candidate.is_requested = requested
     state.candidate = candidate
-    waits_for_own_lease = False
     if pre_vote:
         candidate.granted.add(state.me)
     else:
         if not transfer and lease_holds(state, now):
-            waits_for_own_lease = True
             _postpone_until_lease_ends(state, candidate)
         # During a transfer, callers are still sent to the old leader, which holds their requests.
         state.outgoing_leader = state.known_leader if transfer else None
@@ -127,9 +125,10 @@ def campaign(
         save(state, Vote(term, state.me.node_id, committed=False), out)
         state.when_flushed(OwnVoteFlushed(term))
     out.report("campaign_started", f"{'pre-vote' if pre_vote else 'vote'} for term {term}", state.me.node_id)
-    if not waits_for_own_lease:
+    is_postponed = candidate.ask_at is not None
+    if not is_postponed:
         _request_votes(state, candidate, out)
-    _act_on_votes(state, candidate, now, out)
+    _act_on_votes(state, candidate, now, out)  # an only voter wins its pre-vote without any answer
 
 
 def _postpone_until_lease_ends(state: RaftState, candidate: CandidateState) -> None:
@@ -174,11 +173,12 @@ def on_time(state: RaftState, now: Millis, out: Outbox) -> None:
     """Send the requests for votes that are due, and act on the end of the round or of the election timeout."""
     candidate = state.candidate
     if candidate is None:
-        deadline = state.election_deadline
-    else:
-        _continue_round(state, candidate, now, out)  # an only voter becomes the leader here, once its lease has ended
-        deadline = candidate.deadline
-    if state.leader is None and now >= deadline:
+        if state.leader is None and now >= state.election_deadline:
+            _start_over(state, None, now, out)
+        return
+    _continue_round(state, candidate, now, out)
+    has_won = state.leader is not None  # an only voter wins as soon as its lease has ended (rule 8)
+    if not has_won and now >= candidate.deadline:
         _start_over(state, candidate, now, out)
 
 

@@ -48,7 +48,7 @@ def on_change_requested(state: RaftState, event: MembershipChangeRequested, now:
     if leader is None:
         out.respond(event.ticket, state.refuse_not_leader())
         return
-    refusal = _why_not(state, leader, now)
+    refusal = _why_not_begin_change(state, leader, now)
     if refusal is not None:
         out.respond(event.ticket, refusal)
         return
@@ -77,7 +77,7 @@ def _wait_or_answer(
     out.respond(event.ticket, outcome)
 
 
-def _why_not(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | None:
+def _why_not_begin_change(state: RaftState, leader: LeaderState, now: Millis) -> Refusal | None:
     """Return why this leader cannot begin any membership change now, or None if it can."""
     me = state.me.node_id
     if leader.transfer is not None:
@@ -159,16 +159,17 @@ def _wanted_voters(
     if not wanted_ids:
         return Refusal(RefusalCode.EMPTY_MEMBERSHIP, "a cluster needs at least one voter", state.me.node_id)
     named_ids = (event.voters or frozenset()) | event.add_voters
-    named_learners = {node_id: learners[node_id] for node_id in named_ids if node_id in learners}
     new_voters: Incarnations = {}
     for node_id in sorted(wanted_ids):
-        incarnation = named_learners.get(node_id) or old_voters.get(node_id)
+        as_voter = old_voters.get(node_id)
+        as_learner = learners.get(node_id)
+        incarnation = as_learner if as_learner and node_id in named_ids else as_voter
         if incarnation is None:
             not_found = _not_found(state, node_id, "a learner or voter")
             return Refusal(
                 RefusalCode.LEARNER_NOT_FOUND, not_found.detail, not_found.leader, hint="add it as a learner first"
             )
-        is_promoted = old_voters.get(node_id) != incarnation
+        is_promoted = incarnation != as_voter
         if is_promoted and (refusal := _why_not_promote(state, leader, PeerId(node_id, incarnation))) is not None:
             return refusal
         new_voters[node_id] = incarnation
@@ -238,16 +239,16 @@ def on_progress(state: RaftState, now: Millis, out: Outbox) -> None:
     membership = effective.membership
     # Once the target of a transfer is asked to campaign, a new entry that the target lacks would
     # make the other voters refuse the target. The next leader takes the remaining steps.
-    handed_over = leader.transfer is not None and leader.transfer.requested
+    is_successor_campaigning = leader.transfer is not None and leader.transfer.requested
     if membership.is_joint:
-        if not handed_over:
+        if not is_successor_campaigning:
             _append(state, _membership(membership.configs[-1:], membership.learners, membership.nodes), now, out)
         return
     if leader.changes:
         _answer_finished_changes(state, leader, out)
     if not membership.is_voter(state.me):
         _hand_over_if_removed(state, leader, now, out)
-    elif not handed_over:
+    elif not is_successor_campaigning:
         _readmit(state, leader, membership, now, out)
 
 
@@ -404,7 +405,7 @@ def _add_returned_node_as_learner(
     `progress.replaced_by` is that new incarnation, or "" if there is none.
     """
     for progress in leader.progress.values():
-        if progress.replaced_by and _may_return(state, progress, now) and _why_not(state, leader, now) is None:
+        if progress.replaced_by and _may_return(state, progress, now) and _why_not_begin_change(state, leader, now) is None:
             node_id = progress.peer.node_id
             incarnation = Incarnation(progress.replaced_by)
             is_already_learner = membership.learners.get(node_id) == incarnation

@@ -69,6 +69,8 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
         if needs_to_lead or not has_leader_to_ask:
             out.respond_reads(event.tickets, state.refuse_not_leader())
             return
+
+    # The reads are accepted. Their index comes from the leader (rule 4), the lease (rule 3) or a round (rule 2).
     state.last_read_id += 1
     number = state.last_read_id
     state.read_waiters[number] = ReadWaiter(event.tickets, _NO_INDEX_YET, now + event.wait_ms)
@@ -201,7 +203,7 @@ def _begin_round(state: RaftState, leader: LeaderState, now: Millis, out: Outbox
         leader.reads = [PendingRead(number, peer, round_, index) for number, peer in leader.waiting_reads]
         leader.waiting_reads = []
         if _confirmed_round(leader) >= round_:  # a single voter is its own quorum
-            confirm(state, now, out)
+            confirm(state, now, out)  # begins no further round, because `waiting_reads` is empty
 
 
 def _confirmed_round(leader: LeaderState) -> int:

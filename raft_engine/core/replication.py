@@ -180,11 +180,11 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     if state.committed == state.log.last.index:
         return
     own = state.flushed
-    if not _majority_holds(leader, own, state.committed + 1):
+    first_uncommitted = state.committed + 1
+    if not _majority_holds(leader, own, first_uncommitted):
         return
-    if state.committed + 1 == state.log.last.index and len(leader.voter_sets) == 1:
-        # With one uncommitted entry and one voter set, `_majority_holds` has already counted everything.
-        agreed = state.committed + 1
+    if first_uncommitted == state.log.last.index and len(leader.voter_sets) == 1:
+        agreed = first_uncommitted  # there is no later entry and no second voter set to count
     else:
         durable = [[own if target is None else target.matching for target in voters] for voters in leader.voter_sets]
         agreed = int(highest_agreed(durable))
@@ -503,6 +503,7 @@ def _on_revert(state: RaftState, progress: Progress, last: LogId, now: Millis, o
     detail = f"node {node_id} acknowledged up to {progress.promised} and now ends at {last.index}"
     if progress.is_armed(now) or state.config.allow_log_reversion:
         progress.forget(state.next_session())
+        # Probe from the end of the log that the target has left.
         progress.next = max(1, min(progress.next, last.index + 1))
         out.report("revert_allowed", detail, node_id)
     else:
@@ -577,8 +578,9 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
-    is_fenced_for_lost_data = progress.mode is Mode.REVERTED and not progress.is_only_replaced
-    is_only_replaced = not is_fenced_for_lost_data
+    was_fenced = progress.mode is Mode.REVERTED
+    # An earlier fencing keeps its cause. The flag is set afterwards, because `quarantine` clears it.
+    is_only_replaced = progress.is_only_replaced if was_fenced else True
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced
 

@@ -1,4 +1,4 @@
-"""Votes: the only writer of `state.vote`.
+"""Votes: which candidate may get this node's vote, which leader it follows, and how both are stored.
 
 A new vote can end a leadership or a candidacy. So this module also steps down, and answers the writes,
 reads and other requests that were waiting for the former leader.
@@ -73,24 +73,28 @@ def adopt_leader(state: RaftState, vote: Vote, now: Millis, out: Outbox) -> None
     assert vote.term >= state.vote.term
     leader = vote.node_id
     own_vote = state.vote
-    # Whether this node's vote already names `leader` as the winner of this term.
-    known = own_vote.term == vote.term and own_vote.node_id == leader and own_vote.committed
-    if not known or state.candidate is not None:
-        # This ends a round of pre-votes too: late grants must not depose a leader that is heard
-        # again.
+    is_winner_recorded = own_vote.term == vote.term and own_vote.node_id == leader and own_vote.committed
+    if not is_winner_recorded:  # the first message from the leader of this term
         step_down(state, f"node {leader} leads term {vote.term}", now, out)
-    if not known:
         _record_winner(state, vote.term, leader, out)
+    elif state.candidate is not None:
+        # The leader is heard again during a round of pre-votes. Late grants must not depose it.
+        step_down(state, f"node {leader} leads term {vote.term}", now, out)
+
+    # Callers are sent to `known_leader`. Unlike the vote, it is forgotten after an election timeout.
     if state.known_leader != leader:
         state.known_leader = leader
         fail_reads(state, out)
         forward_held_writes(state, out)
         out.report("leader_changed", f"node {leader} leads term {vote.term}", leader, facts=_led_by(vote))
-    state.outgoing_leader = None
-    state.promised_to = leader
+
+    # With a leader in place, what this node has noted during elections is out of date.
+    state.outgoing_leader = None  # the leader that was handing over
+    state.seen_greater_log = False  # that a voter with more entries should campaign first
+    state.is_removed = False  # that the voters have reported this node as removed
+
+    state.promised_to = leader  # rule 3
     state.promised_until = now + state.config.leader_lease_ms
-    state.seen_greater_log = False
-    state.is_removed = False
     state.election_deadline = now + state.election_timeout()
 
 
@@ -129,13 +133,12 @@ def step_down(state: RaftState, why: str, now: Millis, out: Outbox) -> None:
         answer_writes_after(state, state.committed, f"{why}; the write may still take effect", out)
     transfer = leader.transfer
     if transfer is not None and transfer.requested:
-        # The successor is campaigning. The callers of the held writes wait, so that they can be sent to the winner.
+        # The successor is campaigning. Held writes and reads wait, so that their callers can be sent to the winner.
         state.handed_over = HandedOver(transfer.to.node_id, leader.held_writes, transfer.deadline)
     else:
         for write in leader.held_writes:
             out.respond(write.ticket, state.refuse_not_leader())
-    if state.handed_over is None:
-        fail_reads(state, out)  # after a handover, the reads wait for the new leader, as the held writes do
+        fail_reads(state, out)
     out.report("stepped_down", why, state.me.node_id, warning=True)
 
 
