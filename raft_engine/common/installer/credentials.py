@@ -208,20 +208,28 @@ def _difference(update: _Update) -> str:
 
 def _returning(update: _Update, history: set[str]) -> set[str]:
     """Return the names of all that an update would bring back after it was removed, revoked or superseded."""
-    is_tokens_file = update.setting == "security.tokens"
-    revoked = _admitted_despite_revocation(update, history) if is_tokens_file else set[str]()
-    if not update.old_names:  # the machine's file is empty or lost, so what it lacks was not removed on purpose
-        return revoked
+    if update.setting == "security.tokens":
+        return _admitted_despite_revocation(update, history) | _added_again(update, history) | _possibly_revoked(update)
+    if update.setting == "tls.ca":
+        return _added_again(update, history) | _outdated_authorities(update)
+    return _added_again(update, history)
 
-    once_had = update.added & history
-    if is_tokens_file:
-        possibly_revoked = _clients_from_before_0_5(update.new_text) - update.old_names
-        return revoked | once_had | possibly_revoked
-    if update.setting == "tls.ca" and update.dropped:
-        latest = _latest_authority(update.old_text)
-        if latest not in update.new_names:
-            return once_had | {f"list of CAs without the newer {latest}"}
-    return once_had
+
+def _added_again(update: _Update, history: set[str]) -> set[str]:
+    """Return the names of the added credentials that the machine has had before."""
+    if not update.old_names:  # the machine's file is empty or lost, so what it lacks was not removed on purpose
+        return set()
+    return update.added & history
+
+
+def _outdated_authorities(update: _Update) -> set[str]:
+    """Return a name for the new list of CAs, if it lacks the machine's youngest CA."""
+    if not update.dropped:
+        return set()
+    latest = _latest_authority(update.old_text)
+    if latest in update.new_names:
+        return set()
+    return {f"list of CAs without the newer {latest}"}
 
 
 def _admitted_despite_revocation(update: _Update, history: set[str]) -> set[str]:
@@ -241,13 +249,15 @@ def _revoked_ids_in_force(history: set[str], present: str) -> set[str]:
     return ever_revoked - admitted_now
 
 
-def _clients_from_before_0_5(tokens: str) -> set[str]:
-    """Return the names of the clients above the comment `NEW_BELOW`, which a version before 0.5 has written.
+def _possibly_revoked(update: _Update) -> set[str]:
+    """Return the names of the added clients above the comment `NEW_BELOW`, which a version before 0.5 has written.
 
     Those versions revoked a token just by deleting its line. So if the machine lacks such a client, it may be revoked.
     """
-    lines_above, _, _ = tokens.partition(NEW_BELOW)
-    return credentials_in(lines_above)
+    if not update.old_names:  # an empty or lost file shows no deletions
+        return set()
+    lines_above, _, _ = update.new_text.partition(NEW_BELOW)
+    return credentials_in(lines_above) - update.old_names
 
 
 def _latest_authority(text: str) -> str:

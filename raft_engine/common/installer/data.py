@@ -193,24 +193,28 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
     source = _callers_data_directory(request)
     target_has_data = _has_data(request, target)
     foreground_data = None if target_has_data else _find_foreground_data(request, source)
-    is_move_interrupted = is_new and (target / _INCOMING).exists()
-    changes.report.has_data = target_has_data or foreground_data is not None or is_move_interrupted
+    changes.report.has_data = target_has_data or foreground_data is not None
+    if not is_new:
+        if foreground_data is not None:
+            raise _cannot_move(foreground_data, target)
+        return
 
+    is_move_interrupted = (target / _INCOMING).exists()
     if foreground_data is not None:
-        may_move = is_new and foreground_data == source and _is_empty_except_incoming(target)
-        if not may_move:
+        belongs_to_caller = foreground_data == source
+        if not belongs_to_caller or not _is_empty_except_incoming(target):
             raise _cannot_move(foreground_data, target)
         require_space(target, _SPACE_BYTES + _size_of(source))
         _lock(source, cleanup)
         changes.add(f"move the data from {source} to {target}", partial(_move, source, target))
     elif is_move_interrupted:  # the data has left `source`, but `_finish_move` has not run to its end
+        changes.report.has_data = True
         require_space(target, _SPACE_BYTES)
         changes.add(f"move the data from {source} to {target}", partial(_finish_move, target))
-    elif is_new:
+    else:
         require_space(target, _SPACE_BYTES)
         _refuse_foreign_files(request, target)
-    if is_new:
-        put_access(target, changes)
+    put_access(target, changes)
 
 
 def _size_of(directory: Path) -> int:

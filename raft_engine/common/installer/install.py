@@ -163,11 +163,11 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     present = present_settings()
     software = prepare(request, changes, cleanup)
 
-    # Step 1.
+    # Step 1: the user.
     _put_user(changes)
     unfinished_at = len(changes.actions)  # the place for step 2
 
-    # Step 3.
+    # Step 3: the settings, the credentials, the data directory and the software.
     new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
     credentials = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.returning]
@@ -177,20 +177,20 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     decision = _decide(request, service, software, has_problems=bool(report.problems), has_data=report.has_data)
     report.starts = decision.starts
     if decision.software_differs:
-        _check_and_report_version(request, software, report, will_switch=decision.switches)
-    if decision.switches:
+        _check_and_report_version(request, software, report, will_switch=decision.links_software)
+    if decision.links_software:
         switch(software.wanted, software.built, changes, repairs_half_switch=not record.is_complete)
 
-    # Steps 2 and 4.
+    # Steps 2 and 4: the records that are saved before and after step 3.
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
     restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
     final_record = replace(record_with_settings, credentials=credentials.after, is_complete=True)
     if restart_settings or decision.replaces_software:
         final_record = _awaiting_restart(request, final_record, service, present, restart_settings)
     unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
-    _put_records(unfinished_record, final_record, service, changes, unfinished_at)
+    _put_records_and_reloads(unfinished_record, final_record, service, changes, unfinished_at)
 
-    # Step 5.
+    # Step 5: the service and the timers.
     if decision.starts:
         changes.add(f"start {SERVICE_UNIT}", partial(_start, request, final_record))
     if decision.enables:
@@ -208,32 +208,32 @@ class _Decision(NamedTuple):
         starts: Whether to start the service.
         enables: Whether to enable the service at boot.
         software_differs: Whether the intended software differs from the present one.
-        switches: Whether the units and links of the intended software are installed now.
+        links_software: Whether the units and links of the intended software are installed now.
     """
 
     starts: bool
     enables: bool
     software_differs: bool
-    switches: bool
+    links_software: bool
 
     @property
     def replaces_software(self) -> bool:
-        return self.switches and self.software_differs
+        return self.links_software and self.software_differs
 
 
 def _decide(request: Request, service: Service, software: Software, *, has_problems: bool, has_data: bool) -> _Decision:
     software_differs = current_environment() != software.wanted.resolve()
     if has_problems:
-        return _Decision(starts=False, enables=False, software_differs=software_differs, switches=False)
+        return _Decision(starts=False, enables=False, software_differs=software_differs, links_software=False)
     may_run = request.is_member or not has_data  # a node that the cluster does not have must not run on old data
     starts = may_run and service.is_to_start(request)
-    precedes_start = starts or request.switches
-    waits_for_restart = software_differs and not precedes_start
+    is_restart_next = request.switches
     return _Decision(
         starts=starts,
         enables=may_run and not service.is_enabled,
         software_differs=software_differs,
-        switches=not waits_for_restart,
+        # Other software waits for a start. The units and links of the present software may be repaired at any time.
+        links_software=starts or is_restart_next or not software_differs,
     )
 
 
@@ -272,7 +272,9 @@ def _put_user(changes: Changes) -> None:
         changes.add(f"create the user {SERVICE_USER}", useradd)
 
 
-def _put_records(unfinished: Record, final: Record, service: Service, changes: Changes, unfinished_at: int) -> None:
+def _put_records_and_reloads(
+    unfinished: Record, final: Record, service: Service, changes: Changes, unfinished_at: int
+) -> None:
     """Add the writes of the record before and after the changes, and the reloads of systemd and the node.
 
     A copy of the cluster's directory may send settings that the machine has already. Then only `Record.origins`
