@@ -191,13 +191,14 @@ class Database:
             if has_dropped_commits:
                 self._check_recovered()
 
+            # The recovery is over, so the readers can be opened.
             self.free_pages = _free_pages(writer)
             self.vfs = VerifyingVfs(self._descriptor, self.wal, has_checksums=self.meta.format != UNCHECKED_FORMAT)
             on_failure.callback(self.vfs.unregister)
             self._reader = on_failure.enter_context(closing(Reader(self, _READER_CACHE_KIB)))
             self.list_reader = on_failure.enter_context(closing(Reader(self)))
             self.try_empty_wal()
-            on_failure.pop_all()
+            on_failure.pop_all()  # everything stays open until `close`
 
     def _check_recovered(self) -> None:
         """Check the whole database after SQLite has dropped commits from the write-ahead log.
@@ -349,8 +350,10 @@ class Database:
         """
         if self.meta.format != UNCHECKED_FORMAT:
             require_checksums(self._writer, self.path)
+        # A read of a key that began before the commit would block the checkpoint, so wait for its end.
+        # Later reads see the commit, so the lock need not be kept.
         with self._reader.lock:
-            pass  # wait for the current read of a key, which would block the checkpoint if it began before the commit
+            pass
         self._writer.set_busy_timeout(0)
         _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
@@ -437,18 +440,20 @@ class Database:
         Args:
             wanted: A flat list: the first key, its revision, the second key, its revision, and so on.
         """
-        step = 2 * _COMPARED_PER_STATEMENT  # each key takes two fields
-        with suppress(*ERRORS, OSError, RaftError), self._reader.lock:
-            connection = self._reader.connection()
-            for start in range(0, len(wanted), step):
-                part = wanted[start : start + step]
-                padding = [None] * (step - len(part))  # the statement has a fixed length, and NULL matches nothing
-                matches = connection.execute(_COUNT_MATCHES, [*part, *padding]).get
-                if 2 * matches != len(part):
-                    return False
-            self.check_last_page()
-            return True
-        return False
+        fields_per_statement = 2 * _COMPARED_PER_STATEMENT
+        try:
+            with self._reader.lock:
+                connection = self._reader.connection()
+                for start in range(0, len(wanted), fields_per_statement):
+                    fields = wanted[start : start + fields_per_statement]
+                    padding = [None] * (fields_per_statement - len(fields))  # NULL matches nothing
+                    matching_pairs = connection.execute(_COUNT_MATCHES, [*fields, *padding]).get
+                    if 2 * matching_pairs != len(fields):
+                        return False
+                self.check_last_page()
+        except (*ERRORS, OSError, RaftError):
+            return False
+        return True
 
     def _check_neighbours(self, key: bytes) -> None:
         """Verify the two keys between which a search has ended.

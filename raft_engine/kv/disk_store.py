@@ -211,8 +211,7 @@ class DiskStore(KeyValueStore, SendsFile):
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         """Apply the entries to the newest layer.
 
-        The engine calls this method on the event loop, or in a thread if `may_take_long` is true. The two
-        conditions of that method are tested again here, one by one and without the cost of a further call.
+        The engine calls this method on the event loop, or in a thread if `may_take_long` is true.
 
         If the writing thread has fallen behind, the batch first waits as long as that thread needs to write the
         previous batch. Entries are then applied about as fast as they are written.
@@ -220,7 +219,7 @@ class DiskStore(KeyValueStore, SendsFile):
         writer = self._writer
         is_disk_slow = self.is_slow
         must_wait_for_writer = writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES)
-        runs_in_thread = is_disk_slow or must_wait_for_writer
+        runs_in_thread = is_disk_slow or must_wait_for_writer  # `may_take_long`, without the cost of a call
         if must_wait_for_writer:
             writer.wait_for_room(self._previous_batch_write_s)
         layer = writer.now.layers[0]
@@ -282,24 +281,23 @@ class DiskStore(KeyValueStore, SendsFile):
     def _replace_by(self, path: Path) -> None:
         """Continue with a complete and durable database, even if damage has stopped the writing thread.
 
-        The waiting layers are first written to the old database, because views may be waiting for them. Damage
-        in the old database is ignored, because the new one repairs it. Any other failure is raised.
+        Damage in the old database is ignored, because the new one repairs it. Any other failure is raised.
         """
         with self._state_files.replacing:
             with suppress(Damaged):
-                self._writer.check_sound()  # raises the error that has stopped the writing thread, if any
+                self._writer.check_sound()  # a failed disk raises here, before any file is moved
             replacement = self._state_files.put_in_place(path)
             with self._gate:
                 with suppress(Damaged):
-                    self._writer.flush()
-                replaced = self._writer.now.database
+                    self._writer.flush()  # views may still be waiting for the layers of the old database
+                old_database = self._writer.now.database
                 was_writer_stopped = self._writer.failure is not None
                 self._writer.continue_from(replacement)
                 self._adopt_meta_of(replacement)
                 self.known_damage.clear()
             if was_writer_stopped:
                 self._writer.restart()
-            self._state_files.discard(replaced)
+            self._state_files.discard(old_database)
 
     def flush(self) -> None:
         """Return when everything applied so far is in the database.
@@ -343,9 +341,9 @@ class DiskStore(KeyValueStore, SendsFile):
     def _hold_file_at(self, last_applied: LogId) -> HeldDatabase:
         """Have the writing thread checkpoint the state at `last_applied` into the file, and take two views of it."""
         self._reserved_file.release()  # its view would prevent the checkpoint
-        # All three are queued on the same layer, so the thread handles them after the same commit.
+        # The checkpoint and both views wait for the commit of the same layer, so they show the same state.
         checkpoint = self._writer.after_commit(Database.empty_wal_with_retries)
-        digest_view = self._queue_view(last_applied, checks_structure=True)  # is verified and hashed
+        hashing_view = self._queue_view(last_applied, checks_structure=True)
         sending_view = self._queue_view(last_applied)  # keeps the file unchanged while it is sent
         self._freeze_and_wake(last_applied)
         held = HeldDatabase(
@@ -353,7 +351,7 @@ class DiskStore(KeyValueStore, SendsFile):
             view=sending_view,
             is_in_file=checkpoint,
             files=self._state_files.files,
-            for_digest=digest_view,
+            for_digest=hashing_view,
             mark=self._digests.mark,
             check=self.digest_view,
         )
@@ -548,8 +546,9 @@ class DiskStore(KeyValueStore, SendsFile):
                     self.known_damage.recording(),
                     open_span(contents.database, start, prefix, changes) as (stored_upto, span),
                 ):
-                    if stored_upto <= changes_upto:
-                        return read(span)
+                    if stored_upto > changes_upto:
+                        continue  # a commit has overtaken the collected changes
+                    return read(span)
             except Closed:
                 self._raise_unless_replaced(contents.database)
 
@@ -583,8 +582,9 @@ class DiskStore(KeyValueStore, SendsFile):
             except RaftError as error:
                 self.known_damage.record_error(error)
                 return _stored_counts(contents.database)
-            if stored_upto <= changes_upto:
-                return _Counts(key_count, data_bytes)
+            if stored_upto > changes_upto:
+                continue  # a commit has overtaken the collected changes
+            return _Counts(key_count, data_bytes)
 
     @property
     def remembered_count(self) -> int:
