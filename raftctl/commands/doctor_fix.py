@@ -106,24 +106,19 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     # One poll is enough to begin fixing. Any other diagnosis may become the result, and so needs both polls.
     latest = first if first.due else _diagnose(session, gather, fixes, polls_twice=True)
 
-    def diagnose_until_settled(current: _Round, deadline: Deadline) -> _Round:
-        """Return the first round that has a fix to run or nothing to wait for, or else the round at the deadline."""
-        while not current.due:
-            may_go_away = _may_be_due_to_restart(current) or _may_be_after_effect(current.report, first.report, fixes)
-            if not may_go_away or not deadline.again():
+    time_to_settle = Deadline(_SETTLE_S) if _may_be_due_to_restart(latest) else None
+    while True:
+        if latest.due:
+            fix = _carry_out(session, latest.due[0])
+            fixes.append(fix)
+            time_to_settle = Deadline(_SETTLE_S) if fix.exit_code == ExitCode.DONE else None
+        elif time_to_settle is not None and _may_go_away(latest, first, fixes):
+            has_time_left = time_to_settle.again()  # pauses before the next diagnosis
+            if not has_time_left:
                 break
-            current = _diagnose(session, gather, fixes, polls_twice=True)
-        return current
-
-    if _may_be_due_to_restart(latest):
-        latest = diagnose_until_settled(latest, Deadline(_SETTLE_S))
-    while latest.due:
-        fix = _carry_out(session, latest.due[0])
-        fixes.append(fix)
-        time_to_settle = Deadline(_SETTLE_S)
+        else:
+            break
         latest = _diagnose(session, gather, fixes, polls_twice=True)
-        if fix.exit_code == ExitCode.DONE:
-            latest = diagnose_until_settled(latest, time_to_settle)
     return _healing(latest, fixes)
 
 
@@ -134,6 +129,11 @@ def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: lis
     report = examine(facts)
     due, why_not_fixed = _due(session, facts.now, report, done)
     return _Round(facts, report, due, why_not_fixed)
+
+
+def _may_go_away(latest: _Round, first: _Round, fixes: list[Fix]) -> bool:
+    """Return whether a problem of the latest diagnosis may end by itself, so that it is worth waiting."""
+    return _may_be_due_to_restart(latest) or _may_be_after_effect(latest.report, first.report, fixes)
 
 
 def _may_be_due_to_restart(latest: _Round) -> bool:
