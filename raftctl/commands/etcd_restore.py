@@ -77,16 +77,14 @@ def restore_etcd(
     observed = _observe(session, needs_survivor=snapshot is None)
     of_cluster = session.etcd.listed_members()
     numbering = _numbering(entry, of_cluster)
-    # If the answering members have lost data, only the context still describes the cluster as it was before.
-    has_lost_data = observed.went_back_from != 0
-    of_context = _members_of_context(session) if has_lost_data or not of_cluster else {}
+    known = _members_known_without_snapshot(session, observed, of_cluster)
     pod_options = _pod_options(session)
-    is_list_from_snapshot = not of_cluster and not of_context
+    is_list_from_snapshot = not known
     if is_list_from_snapshot:
         of_snapshot = _numbered(numbering, _members_of_snapshot(session, snapshot, pod_options))
         existing = _having_name_and_urls(of_snapshot)
     else:
-        existing = _having_name_and_urls(of_context | of_cluster)
+        existing = _having_name_and_urls(known)
 
     requested = _numbered(numbering, _requested_members(member_options, existing))
     to_restore = _members_to_restore(requested, existing, pod_options)
@@ -105,6 +103,18 @@ def restore_etcd(
     )
     session.seen = observed
     start(session, EtcdRestore(params))
+
+
+def _members_known_without_snapshot(
+    session: Session, observed: Observation, of_cluster: Mapping[int, Member]
+) -> Mapping[int, Member]:
+    """Return the members that the cluster lists and, if that list may be incomplete, those that the context remembers."""
+    if not of_cluster:
+        return _members_of_context(session)
+    has_lost_data = observed.went_back_from != 0
+    if has_lost_data:  # only the context still describes the cluster as it was before
+        return {**_members_of_context(session), **of_cluster}
+    return of_cluster
 
 
 def _required_context(session: Session) -> ContextEntry:
@@ -288,10 +298,10 @@ def _members_of_snapshot(
 
 def _numbered(numbering: Numbering, members: Iterable[Member]) -> dict[int, Member]:
     """Return the members by their node numbers, in ascending order."""
-    by_id = {member.id: member for member in members}
-    number_by_id = numbering.of(by_id.values())
-    by_number = {number_by_id[member.id]: member for member in by_id.values()}
-    return {number: by_number[number] for number in sorted(by_number)}
+    distinct = {member.id: member for member in members}.values()  # --member may name a member twice
+    number_by_id = numbering.of(distinct)
+    in_order = sorted(distinct, key=lambda member: number_by_id[member.id])
+    return {number_by_id[member.id]: member for member in in_order}
 
 
 def _requested_members(member_options: Sequence[str], existing: Mapping[int, Member]) -> list[Member]:
