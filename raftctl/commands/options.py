@@ -170,17 +170,22 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     parameters = list(inspect.signature(function, eval_str=True).parameters.values())[1:]  # without `session`
     node_parameters = [one for one in parameters if _names_node(_declaration(one))]
 
-    def command(typer_context: typer.Context, **options: Any) -> None:
-        common_values = {name: options.pop(name) for name in COMMON_NAMES}
+    def command(typer_context: typer.Context, **values: Any) -> None:
+        common_values = {name: values[name] for name in COMMON_NAMES}
+        alias_value = values.get(_NODE_ALIAS)
+        own_values = {name: value for name, value in values.items() if name not in COMMON_NAMES and name != _NODE_ALIAS}
+
         invocation: Invocation = typer_context.find_root().obj
         invocation.begin(_flags(**common_values))
-        if alias_value := options.pop(_NODE_ALIAS, None):
-            _refuse_two_nodes(alias_value, options[node_parameters[0].name])
+        if alias_value:
+            [node] = node_parameters  # only a command with one such parameter has an alias
+            if own_values[node.name] != alias_value:  # as in `drain 2 --node 3`
+                raise usage("the node is named twice", "give it either as NODE or with --node")
         if typer_context.invoked_subcommand is None:
-            invocation.session.changes.typed = _as_typed(typer_context, path, options, invocation.session.flags)
-            invocation.call(path, function, options)
+            invocation.session.changes.typed = _as_typed(typer_context, path, own_values, invocation.session.flags)
+            invocation.call(path, function, own_values)
         else:
-            _refuse_group_options(typer_context, path, options)
+            _refuse_group_options(typer_context, path, own_values)
 
     command.__dict__["raftctl_function"] = function  # for the reference and the man pages
     own = _own_parameters(path, parameters, node_parameters)
@@ -192,7 +197,10 @@ def _own_parameters(
     path: str, parameters: Sequence[inspect.Parameter], node_parameters: Sequence[inspect.Parameter]
 ) -> list[inspect.Parameter]:
     """Return a command's own parameters for Typer. If exactly one names a node, its alias is added."""
-    own = [_with_our_checks(_also_named_node(one)).replace(kind=inspect.Parameter.KEYWORD_ONLY) for one in parameters]
+    own = []
+    for parameter in parameters:
+        checked = _with_our_checks(_also_named_node(parameter))
+        own.append(checked.replace(kind=inspect.Parameter.KEYWORD_ONLY))  # like all others in the signature
     if len(node_parameters) != 1:
         return own
     [node] = node_parameters
@@ -220,12 +228,6 @@ def _alias_of(node: inspect.Parameter) -> inspect.Parameter:
         alias = typer.Argument(metavar="[NODE...]" if is_list else "[NODE]", **settings)
     annotation = Annotated[list[str] | None, alias] if is_list else Annotated[str | None, alias]
     return _parameter(_NODE_ALIAS, annotation, None)
-
-
-def _refuse_two_nodes(alias_value: object, declared_value: object) -> None:
-    """Raise a usage error if the declared parameter was typed too, and names another node than its alias."""
-    if alias_value != declared_value:
-        raise usage("the node is named twice", "give it either as NODE or with --node")
 
 
 def _source_of(ctx: typer.Context, name: str) -> str:

@@ -281,7 +281,7 @@ class Settings:
         if from_env is not None:
             return Written(from_env, f"RAFTCTL_{name.upper()}")
         if name in _TLS_FILES and (written := self._written_for_etcdctl(name)) is not None:
-            return written
+            return written  # this happens only if there is no context
         entry: str | None = getattr(self.context, name, None) if self.context else None
         return None if entry is None else Written(entry, self._where_in_file(name))
 
@@ -548,30 +548,21 @@ class Settings:
         written = self._written("user")
         if written is None:
             return None
-        if not self._includes_password(written.text):
-            return _Login(written.text, password=None)
-        name, _, password = written.text.partition(":")
-        return _Login(name, password)
-
-    def _includes_password(self, written_user: str) -> bool:
-        """Return whether a user is written as NAME:PASSWORD.
-
-        As in etcdctl, a name may itself contain a colon. So `a:b` is just a name if it comes with a separate password
-        other than `b`.
-        """
-        _, colon, after_colon = written_user.partition(":")
+        name, colon, after_colon = written.text.partition(":")
         if not colon:
-            return False
-        if not self._is_separate_password_for(written_user):
-            return True
-        return self._separate_password is None or self._separate_password == after_colon
+            return _Login(name, password=None)
+        separate_password = self._separate_password_for(written.text)
+        if separate_password is None or separate_password == after_colon:
+            return _Login(name, password=after_colon)
+        # As in etcdctl, a name may contain a colon: `a:b` is just a name if its separate password is not `b`.
+        return _Login(written.text, password=None)
 
-    def _is_separate_password_for(self, written_user: str) -> bool:
-        """Return whether `_separate_password`, if there is one, is meant for this user."""
-        if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
-            return True
-        # The context's password file belongs to the context's user.
-        return self.context is not None and self.context.user == written_user
+    def _separate_password_for(self, written_user: str) -> str | None:
+        """Return `_separate_password` if it is meant for this user. The context's file is only for the context's user."""
+        is_for_any_user = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
+        if is_for_any_user or (self.context is not None and self.context.user == written_user):
+            return self._separate_password
+        return None
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
@@ -651,7 +642,7 @@ class Settings:
         if named is not None or cert is None:
             return named
         beside = f"{os.path.splitext(cert)[0]}.key"  # noqa: PTH122 (raises no error, whatever was written)
-        return type(cert)(beside) if os.path.exists(beside) else None  # noqa: PTH110
+        return Path(beside) if os.path.exists(beside) else None  # noqa: PTH110
 
 
 def _has_undecodable_bytes(argument: str) -> bool:
