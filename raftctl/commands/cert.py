@@ -11,7 +11,7 @@ Terms in this module:
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
@@ -73,9 +73,11 @@ def ca(
     Copy ca.crt to every node and client. ca.key signs certificates: keep it where raftctl runs,
     never on a node.
     """
-    creates_cluster = not (renew or drop_earlier)
-    new_cluster = domain if domain and creates_cluster else ""
-    folder = folder_at(session, directory, may_be_absent=bool(domain), new=new_cluster)
+    changes_existing_ca = renew or drop_earlier
+    if domain and not changes_existing_ca:
+        folder = folder_at(session, directory, may_be_absent=True, new=domain)
+    else:
+        folder = folder_at(session, directory, may_be_absent=bool(domain))
     if drop_earlier:
         _drop_earlier(session, folder)
     else:
@@ -164,26 +166,20 @@ def _issue_nodes(
         hosts_before = {node_id: folder.hosts_of(f"node-{node_id}") for node_id in folder.node_ids()}
         wanted = [wanted_node(typed.node_id, [*typed.hosts, *shared_hosts], days) for typed in typed_nodes]
         made = _issue_distinct(folder, wanted, renew=renew)
-        moved = _moved_machines(machines, typed_nodes, shared_hosts)
-        settings_files = _rewrite_local_settings(folder, moved.values())
-
-    issued = []
-    for typed, new in zip(typed_nodes, made, strict=True):
-        node_id = typed.node_id
-        lost_names = [name for name in hosts_before.get(node_id, ()) if name not in new.about.names]
-        issued.append(_IssuedNode(typed, new, lost_names, moved.get(node_id), settings_files.get(node_id)))
+        issued = []
+        for typed, new in zip(typed_nodes, made, strict=True):
+            lost_names = [name for name in hosts_before.get(typed.node_id, ()) if name not in new.about.names]
+            moved = _moved_machine(machines.get(typed.node_id), typed.hosts, shared_hosts)
+            settings_file = None if moved is None else _rewrite_local_settings(folder, moved)
+            issued.append(_IssuedNode(typed, new, lost_names, moved, settings_file))
     return issued
 
 
-def _rewrite_local_settings(folder: CertificateFolder, moved: Iterable[Machine]) -> dict[int, Path]:
-    """Write the new hosts into the machines' node.toml files that are here. Return these files by node id."""
-    settings_files: dict[int, Path] = {}
-    for machine in moved:
-        # The raft port is read from the machine's node.toml, so it is 0 if that file is not here.
-        has_local_directory = machine.raft_port != 0
-        if has_local_directory:
-            settings_files[machine.node_id] = folder.move_machine(machine)
-    return settings_files
+def _rewrite_local_settings(folder: CertificateFolder, moved: Machine) -> Path | None:
+    """Write the new host into a machine's node.toml. Return that file, or None if it is not here."""
+    # The raft port is read from the machine's node.toml, so it is 0 if that file is not here.
+    has_local_directory = moved.raft_port != 0
+    return folder.move_machine(moved) if has_local_directory else None
 
 
 def _known_machines(folder: CertificateFolder) -> dict[int, Machine]:
@@ -193,23 +189,18 @@ def _known_machines(folder: CertificateFolder) -> dict[int, Machine]:
     return {}
 
 
-def _moved_machines(
-    machines: Mapping[int, Machine], typed_nodes: Sequence[_TypedNode], shared_hosts: list[str]
-) -> dict[int, Machine]:
-    """Return the machines that have moved, each with its new host.
+def _moved_machine(machine: Machine | None, typed_hosts: list[str], shared_hosts: list[str]) -> Machine | None:
+    """Return the machine with its new host, or None if it is unknown or has not moved.
 
     A machine has moved if hosts were typed for it, and its present host is not among them. The first typed host
     is the new one. `shared_hosts` are those of `--host`, which apply to every node.
     """
-    moved = {}
-    for typed in typed_nodes:
-        machine = machines.get(typed.node_id)
-        if not typed.hosts or machine is None:
-            continue
-        present_host, _port = machine.place
-        if present_host not in (*typed.hosts, *shared_hosts):
-            moved[typed.node_id] = machine._replace(host=machine_host(typed.hosts[0], "HOST"))
-    return moved
+    if machine is None or not typed_hosts:
+        return None
+    present_host, _port = machine.place
+    if present_host in (*typed_hosts, *shared_hosts):
+        return None
+    return machine._replace(host=machine_host(typed_hosts[0], "HOST"))
 
 
 def _warn_of_lost_names(

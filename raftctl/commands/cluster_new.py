@@ -259,15 +259,22 @@ def _ask_for_possible_members(folder: CertificateFolder, present: Mapping[int, M
 
     are_members_reported = any(status.membership.members for status in statuses)
     if are_members_reported:
-        # Ids are given out in ascending order. With the members 1, 2 and 4, node 3 may have been a member, but not node 5.
-        highest = _highest_id(statuses, removed_ids, remembered)
-        lower_ids = {node_id for node_id in present if node_id < highest}
-        return lower_ids | {highest}  # even if the folder lacks that machine, new ids must begin above it
+        return _ids_up_to(_highest_id(statuses, removed_ids, remembered), present)
 
+    # No node names a member. If the cluster may exist nevertheless, any machine may be one.
     is_known_to_context = bool(remembered) or (entry is not None and bool(entry.cluster_id))
     is_unverifiable = context is None and not statuses  # neither a context nor a node can tell
     may_be_formed = is_known_to_context or _is_denied(answers) or is_unverifiable
     return set(present) if may_be_formed else set()
+
+
+def _ids_up_to(highest_member: int, present: Mapping[int, Machine]) -> set[int]:
+    """Return the ids that members may have had, given that ids are handed out in ascending order.
+
+    With the members 1, 2 and 4, node 3 may have been a member, but not node 5.
+    """
+    lower_ids = {node_id for node_id in present if node_id < highest_member}
+    return lower_ids | {highest_member}  # even if the folder lacks that machine, new ids must begin above it
 
 
 def _is_denied(answers: Sequence[NodeStatus | CtlError]) -> bool:
@@ -362,27 +369,32 @@ def _check_address_is_free(name: str, machine: Machine, members: Sequence[Machin
 
 def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: _Changes, *, dry_run: bool) -> None:
     """Change the endpoints of the folder's context. If there is none, a cluster that is not formed yet gets a new one."""
-    # A dropped or replaced machine loses its endpoint, unless another machine has taken its place.
-    places_in_use = {one.place for one in (*changes.typed, *changes.untouched)}
-    stale_places = {one.place for one in changes.dropped_or_replaced} - places_in_use
 
     def with_new_endpoints(earlier: ContextEntry) -> ContextEntry:
-        urls = [url for url in earlier.endpoints if host_and_port(url) not in stale_places]
-        urls += [one.url for one in changes.typed]
-        return msgspec.structs.replace(earlier, endpoints=tuple(dict.fromkeys(urls)))
+        return msgspec.structs.replace(earlier, endpoints=_endpoints_after(changes, earlier.endpoints))
 
     if (context := context_of(folder)) is not None:
         context_name, _entry = context
         change_context(context_name, with_new_endpoints, dry_run=dry_run)
     elif not changes.is_formed and name not in read_config().contexts:
         entry = ContextEntry(
-            endpoints=tuple(one.url for one in changes.untouched),
+            endpoints=_endpoints_after(changes, [one.url for one in changes.untouched]),
             cacert=str(folder.certificate("ca").absolute()),
             cert=str(folder.certificate(admin.stem).absolute()),
         )
-        add_context(name, with_new_endpoints(entry), dry_run=dry_run)
+        add_context(name, entry, dry_run=dry_run)
         if not dry_run:
             use_context(name)
+
+
+def _endpoints_after(changes: _Changes, earlier_urls: Sequence[str]) -> tuple[str, ...]:
+    """Return the earlier endpoints that are still valid, followed by those of the typed machines."""
+    # A dropped or replaced machine loses its endpoint, unless another machine has taken its place.
+    places_in_use = {one.place for one in (*changes.typed, *changes.untouched)}
+    stale_places = {one.place for one in changes.dropped_or_replaced} - places_in_use
+    urls = [url for url in earlier_urls if host_and_port(url) not in stale_places]
+    urls += [one.url for one in changes.typed]
+    return tuple(dict.fromkeys(urls))
 
 
 def _directory_of(folder: CertificateFolder, machine: Machine) -> Path:

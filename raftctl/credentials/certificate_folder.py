@@ -209,14 +209,19 @@ class CertificateFolder:
         hint = self._hint_if_existing(wanted)
         if not renew:
             check_absent(paths, hint)
-        signed = [self._signed(authority, one, domain) for one in wanted]
         files: list[NewFile] = []
-        for one, pair in zip(wanted, signed, strict=True):
+        made: list[Made] = []
+        clients_with_role: list[tuple[Wanted, Certificate]] = []
+        for one in wanted:
+            pair = self._signed(authority, one, domain)
             files.append(NewFile(self.key(one.stem), pair.key))
             files.append(NewFile(self.certificate(one.stem), pair.certificate, PUBLIC))
-        made = [self._describe(one.stem, pair) for one, pair in zip(wanted, signed, strict=True)]
+            result = self._describe(one.stem, pair)
+            made.append(result)
+            if one.role:
+                clients_with_role.append((one, result.about))
         self.write(files, replaces=renew, hint=hint)
-        self._admit([(one, result.about) for one, result in zip(wanted, made, strict=True) if one.role])
+        self._admit(clients_with_role)
         return made
 
     def _describe(self, stem: str, pair: Pair) -> Made:
@@ -294,14 +299,20 @@ class CertificateFolder:
         an id that may have been revoked is never kept.
         """
         present_name = self._present_name_with_id(wanted.stem)
-        if wanted.role:  # `issue` is about to write a line with the id, which is safe only if the id still has one
-            may_be_revoked = all(line.host != present_name for line in self.tokens())
-        else:  # `issue` writes no line, so only a recorded revocation counts
-            may_be_revoked = self.is_revoked(wanted.stem)
+        may_be_revoked = self._may_be_revoked(wanted, present_name)
         if present_name is None or may_be_revoked or wanted.has_new_id:
             return None
         has_domain_changed = owner_of(present_name) != owner
         return None if has_domain_changed else present_name
+
+    def _may_be_revoked(self, wanted: Wanted, name_with_id: str | None) -> bool:
+        """Return whether a renewal must treat a client's present certificate as revoked."""
+        if not wanted.role:
+            return self.is_revoked(wanted.stem)
+        # With a role, the id gets a line. If its earlier line was deleted without a record, the new line would admit
+        # the old certificate again.
+        still_has_line = any(line.host == name_with_id for line in self.tokens())
+        return not still_has_line
 
     def _present_name_with_id(self, stem: str) -> str | None:
         """Return the DNS name with an id in a client's present certificate, or None if there is none."""
@@ -431,7 +442,7 @@ class CertificateFolder:
 
     def _machine_directory(self, stem: str) -> Path:
         """Return the path of a machine's directory, such as `orders-1` for the stem `node-1`."""
-        return self.path.parent / f"{self.domain}{stem.removeprefix('node')}"
+        return self.path.parent / f"{self.domain}-{stem.removeprefix('node-')}"
 
     # -- tokens ------------------------------------------------------------------------------------
 
