@@ -151,6 +151,7 @@ def purge_log(
     out the word --upto before the index.
     """
     example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
+    # The bare argument `word` is the limit or, if --upto gives that, the node.
     if upto is None:  # as in `purge-log 1200`
         upto = _word_as_upto(session, word, example)
     elif word is not None:  # as in `purge-log 3 --upto 1200`
@@ -231,33 +232,35 @@ def _with_dry_run(session: Session, command: Command) -> Command:
 
 
 def _perform_on_all(
-    session: Session, observed: Observation, actions: Sequence[Action], later: Command, *, strict: bool = False
+    session: Session, observed: Observation, actions: Sequence[Action], for_skipped_node: Command, *, strict: bool = False
 ) -> None:
     """Carry out the actions on the nodes that are fit for them, and report the other members as skipped.
 
-    `later` is the command to suggest for a skipped node.
+    A member is skipped if it is unfit and so has no action, or if it is down and a rule refuses its action.
+    `for_skipped_node` is the command to suggest for such a member.
     """
-    later = _with_dry_run(session, later)
+    suggestion = _with_dry_run(session, for_skipped_node)
     nodes_with_action = {one.node for one in actions}
-    without_action = [one for one in triggers.left_out(observed, later) if one.node not in nodes_with_action]
-    why_skipped = _skippable_refusals(observed, actions, strict=strict)
-    skipped = [
-        LeftOut(node, why_skipped[node], later.with_options(node=node))
+    unfit = [one for one in triggers.left_out(observed, suggestion) if one.node not in nodes_with_action]
+    why_refused = _refusals_of_down_nodes(observed, actions)
+    are_all_refused = len(why_refused) == len(actions)
+    if strict or are_all_refused:  # the refused actions stay, so that their rules stop the whole command
+        perform_on_fit(session, actions, unfit, suggestion, strict=strict)
+        return
+    refused = [
+        LeftOut(node, why_refused[node], suggestion.with_options(node=node))
         for node in observed.membership.members
-        if node in why_skipped
+        if node in why_refused
     ]
-    remaining_actions = [one for one in actions if one.node not in why_skipped]
-    perform_on_fit(session, remaining_actions, without_action + skipped, later, strict=strict)
+    remaining_actions = [one for one in actions if one.node not in why_refused]
+    perform_on_fit(session, remaining_actions, unfit + refused, suggestion, strict=False)
 
 
-def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, strict: bool) -> dict[int, str]:
-    """Return the nodes to skip because a rule refuses their action, each with the reason.
+def _refusals_of_down_nodes(observed: Observation, actions: Sequence[Action]) -> dict[int, str]:
+    """Return why a rule refuses an action, for each node that is not up.
 
-    A refusal that is not skipped stops the whole command. A node that is up is never skipped here, because the
-    operator can follow the rule's hint at once.
+    A refusal on a node that is up is no reason to skip it, because the operator can follow the rule's hint at once.
     """
-    if strict:
-        return {}
     refused = {}
     for action in actions:
         if action.node is None or observed.is_up(action.node):
@@ -265,8 +268,7 @@ def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, str
         for found in action.findings:
             if found.verdict.refuses:
                 refused[action.node] = found.measured
-    is_any_action_left = len(refused) < len(actions)
-    return refused if is_any_action_left else {}
+    return refused
 
 
 def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
