@@ -67,6 +67,7 @@ class ApplyState(RestartState, kw_only=True):
     """What the plan has decided, and what the run has found.
 
     Attributes:
+        order: The nodes to restart, in that order. The field comes from `RestartState`.
         urls: The nodes whose machines the run works on.
         endpoints: The URLs of the members, for the timers.
         environment: The name of the Python environment that `--package` installs.
@@ -170,15 +171,13 @@ class Survey:
         first_sentences = self._sentences_before_restarts(without_restarts)
         restarts = self._decide_restarts(session, observed, lock_holder, without_restarts)
         state = self._with_restarts(without_restarts, restarts.order, observed)
-        at_restart = self._changes_at_restart(sorted(restarts.order))
         postponed = self._changes_at_restart([node for node in self.reports if node not in restarts.order])
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
             findings=[*findings, *restarts.rules],
             steps=[
                 *first_sentences,
-                *_grouped("one at a time, at the restart of", at_restart),
-                *restarts.sentences,
+                *self._sentences_of_restarts(restarts),
                 "check that each node uses its version, settings, certificate and tokens",
             ],
             notes=[*ended_drains(observed, state.order), *_grouped("left for a later run on", postponed), *self._notes()],
@@ -232,6 +231,10 @@ class Survey:
             steps.append(f"form the cluster with {node_list([*self.draft.urls])}")
         return steps
 
+    def _sentences_of_restarts(self, restarts: _Restarts) -> list[Hint]:
+        changes = self._changes_at_restart(sorted(restarts.order))
+        return [*_grouped("one at a time, at the restart of", changes), *restarts.sentences]
+
     def _notes(self) -> list[Advice]:
         kept_edits = {node: report.kept for node, report in self.reports.items()}
         notes = _grouped("edits that stay on", kept_edits)
@@ -265,16 +268,17 @@ class Survey:
 
     def _needs_every_machine(self, observed: Observation, *, forms: bool) -> bool:
         """Return whether the run is refused if machines have failed, rather than going on without them."""
-        if forms or not self.reports:
-            return True
-        if any(node in self.errors for node in self.params.timers.values()):
-            return True  # a timer should go to a machine that has failed
+        have_all_failed = not self.reports
+        has_machine_of_timer_failed = any(node in self.errors for node in self.params.timers.values())
+        return forms or have_all_failed or has_machine_of_timer_failed or self._upgrade_needs_every_machine(observed)
+
+    def _upgrade_needs_every_machine(self, observed: Observation) -> bool:
         is_upgrade = bool(self.params.package)
         if not is_upgrade or self._have_only_optional_machines_failed():
             return False
-        if any(observed.status(node) is not None for node in self.errors):
-            return True  # the upgrade would miss a running node
-        return not self._is_urgent  # urgent work does not wait for nodes that are down
+        would_miss_running_node = any(observed.status(node) is not None for node in self.errors)
+        may_skip_failed_machines = not would_miss_running_node and self._is_urgent
+        return not may_skip_failed_machines
 
     def _have_only_optional_machines_failed(self) -> bool:
         """Return whether some machines have failed, all of them are `optional`, and no other reports a problem."""
@@ -285,13 +289,16 @@ class Survey:
     def _stays_revoked(self) -> Finding:
         """Return the rule that no credential is *returning*: removed by a machine before, and brought back by this run."""
         returning = sorted({name for report in self.reports.values() for name in report.returning})
-        if revoked_tokens := self._recorded_as_revoked(returning):
+        revoked_tokens = self._recorded_as_revoked(returning)
+        hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
+        if not returning:
+            measured = "none returns"
+        elif revoked_tokens:
             measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
             revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
             hint = Advice("to record that in this copy", revoke, "then repeat the command")
         else:
-            measured = printable(f"the {listed(returning)} may have been revoked") if returning else "none returns"
-            hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
+            measured = printable(f"the {listed(returning)} may have been revoked")
         return finding(
             "stays-revoked", not returning, measured, "no removed credential returns", hint=hint, overridable=True
         )

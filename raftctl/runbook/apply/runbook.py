@@ -81,7 +81,7 @@ class Apply(Runbook):
     def __init__(self, params: ApplyParams) -> None:
         self.params: ApplyParams = params
         self._folder = CertificateFolder(Path(params.directory))
-        timers = {f"{name}_on": node or "none" for name, node in params.timers.items()}
+        timers = {f"{name}_on": "none" if node == NOWHERE else node for name, node in params.timers.items()}
         typed = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
         self.command = self._folder.command(typed.with_options(**timers, keep=params.keep, revoke=params.revoke))
         self._survey: Survey | None = None
@@ -123,15 +123,8 @@ class Apply(Runbook):
         tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in ignored_token_ids]
         return digest_of([self._package.environment, files, tokens])
 
-    def _digest_for_plan(self, survey: Survey, digest_before_survey: str) -> str:
-        """Return the digest that `_has_files_of_plan` expects."""
-        has_changed_during_survey = self._digest(ignored_token_ids=()) != digest_before_survey
-        if has_changed_during_survey:
-            return _NO_DIGEST
-        # The kept strays need not be ignored, because they are not in the directory yet.
-        return self._digest(ignored_token_ids={one.id for one in survey.strays.revoked})
-
     def _has_files_of_plan(self) -> bool:
+        """Return whether the files are as planned, apart from the tokens that the run itself keeps or revokes."""
         return self._digest(ignored_token_ids={*self.state.kept, *self.state.revoked}) == self.state.digest
 
     # -- the requests ------------------------------------------------------------------------------
@@ -205,8 +198,13 @@ class Apply(Runbook):
         )
 
         digest_before_survey = self._digest(ignored_token_ids=())
-        survey = self._examine(session, observed, inventory, is_busy=other_run.is_of_other_runbook)
-        survey.draft.digest = self._digest_for_plan(survey, digest_before_survey)
+        survey = self._examine(session, observed, inventory, other_run)
+        digest_after_survey = self._digest(ignored_token_ids=())
+        if digest_after_survey == digest_before_survey:
+            # `_has_files_of_plan` expects this digest. It also ignores the kept strays, which the directory lacks so far.
+            survey.draft.digest = self._digest(ignored_token_ids={one.id for one in survey.strays.revoked})
+        else:
+            survey.draft.digest = _NO_DIGEST
         return survey
 
     def _other_run(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> _OtherRun:
@@ -233,19 +231,17 @@ class Apply(Runbook):
             return True
         return any((directory / "data/log").exists() for directory in self._folder.machines.values())
 
-    def _examine(self, session: Session, observed: Observation, inventory: Inventory, *, is_busy: bool) -> Survey:
-        """Make a dry run on the machines of `state`, and on those of removed nodes.
-
-        Args:
-            is_busy: Whether a run of another runbook is unfinished.
-        """
+    def _examine(self, session: Session, observed: Observation, inventory: Inventory, other_run: _OtherRun) -> Survey:
+        """Make a dry run on the machines of `state`, and on those of removed nodes."""
         urls = self.state.urls
         settings_in_use = session.client.settings([one.node_id for one in observed.of_members])
         session.output.note(f"examining the machines of {node_list([*urls])}")
         requests = {node: self._survey_request(node, observed) for node in urls}
         with session.deadline.paused():
             reports, errors = deliver(urls, requests)
-            planned_removals, lost_tokens = removals.examine(self._folder, inventory, observed, is_busy=is_busy)
+            planned_removals, lost_tokens = removals.examine(
+                self._folder, inventory, observed, is_busy=other_run.is_of_other_runbook
+            )
         explain_errors(self._folder, inventory, observed, errors)
         # A machine may have all its files, while its running node does not use them yet, and so needs a restart.
         for node, report in reports.items():
@@ -380,11 +376,11 @@ class Apply(Runbook):
     def _finish(self, run: Run) -> str:
         """Set the timers, which need a cluster, and record what the run has achieved and what is left to do."""
         state = self.state
-        if state.has_work or self._survey is None:
-            reports = self._set_timers(run)
-        else:  # the run has changed nothing since its survey
+        if self._survey is not None and not state.has_work:  # the survey still describes the machines
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
+        else:  # the run has made changes, or it was resumed and so has no survey
+            reports = self._set_timers(run)
         _default_to_ssh_driver(run.session)
         for node, problems in self._wait_for_nodes(run, reports):
             if problems:
@@ -407,10 +403,11 @@ class Apply(Runbook):
         """Wait for each node to load its files, and yield the node with the problems that it still has."""
         wait_if_time_left = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)  # one limit for all nodes
         for node, report in reports.items():
-            while not_applied := why_not_applied(run.session, self._folder, node, self.state.urls[node], report):
-                if not wait_if_time_left():
+            while True:
+                difference = why_not_applied(run.session, self._folder, node, self.state.urls[node], report)
+                if not difference or not wait_if_time_left():
                     break
-            yield node, self._problems_of(node, report, not_applied)
+            yield node, self._problems_of(node, report, not_applied=difference)
 
     def _problems_of(self, node: int, report: Report, not_applied: str) -> list[str]:
         """Return all that is wrong with a node. `not_applied` says how it differs from what was installed, if it does."""
@@ -544,7 +541,8 @@ class Apply(Runbook):
             lines.append(f"Removed node {node} was not disabled: {why}. While it runs, revoked tokens work there.")
             if int(node) not in self.state.removals.serving:
                 lines.append(how_to_give_up(self._folder, node))
-        if lines and self._survey:
+        has_removed_nodes = bool(lines)
+        if has_removed_nodes and self._survey:  # a timer may have run on one of their machines
             lines += self._survey.missing_timers()
         return lines
 
