@@ -167,16 +167,30 @@ class HeldDatabase:
         return has_succeeded and self.for_digest.checks_structure
 
     def read(self, offset: int, count: int) -> bytes:
-        """Return a part of the file, and begin the digest once enough has been sent. The part may be shorter than `count`."""
+        """Return a part of the file, which may be shorter than `count`."""
         is_last_part = offset + count >= self._size
-        if is_last_part:
-            if self._checker is _Checker.UNDECIDED:
-                self._assign_check(self._faster_checker())
-            if self._is_waiting_for_check:
-                self._wait_briefly_for_check()
-            # The wait goes on over many calls. Each sends one byte, so that the receiver sees progress.
-            if self._is_waiting_for_check and offset + 1 < self._size:
-                count = 1
+        if not is_last_part:
+            return self._read_part(offset, count)
+        if self._checker is _Checker.UNDECIDED:
+            self._assign_check(self._faster_checker())
+        if self._checker is _Checker.SENDER and self.is_checking:
+            return self._read_last_part_slowly(offset, count)
+        return self._read_part(offset, count)
+
+    def _read_last_part_slowly(self, offset: int, count: int) -> bytes:
+        """Wait briefly for the sender's check. Return the whole part if the check has ended, and otherwise one byte.
+
+        The transfer then asks for the rest. So the wait goes on over many calls, while the receiver sees progress.
+        """
+        assert self._digest is not None, "the check has begun"
+        wait([self._digest.value], _WAIT_S)
+        has_bytes_to_hold_back = offset + 1 < self._size
+        if self.is_checking and has_bytes_to_hold_back:
+            return self._read_part(offset, 1)
+        return self._read_part(offset, count)
+
+    def _read_part(self, offset: int, count: int) -> bytes:
+        """Return these bytes, and begin the digest once enough has been sent."""
         with self._lock:
             if offset + count >= self._digest_begins_at():
                 self.begin_digest()
@@ -202,14 +216,6 @@ class HeldDatabase:
         self._checker = checker
         if checker is _Checker.RECEIVER:
             self.for_digest.checks_structure = False
-
-    @property
-    def _is_waiting_for_check(self) -> bool:
-        return self._checker is _Checker.SENDER and self.is_checking
-
-    def _wait_briefly_for_check(self) -> None:
-        assert self._digest is not None, "the check has begun"
-        wait([self._digest.value], _WAIT_S)
 
     def _digest_begins_at(self) -> int:
         """Return after how many sent bytes the digest begins. The sender does not check a small file during the
@@ -317,7 +323,7 @@ class ArrivingPages:
         self._partial_page = b""
         """The beginning of a page whose end has not arrived yet."""
         self._is_doubtful = True
-        """Whether any page so far has a wrong checksum, or could not be verified."""
+        """Whether any page so far has a wrong checksum, or could not be verified. Also true until a file begins."""
 
     @property
     def are_intact(self) -> bool:
@@ -400,8 +406,12 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
 
 def _schema(connection: apsw.Connection) -> list[str]:
     """Return the definitions of the tables and indexes without any white space, for a comparison."""
-    # A row is a tuple of bytes, so `str` shows each line break as a backslash and an "n", which `split` would keep.
-    return ["".join(str(row).replace("\\n", "").split()) for row in connection.execute(_SCHEMA)]
+    definitions = []
+    for row in connection.execute(_SCHEMA):
+        escaped = str(row)  # such as (b'...items(\n  key BLOB...',), which works even if the bytes are not text
+        on_one_line = escaped.replace("\\n", "")
+        definitions.append("".join(on_one_line.split()))
+    return definitions
 
 
 def _expected_schema(version: int) -> list[str]:
