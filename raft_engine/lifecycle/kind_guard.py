@@ -88,7 +88,7 @@ class KindGuard:
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
         self._may_be_in_wrong_cluster = is_empty
         if is_empty:
-            log_kind = machine.mark
+            log_kind = machine.mark  # an empty log takes the kind of its node, even if it stays unmarked
             write_mark(data_dir.path, _mark_for_empty_log(machine))
         else:
             log_kind = check_kind(data_dir.path, machine)
@@ -221,7 +221,9 @@ def format_of_data(path: Path) -> str:
             return _format_of_snapshot(chunks)
         has_database = _has_database(path)
         commands_format = _format_of_commands(path)
-        if has_database and commands_format != STORE_FORMAT:  # other commands may be ones that the store has skipped
+        if commands_format == STORE_FORMAT:
+            return STORE_FORMAT
+        if has_database:  # other commands may be ones that the store has skipped
             return DATABASE
         return commands_format
     return _NO_EVIDENCE

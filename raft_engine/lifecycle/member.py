@@ -176,11 +176,16 @@ class Member:
             restarted=self._wait_for_forming_restart,
             run=self._tasks.start,
         )
+        """Forms the cluster from its configured initial members."""
+
+        # Peers can get this node fenced. They compare boots to find an older copy of its directory (`_fence`), and
+        # they report if a new cluster has replaced this one (`_supersede`).
         self._starts = KnownStarts(self.data_dir, self._tasks.start)
         self._boots = self._starts.boots
         self._copy = CopiedDirectory(self.data_dir, self._boots, self._ask)
         self._boots.on_refused = lambda _peer, why: self._fence(why)
         self._replaced = ReplacedClusters(self.data_dir, self._tasks.start, self._supersede)
+
         self._rebuild_alarm: Alarm | None = None
         """The alarm about the damage that made the last start fail, until the files are replaced."""
         self._data_elsewhere = ""
@@ -459,7 +464,7 @@ class Member:
     async def _start(self) -> None:
         """Start the engine unless it runs. The caller holds the lock.
 
-        A failed start always raises. If a restart finds damage, the member also begins to wait for a rebuild.
+        A failed start always raises. Unless the failure may pass, it also calls off the planned retry.
         """
         if self.raft is not None:
             return
@@ -468,14 +473,16 @@ class Member:
                 self._rebuild_alarm = None
                 await self._start_engine()
         except RaftError as error:
-            if may_pass(error):
-                raise  # a retry that is planned stays planned
-            self._end_retries()
-            if self._is_first_start:
-                raise  # the caller decides whether the process goes on at all
-            damage = self._as_rebuildable_damage(error)
-            if damage is None:
-                raise
+            if not may_pass(error):
+                self._end_retries()
+                if not self._is_first_start:  # at the first start, the caller decides whether the process goes on at all
+                    self._alarm_and_raise_if_rebuildable(error)
+            raise
+
+    def _alarm_and_raise_if_rebuildable(self, error: RaftError) -> None:
+        """If a rebuild is the remedy for `error`, begin to wait for one, and raise the error with that advice."""
+        damage = self._as_rebuildable_damage(error)
+        if damage is not None:
             self._set_rebuild_alarm(damage)
             raise damage from error
 
@@ -519,7 +526,7 @@ class Member:
         await in_thread(self._open_stores)
         try:
             transport = self._new_transport()
-            is_active_member = self.identity.cluster_id and self.identity.has_promised and not self.identity.fenced
+            is_active_member = bool(self.identity.cluster_id) and self.identity.has_promised and not self.identity.fenced
             if is_active_member:
                 # A voter may report that this cluster was replaced, which fences the node before it takes part.
                 await transport.introduce(self._other_voters(), INTRODUCTION_S)
@@ -621,7 +628,7 @@ class Member:
             return
         await raft.shutdown(reason)
         self.last_metrics = raft.metrics()
-        self._error = self.error  # the property reads the engine's error only while `self.raft` is set
+        self._error = raft._loop.fatal  # noqa: SLF001 (not for applications)
         self.raft = None
 
     async def _watch(self, raft: Raft) -> None:
@@ -706,10 +713,10 @@ class Member:
 
     def _carry_over_runtime_flags(self) -> None:
         """Give a new engine the runtime flags of the previous one, so that a drained node stays drained."""
-        if self.raft is None or self.last_metrics is None:
+        if self.raft is None:  # the start has failed
             return
         had_previous_engine = self.engine_starts > 1  # otherwise `last_metrics` comes from `stay_stopped`
-        if had_previous_engine:
+        if had_previous_engine and self.last_metrics is not None:
             self.raft.set_runtime_flags(self.last_metrics.runtime_flags)
 
     def _handle_failed_restart(self, error: Exception) -> None:
@@ -720,7 +727,7 @@ class Member:
             self._report_damage(error)
         else:
             self._report_failure(error)
-            if self.final_failure():
+            if self.final_failure():  # None if the error came from `started`, because the new engine then runs
                 self.on_failure()
 
     # -- reports of a failed start -----------------------------------------------------------------
@@ -761,7 +768,7 @@ class Member:
             self.data_dir.fence(why, cluster_id)  # before the engine starts
 
     def _fence(self, why: str) -> None:
-        """Fence this node, as a peer refuses it for running on an older copy of its directory."""
+        """Fence this node if its engine runs, as a peer refuses it for running on an older copy of its directory."""
         if self.identity.fenced or self._is_closing:
             return
         if self.raft is not None:

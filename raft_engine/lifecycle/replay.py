@@ -164,11 +164,7 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     log_end = log_id_in(log.get("last"))
 
     # 2. Choose the beginning.
-    beginnings = list(_snapshot_beginnings(report, snapshots))
-    if (from_files := _file_beginning(path, report, snapshots, is_store=is_store)) is not None:
-        beginnings.append(from_files)
-    # The log cannot continue a beginning that ends before the last purged entry.
-    continuable = [beginning for beginning in beginnings if beginning.entry >= purged]
+    continuable = _continuable_beginnings(path, report, snapshots, purged, is_store=is_store)
     _raise_if_newer_format(report)
     beginning = _best_beginning(continuable, log_end, report, skip_damaged=skip_damaged)
 
@@ -183,7 +179,7 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
             reached = beginning.entry
         else:  # the state machine has opened the copied files
             reached = machine.applied()
-            if reached < purged:
+            if reached < purged:  # the files hold less than their point says, and the log lacks the rest
                 raise older_than_point(reached, beginning.entry, path)
         # Entries go to a salvaged database through `gaps`, because they may write a missing key or depend on one.
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
@@ -196,6 +192,17 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
             problems=report["problems"],
             left_out=None if gaps is None else gaps.left_out,
         )
+
+
+def _continuable_beginnings(
+    path: Path, report: Report, snapshots: list[SnapshotMeta], purged: LogId, *, is_store: bool
+) -> list[_Beginning]:
+    """Return the beginnings that reach the last purged entry. The log cannot continue an earlier one."""
+    beginnings = list(_snapshot_beginnings(report, snapshots))
+    from_files = _file_beginning(path, report, snapshots, is_store=is_store)
+    if from_files is not None:
+        beginnings.append(from_files)
+    return [beginning for beginning in beginnings if beginning.entry >= purged]
 
 
 def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report, *, skip_damaged: bool) -> _Beginning:
@@ -212,9 +219,9 @@ def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report
         return reach(beginning), beginning.origin, beginning.entry
 
     intact = [beginning for beginning in beginnings if beginning.origin is not _Origin.SALVAGED]
-    has_salvageable = any(beginning.origin is _Origin.SALVAGED for beginning in beginnings)
-    damage_hint = SKIP_DAMAGED_HINT if has_salvageable and not skip_damaged else REBUILD_NODE_HINT
     allowed = beginnings if skip_damaged else intact
+    would_skipping_help = len(allowed) < len(beginnings)
+    damage_hint = SKIP_DAMAGED_HINT if would_skipping_help else REBUILD_NODE_HINT
     if not allowed:
         _raise_if_damaged(report, damage_hint)
         message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
