@@ -82,7 +82,7 @@ class ManagementApp:
     A client may lose access while its request is open, for example when its token is removed. `_open_requests`
     looks for that periodically, and ends such a request in one of two ways:
 
-    - For a read or a stream, it puts the refusal into `RequestState.revoked` and cancels the task. `_reply_error`
+    - For a read or a stream, it puts the refusal into `RequestState.revoked` and cancels the task. `_reply_cancelled`
       gets the cancellation, and sends the refusal or ends the stream.
     - A change must not be interrupted. So a second task, `RequestState.refusal_task`, answers the client. It
       calls `reply` with a copy of the state that has neither `change` nor `refusal_task`. When the handler is done,
@@ -182,15 +182,22 @@ class ManagementApp:
 
     async def _reply_error(self, scope: Scope, send: Send, error: Exception | asyncio.CancelledError) -> None:
         """Answer a request that has failed, or that this endpoint has cancelled."""
-        if isinstance(error, Exception):
-            problem = self._unrouted(scope, error) if isinstance(error, HTTPException) else as_problem(error)
-            await self._reply_problem(scope, send, problem)
-        elif (revoked := state_of(scope).revoked) is not None:
+        if isinstance(error, HTTPException):  # from the router
+            await self._reply_problem(scope, send, self._unrouted(scope, error))
+        elif isinstance(error, Exception):
+            await self._reply_problem(scope, send, as_problem(error))
+        else:
+            await self._reply_cancelled(scope, send, error)
+
+    async def _reply_cancelled(self, scope: Scope, send: Send, cancellation: asyncio.CancelledError) -> None:
+        """Answer a request whose client has lost access, or whose endpoint stops. Any other cancellation is raised."""
+        revoked = state_of(scope).revoked
+        if revoked is not None:
             await self._end_revoked(scope, send, revoked)
         elif self.context.stopping:  # the server waits no longer; the client gets a reply instead of a closed connection
             await self._reply_problem(scope, send, left_unanswered(scope["method"]))
         else:
-            raise error
+            raise cancellation
 
     def _use_forwarded_address(self, scope: Scope, forwarded_for: bytes) -> None:
         """Replace the address of a trusted proxy with that of its client."""
@@ -216,8 +223,8 @@ class ManagementApp:
     async def stream(self, scope: Scope, receive: Receive, send: Send, reply: Reply) -> None:
         """Send a reply in pieces, as long as its client has access."""
         state = state_of(scope)
-        if state.refusal_task is not None:
-            await self._drop_reply(scope, reply, state.refusal_task)
+        if state.refusal_task is not None:  # the client has lost access, so `reply` only completes the audit log
+            await self.reply(scope, send, reply, PLAIN_HEADERS)
             return
         self.count(scope, reply)
         state.stream = reply.content_type
@@ -240,13 +247,6 @@ class ManagementApp:
         self.context.node.audit.record_refusal(scope, problem)
         if state_of(scope).stream == EVENT_STREAM:
             await send({"type": "http.response.body", "body": b""})
-
-    async def _drop_reply(self, scope: Scope, reply: Reply, refusal_task: asyncio.Task[None]) -> None:
-        """Record a reply in the audit log, and wait until its client, which has lost access, has the refusal instead."""
-        self._open_requests.discard(scope)
-        if state_of(scope).change is not None:
-            await self._end_change(scope, reply)
-        await refusal_task
 
     async def _end_change(self, scope: Scope, reply: Reply) -> None:
         """Write the result of the request's change to the audit log."""
@@ -354,7 +354,8 @@ class _EndpointApp:
         query = read_query(scope["query_string"], endpoint.parameters)
         state.wants_redirect = wants_redirect(query)
         wait_s = parse_duration(query["wait"], "wait") if "wait" in query else endpoint.default_wait_s
-        call = Call(app.context, app.events, None, query, scope["path_params"], fields, wait_s)
+        body_not_read_yet = None  # `_handle_mutation` fills it in
+        call = Call(app.context, app.events, body_not_read_yet, query, scope["path_params"], fields, wait_s)
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
         # `mutates` is true for any method but GET. A query of the class is a POST, and only its role shows that it reads.

@@ -139,8 +139,9 @@ class Connection(ParsingConnection):
     @property
     def is_silent(self) -> bool:
         """Whether the client has never sent anything."""
-        is_waiting_for_data = self.begun != NEVER
-        return is_waiting_for_data and not self._has_incomplete_request
+        # The timer `begun` runs only before the first request, and in the middle of a request.
+        is_timer_running = self.begun != NEVER
+        return is_timer_running and not self._has_incomplete_request
 
     @property
     def idle_since(self) -> float:
@@ -197,7 +198,8 @@ class Connection(ParsingConnection):
                 if not is_timer_running and not slots:  # with slots, `_send_replies` starts it after the last reply
                     self.begun = self.loop.time()
                 return
-            if slots and (request.call or slots[-1].holds_up(request)):  # it may not run alongside the earlier ones
+            # A call waits for all earlier replies, because slots and cycles are never in progress together.
+            if slots and (request.call or slots[-1].holds_up(request)):
                 self._hold(data[at:])
                 return
             if request.call:
@@ -372,7 +374,9 @@ class Connection(ParsingConnection):
         self.has_ended = True
         if self.transport.is_closing():
             return False
-        if self._has_incomplete_request and not self._slots and not self._held:
+        # A refusal must not overtake the replies in the slots, and held data may still complete the request.
+        may_refuse_now = not self._slots and not self._held
+        if self._has_incomplete_request and may_refuse_now:
             self._refuse_incomplete_request(malformed("the connection was closed before the request was complete"))
         self._closes_after_replies = True
         self._half_closed_since = self.loop.time()

@@ -364,7 +364,7 @@ class FastPath:
         reported first.
         """
         try:
-            self.context.raft()
+            self.context.raft()  # raises if the engine is stopped or has failed
         except ProblemError as gone:
             return self.encode_problem(method, gone)
         return self.encode_problem(method, as_problem(error))
@@ -468,10 +468,10 @@ class Slot:
     def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.
 
-        - A write goes to the engine, which calls `on_write_outcome` with the outcome. If this node forwards writes and
-          another node leads, the write goes to that node instead.
         - A stale read is answered from the store, without asking the engine.
         - Any other read waits for the engine, which calls `on_read_outcome`.
+        - A write goes to the leader, if this node forwards writes and another node leads.
+        - Any other write goes to the engine, which calls `on_write_outcome`.
         """
         context = self.fast_path.context
         try:
@@ -479,31 +479,36 @@ class Slot:
             raft = node.raft or context.raft()  # without an engine, the call raises the reason
             self.raft = raft
             value = request.value
-            if value is not None:
-                data = encode_plain_put(request.key, value)
-                forwarder = node.forwarder if node.forwards_writes else None
-                if forwarder is not None:
-                    self.forwardable_write = data
-                    if forwarder.has_other_leader:
-                        self.forwarding = asyncio.create_task(self._forward(forwarder, data))
-                        return
-                # A healthy node takes this shortcut. Any other node writes nothing here, and goes the regular way
-                # below, which raises an error if the write is not possible.
-                ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
-                if ticket is None:  # the engine has ended or the store is damaged
-                    check_can_apply(raft, node.store, data)
-                    ticket = raft.submit_write(data, self.on_write_outcome)
-                self.ticket = ticket
-            elif request.consistency == _STALE:
+
+            if value is None and request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads
                 check_has_data(node)
                 if node.store.is_slow and not node.store.is_cached(self.key):
                     self._fetch_and_read()
                 else:
                     self._reply(self.fast_path.encode_read_reply(self.key, self.is_next))
-            else:
+                return
+
+            if value is None:
                 lease = request.consistency == _LEASE
                 self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.on_read_outcome)
+                return
+
+            data = encode_plain_put(request.key, value)
+            forwarder = node.forwarder if node.forwards_writes else None
+            if forwarder is not None:
+                self.forwardable_write = data  # `on_write_outcome` may still have to forward it
+                if forwarder.has_other_leader:
+                    self.forwarding = asyncio.create_task(self._forward(forwarder, data))
+                    return
+
+            ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
+            if ticket is None:
+                # That shortcut has written nothing, because the engine has ended or the store is damaged. The regular
+                # way raises the reason if the write is not possible.
+                check_can_apply(raft, node.store, data)
+                ticket = raft.submit_write(data, self.on_write_outcome)
+            self.ticket = ticket
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             self._reply(self.fast_path.encode_not_accepted(self.method, error))
 
@@ -686,7 +691,7 @@ def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
         return None
 
     digest = None
-    role = Role.ADMIN
+    role = Role.ADMIN  # a node without tokens allows everything
     if security.tokens:
         digest = digest_of(fields.authorization)
         token = None if digest is None else security.token_of(digest)

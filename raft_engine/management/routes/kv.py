@@ -161,16 +161,16 @@ class KeyValueRoutes:
         if fields.x_raft_command is not None and role >= Role.WRITE:
             await self._audit_if_operator(scope, fields, caller)
 
-        if method == "PUT":
-            return await self._put(scope, receive, fields)
-        if method == "DELETE" and route is ITEM:
-            return await self._delete(scope, receive, fields)
+        if route is ITEM:
+            if method == "PUT":
+                return await self._put(scope, receive, fields)
+            if method == "DELETE":
+                return await self._delete(scope, receive, fields)
+            return await self._get(scope, fields)
         if method == "DELETE":
             return await self._delete_prefix(scope, fields)
         if method == "POST":
             return await self._post_operations(scope, receive, fields)
-        if route is ITEM:
-            return await self._get(scope, fields)
         check_untagged(fields, method)
         return await self._list(scope)
 
@@ -279,10 +279,7 @@ class KeyValueRoutes:
                 return _DeletedBatch(batch, store, others_are_writing=had_conflict)
             outcome = await self._write(scope, batch.data, max(0.0, deadline - now()))
             if isinstance(outcome.result, Applied):
-                # If the write was forwarded, the local store may not have applied our entry yet.
-                latest_index = max(outcome.log_id.index, store.last_applied.index)
-                entries_since_read = latest_index - applied_before
-                has_other_entries = entries_since_read > 1  # one of them is ours
+                has_other_entries = _has_other_entries(store, after=applied_before, own_index=outcome.log_id.index)
                 return _DeletedBatch(batch, store, others_are_writing=had_conflict or has_other_entries)
             # Another client has changed a key of the batch. A smaller batch is less likely to be hit again.
             had_conflict = True
@@ -541,6 +538,12 @@ class _DeletedBatch(NamedTuple):
     batch: Deletion
     store: KeyValueStore
     others_are_writing: bool
+
+
+def _has_other_entries(store: KeyValueStore, *, after: int, own_index: int) -> bool:
+    """Return whether the log has an entry after the index `after`, other than our own at `own_index`."""
+    latest_index = max(own_index, store.last_applied.index)  # the local store may still lack a forwarded write
+    return latest_index - after > 1
 
 
 def _keys_to_delete(query: dict[str, bytes]) -> _KeysToDelete:
