@@ -88,17 +88,22 @@ def _entry_for_call(codec: Codec, data: bytes, members: Collection[int], now_ms:
     """
     state = codec.state
     received = decoded(data)
+
+    # First, the cases that either end here or give the exact `call`.
     if isinstance(received, Call):  # the plain form
         method = plain_method(codec, received, members, is_command=True)
-        call = _made_exact(codec, method, received, data, members) if state.is_recorded else None
-        if call is None:
+        converted = _made_exact(codec, method, received, data, members) if state.is_recorded else None
+        if converted is None:
             return _plain_entry(state, method, received, data, members, now_ms)
+        call = converted
+    elif received.name in (EXPECTATION, RESET.name):
+        return _built_in_entry(state, received, now_ms)
+    elif not state.is_recorded:
+        raise PlainOnly(f"{received.name.lstrip('_')} needs a later raft_engine on every member")
+    elif state.keeps_plain_calls:
+        call = _admit_despite_plain_calls(state, received)
     else:
-        if received.name in (EXPECTATION, RESET.name):
-            return _built_in_entry(state, received, now_ms)
-        if not state.is_recorded:
-            raise PlainOnly(f"{received.name.lstrip('_')} needs a later raft_engine on every member")
-        call = _admit_despite_plain_calls(state, received) if state.keeps_plain_calls else received
+        call = received
 
     check_fit(codec, call, members, is_command=True)
     _check_reported_versions(state, state.commands[call.name], members)
@@ -178,7 +183,10 @@ def _check_effect_is_kept(state: State, command: str, programs: dict[int, Progra
     """
     changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
     are_changes_complete = state.version >= TRACKED  # earlier programs omit what helper functions change
-    if are_changes_complete and _is_one_contained_in_all(changes_per_program):
+    changed_by_all = set.intersection(*changes_per_program)
+    # Every version has the attributes that all change, so these are never set aside.
+    keeps_whole_effect_of_a_version = changed_by_all in changes_per_program
+    if are_changes_complete and keeps_whole_effect_of_a_version:
         return
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
@@ -186,10 +194,6 @@ def _check_effect_is_kept(state: State, command: str, programs: dict[int, Progra
             raise NotYetSupported(
                 f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
             )
-
-
-def _is_one_contained_in_all(sets: list[set[str]]) -> bool:
-    return set.intersection(*sets) in sets
 
 
 def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
@@ -231,6 +235,7 @@ def _made_exact(
     for other_program in differing_programs:
         _check_fields_known(data, own_program, other_program)
 
+    # 1. Build the arguments from their annotations, which runs their constructors.
     try:
         typed = method.checked(call.arguments, len(data))
     except Exception as error:
@@ -238,17 +243,19 @@ def _made_exact(
             raise NotYetSupported(str(error)) from error
         raise Rejected(str(error)) from error
 
+    # 2. Encode them exactly. A constructor may have changed their types, so check the result again.
     try:
         exact = codec.call(method, typed, is_typed=codec.state.keeps_plain_calls)
-        problem = Neutral(exact, codec.state).problem(own_program, is_command=True)  # a constructor may change types
-        if not problem:
-            return msgspec.structs.replace(exact, wants_plain=True)
+        why_not_exact = Neutral(exact, codec.state).problem(own_program, is_command=True)
     except (TypeError, Rejected) as error:
-        problem = str(error)
+        why_not_exact = str(error)
+    else:
+        if not why_not_exact:
+            return msgspec.structs.replace(exact, wants_plain=True)  # the caller still expects a plain result
 
-    # The exact form cannot hold the arguments. The plain form is allowed only if all members have the same interface.
+    # 3. Fall back on the plain form, which is allowed only if all members have the same interface.
     if differing_programs:
-        raise NotYetSupported(f"{problem}; the call needs the same version of the class on every member")
+        raise NotYetSupported(f"{why_not_exact}; the call needs the same version of the class on every member")
     return None
 
 
@@ -318,12 +325,12 @@ def _check_reported_versions(state: State, method: Method[..., Any], members: Co
     versions = state.versions
     all_know_recipes = versions.get(CLUSTER, 1) >= method.recipes_since
     if all_know_recipes and method.since == 1:
-        return
+        return  # the usual case: no member can be too old in either respect
 
     # The key `node` has a member's version of the commands, and the key `-node` its version of the recipes.
-    if state.is_exact:  # from version 3 on, a member that has not reported its recipes is still joining
-        members = [node for node in members if -node in versions]
-    with_older_commands = sorted(node for node in members if versions.get(node, 1) < method.since)
+    # From version 3 on, a member that has not reported its recipes is still joining, and does not count.
+    joined = [node for node in members if -node in versions] if state.is_exact else members
+    with_older_commands = sorted(node for node in joined if versions.get(node, 1) < method.since)
     if with_older_commands:
         raise NotYetSupported(
             f"{method.name} needs version {method.since} on every member; not yet on {node_list(with_older_commands)}"
@@ -331,7 +338,7 @@ def _check_reported_versions(state: State, method: Method[..., Any], members: Co
 
     if all_know_recipes:
         return
-    with_older_recipes = sorted(node for node in members if versions.get(-node, 1) < method.recipes_since)
+    with_older_recipes = sorted(node for node in joined if versions.get(-node, 1) < method.recipes_since)
     if with_older_recipes:
         raise NotYetSupported(
             f"{method.name.lstrip('_')} needs a later raft_engine on every member; not yet on {node_list(with_older_recipes)}"

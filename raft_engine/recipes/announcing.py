@@ -181,12 +181,15 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
 
 def _is_announcement_due(state: State, node: int, members: Collection[int]) -> bool:
     """Return whether this node can announce its program, and has not done so."""
-    if _may_use(TRACKED, state, members):
-        if state.version < TRACKED:
-            return True  # the announcement will begin version 5
-        if state.programs.code.get(node, "") != state.code:
-            return True  # version 5 also records the hash of the node's code
-    return _may_use(RECORDED, state, members) and state.programs.of_members.get(node) != state.program.id
+    if state.version >= TRACKED:  # version 5 also records the hash of the node's code
+        has_announced_code = state.programs.code.get(node, "") == state.code
+        if not has_announced_code:
+            return True
+    elif state.all_know(TRACKED, members):
+        return True  # the announcement will begin version 5
+    if not _may_use(RECORDED, state, members):
+        return False  # some member could not read an announcement
+    return state.programs.of_members.get(node) != state.program.id
 
 
 def _programs_differ(state: State, members: Collection[int]) -> bool:
@@ -229,7 +232,11 @@ class Announcer:
         """The members, programs and versions with which this node was last found to be ready."""
 
     def _has_due_entry(self, raft: ServiceRaft) -> bool:
-        """Return whether this node has a report or an announcement to write."""
+        """Return whether this node has a report or an announcement to write.
+
+        Unlike `due_entries`, this builds no entry, and ignores the reports of the node's own versions. Those
+        versions do not change while the node runs, so `run` reports them in its first round.
+        """
         state = self._state
         members = members_of(raft)
         if _reports_on_calls(state, raft.node_id, members):
@@ -242,20 +249,21 @@ class Announcer:
     async def run(self, raft: ServiceRaft) -> None:
         """Write each entry when it is due, until the engine stops."""
         self._has_waited_for_reports = False
-        has_reported = False
+        has_reported_own_versions = False
+        was_scan_slow = False  # if so, the next scan runs in a thread, and does not block the event loop
         pause_s = PAUSE_S
         while not raft.is_closed:
             try:
-                if not has_reported or self._has_due_entry(raft):
+                if not has_reported_own_versions or self._has_due_entry(raft):
                     await self._write_due_entries(raft)
-                    has_reported = True
+                    has_reported_own_versions = True
                 self._log_set_aside(raft)
-                was_scan_slow = pause_s > PAUSE_S
                 time_note, scan_s = await raft.look(
                     InThread(self._forget_and_scan) if was_scan_slow else self._forget_and_scan
                 )
                 await self._write_time_note(raft, time_note)
                 await self._snapshot_if_wanted(raft)
+                was_scan_slow = BUSY_PAUSE * scan_s > PAUSE_S
                 pause_s = max(PAUSE_S, BUSY_PAUSE * scan_s)
                 await self._pause(raft, pause_s)
             except Rejected:
