@@ -145,11 +145,14 @@ class HttpClusterClient:
         def ask(node: int) -> Reply:
             return send_to_node(self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s)
 
-        replies = ask_each(ask, nodes).items()
-        # decoded here: the first use of a type by msgspec is not thread-safe
-        return {
-            node: one if isinstance(one, CtlError) else or_error(decoded, one, kind, urls[node]) for node, one in replies
-        }
+        # The replies are decoded outside `ask`, because the first use of a type by msgspec is not thread-safe.
+        results: dict[int, T | CtlError] = {}
+        for node, reply in ask_each(ask, nodes).items():
+            if isinstance(reply, CtlError):
+                results[node] = reply
+            else:
+                results[node] = or_error(decoded, reply, kind, urls[node])
+        return results
 
     def statuses_at(self, urls: Sequence[str], *, is_poll: bool = False) -> Mapping[str, NodeStatus | CtlError]:
         """Return the status at each URL, of whichever cluster, or why there is none. A poll has a shorter timeout."""
@@ -394,44 +397,49 @@ class HttpClusterClient:
     ) -> Reply:
         """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
 
-        A poll between the tries updates the leader and the cluster in `Discovery`, which is why the same call can
-        succeed the second time.
-
         The second try is safe, because no node has carried out the request: each node has either refused it
         or was not reached.
         """
-        nodes = self._nodes
-        nodes.learn_cluster()
-        silent_before = set(nodes.history.unanswered)
-        cluster_id_before = nodes.identity.id
+        self._nodes.learn_cluster()
+        silent_before = set(self._nodes.history.unanswered)
+        cluster_id_before = self._nodes.identity.id
 
-        def send() -> Reply:
+        first = or_error(self._send_to_first_able_node, method, path, body, headers)
+        may_succeed_now = self._poll_for_better_route(first, silent_before, cluster_id_before)
+        if may_succeed_now:
             return self._send_to_first_able_node(method, path, body, headers)
+        if isinstance(first, CtlError):
+            raise first
+        return first
 
-        first = or_error(send)
+    def _poll_for_better_route(self, first: Reply | CtlError, silent_before: set[str], cluster_id_before: str) -> bool:
+        """Poll the nodes if the `first` try may have missed the right one. Return whether a second try may reach it.
+
+        A poll updates the leader, the balancers and the cluster in `Discovery`, which routes the second try.
+        `silent_before` and `cluster_id_before` are what `Discovery` knew before the first try.
+        """
+        nodes = self._nodes
         if not isinstance(first, CtlError):
-            # A balancer may have chosen a node that refuses. The second try then names the leader.
             is_refused = first.status == 421 or cannot_serve(first)
             if not is_refused:
-                return first
-            may_be_behind_balancer = nodes.poll_for_balancer()
-            return send() if may_be_behind_balancer else first
+                return False
+            # A balancer may have chosen the node that refused. The second try then names the leader.
+            return nodes.poll_for_balancer()
 
-        is_unreachable = first.code == "unreachable"
-        has_met_stranger = first.code == "other_cluster" or (is_unreachable and nodes.identity.has_refused)
+        if first.code not in {"other_cluster", "unreachable"}:
+            return False
+
+        has_met_stranger = first.code == "other_cluster" or nodes.identity.has_refused
         if has_met_stranger:
             nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
-            if nodes.identity.id != cluster_id_before:
-                return send()
-        elif is_unreachable:
-            # A node may have been too slow for its first probe, and its second probe gets the full timeout.
-            newly_silent = nodes.history.unanswered - silent_before
-            may_be_slow = nodes.may_wait and bool(newly_silent)
-            # Or a redirect may have named a leader that can be reached only through a balancer.
-            may_be_behind_balancer = nodes.poll_for_balancer()
-            if may_be_slow or may_be_behind_balancer:
-                return send()
-        raise first
+            return nodes.identity.id != cluster_id_before
+
+        # A node may have been too slow for its first probe, and its second probe gets the full timeout.
+        newly_silent = nodes.history.unanswered - silent_before
+        may_be_slow = nodes.may_wait and bool(newly_silent)
+        # Or a redirect may have named a leader that can be reached only through a balancer.
+        may_be_behind_balancer = nodes.poll_for_balancer()
+        return may_be_slow or may_be_behind_balancer
 
     def _send_to_first_able_node(
         self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
@@ -469,11 +477,9 @@ class HttpClusterClient:
                 return self._send_and_record(method, leader_url, path, body, headers)
             if _is_unconfirmed_read(method, reply):
                 self._nodes.history.move_to_end(url)
-                refusals.append(reply)
-            elif cannot_serve(reply):
-                refusals.append(reply)
-            else:
+            elif not cannot_serve(reply):
                 return reply
+            refusals.append(reply)
         if refusals:
             return _most_informative(method, refusals)
         raise _no_answer([*self._errors_of_strangers(), *selector.silent.values()])
@@ -594,12 +600,13 @@ def _most_informative(method: str, refusals: Sequence[Reply]) -> Reply:
 
 def _no_answer(errors: Sequence[CtlError]) -> CtlError:
     """Return the one error to report for a request that no node has answered, given the error of each URL."""
-    is_any_node_silent = any(not isinstance(error, NoTimeLeftError) and error.code != "other_cluster" for error in errors)
-    if len(errors) == 1 or not is_any_node_silent:
+    out_of_time = [error for error in errors if isinstance(error, NoTimeLeftError)]
+    in_time = [error for error in errors if not isinstance(error, NoTimeLeftError)]
+    of_silent_nodes = [error for error in in_time if error.code != "other_cluster"]
+    if len(errors) == 1 or not of_silent_nodes:
         return errors[0]
-    for error in errors:
-        if isinstance(error, NoTimeLeftError):
-            return error  # that node may be healthy, so "no node answers" would be wrong
+    if out_of_time:
+        return out_of_time[0]  # that node may be healthy, so "no node answers" would be wrong
     return no_node_answers([(error.message, error.hint) for error in errors], check_with=Command("status"))
 
 

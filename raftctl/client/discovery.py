@@ -6,8 +6,8 @@ another cluster; it may be a balancer in front of members that cannot be reached
 unresponsive node would hold up every command for a whole timeout.
 
 A member's *home* is its own management URL, as the membership lists it. A *stranger* is a node of another
-cluster. The *outcome* of asking a URL is an *answer*, which has a status, or an error. A URL is *silent* if that
-error is `unreachable`.
+cluster. A node is *misplaced* if it is a stranger, or has the id of another node. The *outcome* of asking a URL is
+an *answer*, which has a status, or an error. A URL is *silent* if that error is `unreachable`.
 
 `Discovery.observe` polls in rounds:
 
@@ -15,7 +15,7 @@ error is `unreachable`.
    once (`_ask_endpoints_and_members`). If nothing answers, this machine may itself be slow, so the round is
    repeated with the full timeout.
 2. Replies of another cluster become errors, and members that only such a reply named are dropped
-   (`_with_strangers_rejected`). If that changes the expected cluster, the poll starts again.
+   (`_identify_and_reject_strangers`). If that changes the expected cluster, the poll starts again.
 3. If no member answers at its own URL, the endpoints may be balancers. Each endpoint is asked repeatedly
    until it has led to every member (`_search_behind_balancers`).
 4. If the leader that the other nodes name does not answer, those nodes are asked again, because an election
@@ -118,32 +118,29 @@ class Discovery:
         no node answers (this machine may be busy), for the leader that the other nodes name, and for the
         nodes in `full_timeout_for`.
         """
-        # Round 1
+        # Round 1: ask the endpoints, and the members that they name.
         outcomes = self._ask_until_any_answers(is_thorough=full_timeout_for is ALL_NODES)
 
-        # Round 2
+        # Round 2: decide which cluster is meant.
         earlier_id = self.identity.id
-        self._learn_cluster_and_strangers(outcomes)
+        outcomes = self._identify_and_reject_strangers(outcomes)
         if self._may_have_polled_other_cluster(earlier_id):
-            return self.observe(full_timeout_for=full_timeout_for)
-        outcomes = self._with_strangers_rejected(outcomes)
+            return self.observe(full_timeout_for=full_timeout_for)  # start over, expecting the cluster just identified
 
-        # Round 3
+        # Round 3: look for members behind balancers.
         outcomes, whereabouts = self._locate_members(outcomes)
         self._trust_addresses_of(whereabouts.members)
 
-        # Round 4
+        # Round 4: the other nodes may have replaced a silent leader meanwhile.
         if self._http.has_time and _silent_leader(outcomes, whereabouts.members) is not None:
             outcomes |= self._ask_direct_nodes_again(outcomes, whereabouts)
-            self._learn_cluster_and_strangers(outcomes)
-            outcomes = self._with_strangers_rejected(outcomes)
+            outcomes = self._identify_and_reject_strangers(outcomes)
 
-        # Round 5
+        # Round 5: a silent node that matters may only be slow.
         if self.may_wait:
             slow_urls = self._urls_worth_full_timeout(outcomes, whereabouts, full_timeout_for)
             outcomes |= self._ask_all(slow_urls, self._http.full_timeout_s)
-        self._learn_cluster_and_strangers(outcomes)  # a slow node may have turned out to be a stranger
-        outcomes = self._with_strangers_rejected(outcomes)
+        outcomes = self._identify_and_reject_strangers(outcomes)  # a slow node may have turned out to be a stranger
 
         observed = Observation(nodes=tuple(_reports(outcomes, whereabouts)), balancers=tuple(sorted(self.balancers)))
         self._remember(observed)
@@ -166,6 +163,8 @@ class Discovery:
 
         A member that answered at an endpoint with another name is not awaited at its own address. A node is
         left out if only an outdated membership, or the membership of another cluster, names it.
+
+        `within_s` is the timeout of the endpoints. The other URLs always get the short timeout.
         """
 
         def ask(url: str) -> Reply | CtlError:
@@ -212,29 +211,27 @@ class Discovery:
 
     # -- round 2: strangers -------------------------------------------------------------------------
 
-    def _learn_cluster_and_strangers(self, outcomes: Mapping[str, _Outcome]) -> None:
+    def _identify_and_reject_strangers(self, outcomes: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
+        """Update `identity` and `strangers`, and return the outcomes without the answers of misplaced nodes.
+
+        A stranger at an endpoint or at a member's home gets an error, because a node of the expected cluster should
+        be there. Any other stranger is left out.
+        """
         self._update_identity(_statuses(outcomes))
         judged = _with_misplaced_as_errors(outcomes, self.identity.meant)
         self.strangers = {
             url: one for url, one in judged.items() if isinstance(one, CtlError) and one.code == "other_cluster"
         }
 
+        own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self.strangers]
+        homes = _ids_by_home(_members(own_outcomes)).keys()
+        left_out = self.strangers.keys() - {*self.endpoints, *homes}
+        return {url: outcome for url, outcome in judged.items() if url not in left_out}
+
     def _update_identity(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool = True) -> None:
         """Record the cluster that the endpoints belong to."""
         self.identity.learn({url: statuses[url] for url in self.endpoints if url in statuses}, is_sure=is_sure)
         self._http.cluster = self.identity.id
-
-    def _with_strangers_rejected(self, outcomes: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
-        """Return the outcomes without the answers of `strangers`.
-
-        A stranger at an endpoint or at a member's home gets an error, because a node of the expected cluster should
-        be there. Any other stranger is left out.
-        """
-        own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self.strangers]
-        expected_urls = {*self.endpoints, *_ids_by_home(_members(own_outcomes))}
-        left_out = self.strangers.keys() - expected_urls
-        judged = _with_misplaced_as_errors(outcomes, self.identity.meant)
-        return {url: outcome for url, outcome in judged.items() if url not in left_out}
 
     def _may_have_polled_other_cluster(self, earlier_id: str) -> bool:
         """Return whether round 1 may have asked the members of another cluster than the one that is now expected."""
@@ -249,15 +246,19 @@ class Discovery:
 
     def _locate_members(self, earlier: Mapping[str, _Outcome]) -> tuple[dict[str, _Outcome], _Whereabouts]:
         """Search behind the endpoints if that is needed. Return the updated outcomes, and where the members are."""
-        outcomes, balancer_by_home = self._search_behind_balancers(self._search_for_membership(earlier))
+        with_membership = self._search_for_membership(earlier)
+        outcomes, balancer_by_home = self._search_behind_balancers(with_membership)
+
         members = _members(outcomes.values())
         answering_ids = _answering_ids(outcomes.values())
-        missing_id_by_home: dict[str, int] = {}
-        for home, node in _ids_by_home(members).items():
-            if node not in answering_ids:
-                missing_id_by_home[home] = node
-            elif home in _silent_errors(outcomes) and home not in self.endpoints:
-                del outcomes[home]  # a member that has answered at another URL need not answer at its own
+        id_by_home = _ids_by_home(members)
+        missing_id_by_home = {home: node for home, node in id_by_home.items() if node not in answering_ids}
+
+        # A member that has answered at another URL need not answer at its home.
+        homes_of_answering = {home for home, node in id_by_home.items() if node in answering_ids}
+        for url in _silent_errors(outcomes):
+            if url in homes_of_answering and url not in self.endpoints:
+                del outcomes[url]
         return outcomes, _Whereabouts(members, balancer_by_home, missing_id_by_home)
 
     def _search_for_membership(self, earlier: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
@@ -278,7 +279,7 @@ class Discovery:
             outcomes[url] = best
             if search.is_balancer:
                 self.balancers.add(url)
-            if search.tries > 0:
+            if search.tries > 0:  # the search may have found a membership that round 1 did not see
                 outcomes |= self._ask_members_named_by(best.status, already_asked=outcomes)
         return outcomes
 
@@ -312,14 +313,16 @@ class Discovery:
             self._errors_of_bypassed_homes.clear()  # no balancer answers either, so the next poll tries the homes again
             return outcomes, {}
         id_by_home = _ids_by_home(_members(earlier.values()))
-        if any(url in id_by_home for url in statuses):
+        does_any_home_answer = any(url in id_by_home for url in statuses)
+        if does_any_home_answer:  # the members can be reached directly
             return outcomes, {}
 
         balancer_by_home: dict[str, str] = {}
         for endpoint, first in statuses.items():
             outcome_by_home = self._search_for_missing_members(endpoint, first, id_by_home, outcomes)
             outcomes |= outcome_by_home
-            balancer_by_home |= dict.fromkeys(_answers(outcome_by_home), endpoint)
+            for home_of_found_member in _answers(outcome_by_home):
+                balancer_by_home[home_of_found_member] = endpoint
         return outcomes, balancer_by_home
 
     def _search_for_missing_members(

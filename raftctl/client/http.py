@@ -81,6 +81,7 @@ class _VerboseLine:
     """The line that --verbose prints for a request: `METHOD URL -> OUTCOME 3 ms`."""
 
     outcome = "interrupted, after"
+    """The words before the duration. A reply or a transport error replaces this default, but Ctrl-C leaves it."""
 
 
 @dataclass(kw_only=True, repr=False)
@@ -211,12 +212,13 @@ class Http:
             return False
         is_deadline_near = left_s < self.request_timeout_s
         if is_deadline_near and timeout_s < _ENOUGH_S:
-            return True
-        if url not in self._answered_polls:
-            return False
-        # The node was up a moment ago, and may only be slow. With 1 s left, the deadline caps a poll at 0.5 s. A timeout
-        # of 0.5 s is then due to the deadline, while one of 0.3 s is the caller's own choice.
-        return timeout_s >= left_s * _POLL_SHARE_MAX
+            return True  # too short for any node
+        # A longer timeout excuses only a node that has answered before, and only if the deadline has set that timeout.
+        # With 1 s left, the deadline caps a poll at 0.5 s, so a timeout of 0.3 s would be the caller's own choice.
+        has_answered_before = url in self._answered_polls
+        poll_cap_s = left_s * _POLL_SHARE_MAX
+        is_set_by_deadline = timeout_s >= poll_cap_s
+        return has_answered_before and is_set_by_deadline
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""
