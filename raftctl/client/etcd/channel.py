@@ -187,33 +187,33 @@ class Channels:
         call: Callable[..., bytes] = self._channel(url).unary_unary(f"/etcdserverpb.{method}")
         limit_s = self._limit_s(url, within_s)
 
-        def send(token: str) -> bytes:
+        def send(token: str) -> bytes | CtlError:
             if self._verbose:
                 sys.stderr.write(f"{method} {printable(url)}\n")
             try:
                 return call(request, timeout=limit_s, metadata=_metadata(token))
             except self._grpc.RpcError as error:
-                raise self._error(error, url, limit_s, is_change=is_change) from None
+                return self._error(error, url, limit_s, is_change=is_change)
 
-        # Many versions of etcd report their status without a login, so a fruitless login is repeated only on a denial.
+        # If the last login at this URL gave no token, try without one. Many versions of etcd report their status anyway.
         if url not in self._no_token_at:
             self._log_in_if_due(url)
         first_token = self._token
-        try:
-            return send(first_token)
-        except CtlError as error:
-            if self._login is None or not _may_need_new_token(error, first_token):
-                raise
+        first = send(first_token)
+        if not isinstance(first, CtlError):
+            return first
+        if self._login is None or not _may_need_new_token(first, first_token):
+            raise first from None
 
-        # A token expires after some idle minutes. Another thread may have replaced this one already.
+        # A token expires after some idle minutes. Forget it, unless another thread has replaced it already.
         if first_token and self._token == first_token:
             self.log_out()
         self._log_in_if_due(url)
         second_token = self._token
-        try:
-            return send(second_token)
-        except CtlError as error:
-            raise self._root_cause(url, second_token, error) from None
+        second = send(second_token)
+        if not isinstance(second, CtlError):
+            return second
+        raise self._root_cause(url, second_token, second) from None
 
     def _root_cause(self, url: str, token: str, error: CtlError) -> CtlError:
         """Return the login's error if a call was denied for lack of a token, otherwise `error`.
@@ -287,13 +287,15 @@ class Channels:
         Raises:
             CtlError: etcd refuses the password.
         """
-        if "not enabled" in (error.details() or ""):
+        is_authentication_off = "not enabled" in (error.details() or "")
+        if is_authentication_off:
             return _NoToken(error=None)
         cause = self._error(error, asked_url, limit_s, is_change=False)
         if _is_down(error):
             return _NoToken(cause)
         if cause.code in _ACCESS_ERROR_CODES:
             raise cause from None
+        # The member runs, but has not finished the login. Pause, so that not every call waits for a login in vain.
         return _NoToken(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
 
     def _channel(self, url: str) -> Any:
@@ -333,8 +335,7 @@ class Channels:
         """
         status = error.code().name
         details = str(error.details() or status)
-        last_error = printable(details).rpartition("last error: ")[2]
-        message = _GRPC_PREFIXES.sub("", last_error)[:_TEXT_MAX]
+        message = _shortened(details)
         is_from_etcd = "etcdserver" in message
 
         if status == "DEADLINE_EXCEEDED":
@@ -392,6 +393,12 @@ class Channels:
             hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
         return None
+
+
+def _shortened(details: str) -> str:
+    """Return the cause in an error message of grpcio, which may read `…; last error: UNKNOWN: ipv4:HOST:PORT: CAUSE`."""
+    last_error = printable(details).rpartition("last error: ")[2]
+    return _GRPC_PREFIXES.sub("", last_error)[:_TEXT_MAX]
 
 
 def _may_need_new_token(error: CtlError, token: str) -> bool:

@@ -44,6 +44,8 @@ _POLL_S: Final = 1.0
 """The interval between two polls of `listen`."""
 _PRESENT_REVISION: Final = 0
 """In a request for a hash, this stands for whichever revision the member has."""
+_AT_LOWEST_REVISION: Final = 0
+"""As the argument `at` of `digests`, this stands for the lowest revision of the members."""
 _TRIES_MAX: Final = 4
 """The most attempts to compare hashes. A compaction between two replies makes their hashes incomparable."""
 _CALL_S: Final = 5.0
@@ -114,8 +116,9 @@ class EtcdClient:
         return self._last_poll.cluster if self._last_poll is not None else ""
 
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
-        # All members get the same timeout, so any argument but the default gives all of them the full one.
-        within_s = self._poll_timeout_s if full_timeout_for == () else self._request_timeout_s
+        # A poll has one timeout for all members. So if any member needs the full timeout, all get it.
+        needs_full_timeout = full_timeout_for != ()
+        within_s = self._request_timeout_s if needs_full_timeout else self._poll_timeout_s
         self._last_poll = self._progress.observe(lambda: self._poller.observe(within_s))
         return self._last_poll
 
@@ -164,8 +167,8 @@ class EtcdClient:
 
         A member whose hash cannot be compared with the others has an error. The comparison is then tried again.
 
-        `at` is the revision to hash, and 0 stands for the lowest revision of the members. If `at` is None, the
-        attempts alternate between two revisions, because each can fail:
+        `at` is the revision to hash, or `_AT_LOWEST_REVISION`. If `at` is None, the attempts alternate between two
+        revisions, because each can fail:
 
         - The present revision gives comparable hashes only while nothing is written. It is tried first if the
           members are *at rest*, which means that all have committed and applied the same entry. A member that skipped
@@ -175,20 +178,19 @@ class EtcdClient:
         """
         positions = self._positions(nodes)
         prefers_present = positions.is_at_rest
-        tries_left = _TRIES_MAX
-        while True:
-            revision = _revision_to_hash(at, positions, prefers_present=prefers_present)
-            hashes = self._ask_for_hashes(nodes, revision, positions, wait_s)
-            tries_left -= 1
-            if tries_left == 0 or not any(map(_is_unavailable, hashes.values())):
-                return hashes
-            positions = self._positions(nodes)
+        hashes = self._ask_for_hashes(nodes, at, positions, wait_s, prefers_present=prefers_present)
+        for _retry in range(_TRIES_MAX - 1):
+            if not any(map(_is_unavailable, hashes.values())):
+                break
             prefers_present = not prefers_present
+            hashes = self._ask_for_hashes(nodes, at, self._positions(nodes), wait_s, prefers_present=prefers_present)
+        return hashes
 
     def _ask_for_hashes(
-        self, nodes: Sequence[int], revision: int, before: _Positions, wait_s: float
+        self, nodes: Sequence[int], at: int | None, before: _Positions, wait_s: float, *, prefers_present: bool
     ) -> dict[int, DigestReply | CtlError]:
         """Make one attempt of `digests`. `before` has the members' positions just before the attempt."""
+        revision = _revision_to_hash(at, before, prefers_present=prefers_present)
         replies = ask_each(functools.partial(self._digest, revision=revision, wait_s=wait_s), nodes)
         stayed_at_rest = before.is_at_rest and self._positions(nodes).resting_at == before.resting_at
         return _comparable(replies, is_at_rest=stayed_at_rest)
@@ -266,7 +268,10 @@ class EtcdClient:
             try:
                 self.add_urls([peer_url], as_learner=True)
             except CtlError as error:
-                if error.code not in _TEMPORARY_ERRORS or not wait_for_retry():
+                if error.code not in _TEMPORARY_ERRORS:
+                    raise
+                has_time_left = wait_for_retry()
+                if not has_time_left:
                     raise
             members = self.members()
         initial = initial_cluster_of(members, {added.id: name})
@@ -395,13 +400,7 @@ class EtcdClient:
             CtlError: `not_observed` if the second reply is lost too.
         """
         leader = self._leader()
-        try:
-            is_changed = self._compact(upto)
-        except CtlError as error:
-            if not error.outcome_unknown:
-                raise
-            is_changed = True  # if the repetition finds nothing to delete, the first request is taken to have done it
-            self._compact_again(upto)
+        is_changed = self._compact_with_one_retry(upto)
         if not is_changed:
             return _done("compact", leader, f"the history before revision {upto} is deleted already", changed=False)
         return _done("compact", leader, f"deleted the history before revision {upto}")
@@ -416,14 +415,20 @@ class EtcdClient:
             return False
         return True
 
-    def _compact_again(self, upto: int) -> None:
-        """Repeat a request whose reply was lost. A second lost reply becomes `not_observed`."""
+    def _compact_with_one_retry(self, upto: int) -> bool:
+        """Do as `_compact`, but repeat the request if its reply is lost."""
+        try:
+            return self._compact(upto)
+        except CtlError as error:
+            if not error.outcome_unknown:
+                raise
         try:
             self._compact(upto)
         except CtlError as error:
             if not error.outcome_unknown:
                 raise
             raise CtlError("not_observed", error.message, hint="it is safe to run the command again") from error
+        return True  # if the repetition has found nothing to delete, the first request is taken to have done it
 
     def append_entry(self, *, wait_s: float) -> None:  # noqa: ARG002 (the call has its own timeout)
         self._read_from_leader("Maintenance/Alarm")  # etcd appends an entry for this read, even while it refuses writes
@@ -496,8 +501,12 @@ class EtcdClient:
         Raises:
             CtlError: etcd still refuses writes.
         """
+
+        def is_given(member_id: int, alarm_name: str) -> bool:
+            return node_and_code(member_id, alarm_name, self._poller.numbers) in alarms
+
         leader = self._leader()
-        cleared = self.clear_alarms_if(lambda member, name: node_and_code(member, name, self._poller.numbers) in alarms)
+        cleared = self.clear_alarms_if(is_given)
         what = f"cleared {counted(cleared, 'alarm')}" if cleared else "there was no alarm"
         reply = or_error(self._change, "Lease/LeaseGrant", messages.lease_request(ttl_s=1))
         if isinstance(reply, CtlError):
@@ -606,7 +615,7 @@ def _revision_to_hash(at: int | None, positions: _Positions, *, prefers_present:
     """Return the revision for one attempt of `EtcdClient.digests`, which describes `at`."""
     if at is None:
         return _PRESENT_REVISION if prefers_present else positions.lowest_revision
-    if at == 0:
+    if at == _AT_LOWEST_REVISION:
         return positions.lowest_revision
     return at
 

@@ -190,17 +190,23 @@ class Poller:
         reply_by_id = _best_replies(in_cluster)
 
         number_of_id = self.numbering.of(listed)
+        self._remember_members(listed, number_of_id, reply_by_id)
+        # A member is shown with its first client URL. `urls_of` puts the URL first that was just remembered.
+        shown_members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
+
+        view = _view(in_cluster, shown_members, number_of_id)
+        rows = self._rows(answers, shown_members, view, reply_by_id=reply_by_id, split_off=split_off)
+        went_back_from = self._update_identity(shown_members, [reply.status for reply in in_cluster])
+        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
+
+    def _remember_members(
+        self, listed: Sequence[Member], number_of_id: Mapping[int, int], reply_by_id: Mapping[int, Reply]
+    ) -> None:
+        """Keep the listed members, and the URL at which each has answered. A silent member keeps its earlier URL."""
         self.members = {number_of_id[member.id]: member for member in listed}
         for member_id, reply in reply_by_id.items():
             if member_id in number_of_id:
                 self.urls[number_of_id[member_id]] = reply.url
-        # A member is shown with its first client URL, which should be the one that has just answered.
-        members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
-
-        view = _view(in_cluster, members, number_of_id)
-        rows = self._rows(answers, members, view, reply_by_id=reply_by_id, split_off=split_off)
-        went_back_from = self._update_identity(members, [reply.status for reply in in_cluster])
-        return Observation(nodes=tuple(rows), is_etcd=True, went_back_from=went_back_from)
 
     def _rows(
         self,
@@ -367,16 +373,26 @@ class Poller:
 
 
 def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int, int]) -> _View:
-    membership = models.Membership(
+    statuses = [reply.status for reply in replies]
+    answering = frozenset(reply.member_id for reply in replies) & numbers.keys()
+    leader_ids = [status.header.member for status in statuses if status.leads]
+    alarm_source = leader_ids[0] if leader_ids else min(answering, default=None)
+    return _View(numbers, _membership(members, numbers), _replication(statuses, numbers), answering, alarm_source)
+
+
+def _membership(members: Sequence[Member], numbers: Mapping[int, int]) -> models.Membership:
+    return models.Membership(
         configs=(tuple(sorted(numbers[member.id] for member in members if not member.is_learner)),),
         learners=tuple(sorted(numbers[member.id] for member in members if member.is_learner)),
         nodes={numbers[member.id]: _address(member) for member in members},
         incarnations={numbers[member.id]: (f"{member.id:x}",) for member in members},
     )
-    statuses = [reply.status for reply in replies]
-    leading = [status for status in statuses if status.leads]
-    committed = max((status.committed for status in leading), default=0)
-    replication = {
+
+
+def _replication(statuses: Sequence[Status], numbers: Mapping[int, int]) -> dict[int, models.Replication]:
+    """Return the replication to each listed follower that answers, as a leader of raft_engine would report it."""
+    committed = max((status.committed for status in statuses if status.leads), default=0)
+    return {
         numbers[status.header.member]: models.Replication(
             matching=models.LogId(status.term, 0, status.applied),
             lag=max(0, committed - status.applied),
@@ -385,9 +401,6 @@ def _view(replies: Sequence[Reply], members: Sequence[Member], numbers: dict[int
         for status in statuses
         if status.header.member in numbers and not status.leads
     }
-    answering = frozenset(reply.member_id for reply in replies) & numbers.keys()
-    alarm_source = leading[0].header.member if leading else min(answering, default=None)
-    return _View(numbers, membership, replication, answering, alarm_source)
 
 
 def _address(member: Member) -> models.Address:
@@ -398,8 +411,10 @@ def _address(member: Member) -> models.Address:
 
 def _best_replies(replies: Sequence[Reply]) -> dict[int, Reply]:
     """Return one reply for each member id: the first direct reply, or else the first that came through a balancer."""
-    best_first = sorted(replies, key=lambda reply: reply.is_balancer)
-    return {reply.member_id: reply for reply in reversed(best_first)}  # a better reply overwrites a worse one
+    direct = [reply for reply in replies if not reply.is_balancer]
+    through_balancer = [reply for reply in replies if reply.is_balancer]
+    worst_first = reversed(direct + through_balancer)
+    return {reply.member_id: reply for reply in worst_first}  # a better reply overwrites a worse one
 
 
 def _silent_row(failed: Mapping[str, NodeError], member: Member, view: _View) -> NodeReport:
