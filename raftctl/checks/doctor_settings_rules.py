@@ -47,10 +47,12 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from about_missing_clients
 
     revoked_names = sorted({client.name for client in accepted_by_any_node if client not in facts.own_clients})
+    # A finding about missing clients already advises copying the file. A second finding with that advice is needed
+    # only to say that a revoked client still has access.
     is_revocation_half_done = bool(revoked_names) and _is_any_node_up_to_date(facts)
-    is_copying_already_advised = bool(about_missing_clients)
+    is_redundant = bool(about_missing_clients) and not is_revocation_half_done
     outdated_nodes = _outdated_nodes(facts)
-    if outdated_nodes and (is_revocation_half_done or not is_copying_already_advised):
+    if outdated_nodes and not is_redundant:
         yield _outdated_tokens(facts, outdated_nodes, revoked_names)
 
     yield from _admitted_by_owner_name(facts)
@@ -100,8 +102,8 @@ def _nodes_by_missing_clients(facts: DoctorInput, all_clients: set[Client]) -> d
 def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence[str]) -> Diagnosis:
     """Return the finding about nodes that lack the admin's tokens file.
 
-    That file may be unrelated to these nodes, so the finding is only `info`. It is a warning if some node already uses
-    the file, or if the file has an admin and so could serve to run the cluster.
+    The finding is a warning if the file seems to be this cluster's: some node already uses it, or it has an admin and
+    so could serve to run the cluster. Any other file may be unrelated to these nodes, so the finding is only `info`.
     """
     is_file_of_this_cluster = _is_any_node_up_to_date(facts) or any(client.role == "admin" for client in facts.own_clients)
     evidence = f"the tokens on {node_list(nodes)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
@@ -134,7 +136,7 @@ def _to_replace_line(facts: DoctorInput, client: Client) -> Advice:
         return _to_copy_tokens(facts, _reported_settings(facts))
     owner = str(client.certificate).partition(".")[0].removeprefix("client-")  # the name is `client-OWNER.DOMAIN`
     renew = in_folder(Command("cert client", owner, renew=True, role=client.role), facts.certificate_folder)
-    return Advice(renew, f"give {owner} the new certificate and key", _to_copy_tokens(facts, ()))
+    return Advice(renew, f"give {owner} the new certificate and key", _to_copy_tokens(facts))
 
 
 def admitted_by_name(observed: Observation, settings: Iterable[NodeSettings | None]) -> list[Client]:
@@ -199,7 +201,8 @@ def _reported_settings(facts: DoctorInput) -> dict[int, NodeSettings]:
     return {node: one for node, one in facts.settings.items() if one is not None}
 
 
-def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int]) -> Advice:
+def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int] = ()) -> Advice:
+    """Return how the admin's tokens file reaches every node. Advice to copy it by hand names its path on `nodes`."""
     by_hand = f"copy {quoted(str(facts.certificate_folder / TOKENS_FILE))} to every node"
     return to_deliver(facts, by_hand, "security.tokens", nodes)
 

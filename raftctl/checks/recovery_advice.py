@@ -14,6 +14,17 @@ An *incarnation* identifies a data directory. A node can lack its data in these 
 - It was *wiped*, which keeps its vote, and is `recovering`. To the leader, this looks like a revert too.
 - Its directory was removed while it ran (`directory_gone`).
 
+Two functions tell these cases apart. To *retire* data is to set it aside, and `allow-next-revert` *permits* a revert.
+
+    The node has                      lacks_acknowledged_entries   must_retire
+    an empty directory                no                           no
+    an earlier incarnation's data     no                           yes
+    an older copy, by its own report  yes                          yes
+    a revert, and is not recovering   yes                          unless permitted
+    a revert, and is recovering       no, it may have been wiped   unless permitted
+
+A voter `has_lost_vote` if its directory is empty or must be retired.
+
 A *recovery* (`recover plan`) is the last resort: it makes a new cluster from the surviving directories.
 
 A function named `to_…` returns the steps to a goal, and one named `for_…` returns the advice for a condition.
@@ -217,18 +228,21 @@ def for_older_copy(observed: Observation, node: int) -> Advice:
     """Return advice for a node that lost acknowledged entries."""
     if not has_quorum_without(observed, node):
         return Advice(f"stop node {node} and restore the data directory that it used last", _NO_QUORUM)
-    emptied = f"stop node {node}, move its data directory away, and start the node with an empty directory"
-    if observed.pod(node):
-        emptied = f"give node {node} an empty volume ({pods.REBUILD})"
     readmit = to_readmit(observed.membership, node)
     status = observed.status(node)
     if node not in observed.membership.voters or status is None:
-        return Advice(emptied, "then", readmit)
+        return Advice(_to_empty_directory(observed, node), "then", readmit)
     # For a voter that answers, `rejoin-node` sets the old data aside itself.
     # A recovering node without the alarm `older_copy` may have been wiped by hand, and then still has its vote. A
     # person must decide in that case, so the command is not marked as `automatic`, which `doctor --fix` would run.
     has_certainly_lost_vote = status.recovering is None or status.is_older_copy
     return Advice(readmit.automatic() if has_certainly_lost_vote else readmit)
+
+
+def _to_empty_directory(observed: Observation, node: int) -> str:
+    if observed.pod(node):
+        return f"give node {node} an empty volume ({pods.REBUILD})"
+    return f"stop node {node}, move its data directory away, and start the node with an empty directory"
 
 
 def for_new_incarnation(observed: Observation, node: int) -> Advice:

@@ -170,8 +170,10 @@ def _holders_without_target(observed: Observation, target: int) -> Finding:
         return finding(rule, False, measured, required, hint=_to_get_holders(observed, target))
     if len(up) >= quorum:
         return finding(rule, True, measured, required)
+    # The holders are enough, but are no quorum, as with 2 of 4 voters. The wipe is safe, but pauses writes.
     writes_stop = f"{measured}, fewer than a quorum of {quorum}: writes stop until node {target} is back"
-    if any(node not in observed.drained for node in up):
+    can_any_campaign = any(node not in observed.drained for node in up)
+    if can_any_campaign:
         return warning(rule, writes_stop, required)
     no_election = f"{writes_stop}, and no leader could be elected then, as {node_list(up, 'is', 'are')} drained"
     return finding(rule, False, no_election, required, hint=Command("drain", up[0], undo=True))
@@ -198,9 +200,11 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     threshold = f"a quorum without node {target}"
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
-    # If no plan for the present voters could stop writes, the voters have changed and the consent has lapsed.
+    is_needed = _may_count_for_quorum(observed, target) and not _is_spare(observed, target)
+    # The operator's consent lapses if the voters have changed to a number for which no plan stops writes. For example,
+    # a pause that was confirmed for two voters does not hold once there are three.
     has_consent = planned and _may_plan_stop_writes(len(observed.membership.voters))
-    holds = _is_spare(observed, target) or has_consent or not _may_count_for_quorum(observed, target)
+    holds = has_consent or not is_needed
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
     return finding("quorum-stays", holds, voters_up_without(observed, target), threshold, hint=hint)
 
@@ -263,7 +267,7 @@ def blank_rules(
     # A target that is not up, such as a fenced one, knows no leader. That must not count as a disagreement.
     asked_about_leader = observed if observed.is_up(target) else observed.without(target)
     return [
-        _blank_target(observed, target, starts_node=starts, sets_copy_aside=retires, loss_is_confirmed=is_asked),
+        _blank_target(observed, target, starts=starts, retires=retires, loss_is_confirmed=is_asked),
         one_leader(asked_about_leader),
         config_settled(observed, target),
         others_healthy(observed, target),
@@ -275,18 +279,13 @@ def blank_rules(
     ]
 
 
-def _blank_target(
-    observed: Observation, target: int, *, starts_node: bool, sets_copy_aside: bool, loss_is_confirmed: bool
-) -> Finding:
-    """Check that the node's data directory is new and empty, or is an older copy that the run sets aside.
-
-    The three flags are `starts`, `retires` and `is_asked` of `blank_rules`.
-    """
+def _blank_target(observed: Observation, target: int, *, starts: bool, retires: bool, loss_is_confirmed: bool) -> Finding:
+    """Check that the node's data directory is new and empty, or is an older copy that the run sets aside."""
     status = observed.status(target)
     if status is None:
-        return _silent_blank_target(observed, target, starts_node=starts_node)
+        return _silent_blank_target(observed, target, starts=starts)
     if must_retire(observed, status):
-        return _older_copy_target(observed, status, sets_copy_aside=sets_copy_aside, loss_is_confirmed=loss_is_confirmed)
+        return _older_copy_target(observed, status, retires=retires, loss_is_confirmed=loss_is_confirmed)
     measured = _directory_text(observed, status)
     if observed.is_new_incarnation(status):
         return _admissible(observed, status, measured, loss_is_confirmed=loss_is_confirmed)
@@ -302,9 +301,7 @@ def _directory_text(observed: Observation, status: NodeStatus) -> str:
     return f"incarnation {status.incarnation[:8]}, {status.bootstrap_state}; expected: {expected}"
 
 
-def _older_copy_target(
-    observed: Observation, status: NodeStatus, *, sets_copy_aside: bool, loss_is_confirmed: bool
-) -> Finding:
+def _older_copy_target(observed: Observation, status: NodeStatus, *, retires: bool, loss_is_confirmed: bool) -> Finding:
     """Check a node whose directory must be set aside before the node can be admitted."""
     target = status.node_id
     directory = _directory_text(observed, status)
@@ -314,14 +311,15 @@ def _older_copy_target(
     measured = f"{directory}; the directory is an older copy"
     if not has_quorum_without(observed, target):
         return _refused_target(measured, for_older_copy(observed, target))
-    if not sets_copy_aside:
+    if not retires:
         return _refused_target(measured, for_older_copy(observed, target) if target in observed.membership.voters else "")
     return _admissible(observed, status, f"{measured}, and is moved aside first", loss_is_confirmed=loss_is_confirmed)
 
 
 def _has_second_process(observed: Observation, status: NodeStatus) -> bool:
     """Return whether the leader replicates to a node's id, although the process that answers raftctl is not the member."""
-    return observed.is_new_incarnation(status) and observed.has_caught_up(status.node_id, lag_max=math.inf)
+    receives_entries = observed.has_caught_up(status.node_id, lag_max=math.inf)  # however far it lags
+    return receives_entries and observed.is_new_incarnation(status)
 
 
 def _admissible(observed: Observation, status: NodeStatus, measured: str, *, loss_is_confirmed: bool) -> Finding:
@@ -344,11 +342,11 @@ def _refused_target(measured: str, hint: Hint = "") -> Finding:
     return finding("blank-target", False, measured, _BLANK_VOTER, hint=hint)
 
 
-def _silent_blank_target(observed: Observation, target: int, *, starts_node: bool) -> Finding:
+def _silent_blank_target(observed: Observation, target: int, *, starts: bool) -> Finding:
     report = observed.report(target)
     if report is not None and report.is_misplaced and report.error is not None:
         return _refused_target(f"node {target} {report.silence}", report.error.hint)
     measured = f"node {target} does not answer"
-    if not starts_node:
+    if not starts:
         return _refused_target(measured, for_silent_node(observed, target))
     return finding("blank-target", target in observed.membership.voters, f"{measured}; it is started first", _BLANK_VOTER)
