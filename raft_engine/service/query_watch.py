@@ -93,6 +93,10 @@ class _Throttle:
         begins_at = max(self.pause_ends_at, time.monotonic() - CREDIT_S)
         self.pause_ends_at = begins_at + min(pause_s, PAUSE_MAX_S)
 
+    async def pause(self) -> None:
+        """Sleep for the time that is owed. If none is owed, only let other tasks run."""
+        await asyncio.sleep(self.pause_ends_at - time.monotonic())
+
     def give_full_credit(self) -> None:
         self.pause_ends_at = 0.0
 
@@ -155,22 +159,29 @@ class QueryWatch:
         try:
             await asyncio.wait([future], timeout=wait_s)
             if not self._is_timed:
-                # Wait for a run in progress. Otherwise a query that takes longer than `wait_s` would never answer.
-                while self._running_query == query and not future.done():
-                    await asyncio.wait([future], timeout=CHECK_S)
+                await self._wait_for_run_in_progress(query, future)
         finally:
             del callers[future]
             if not callers:
                 del self._waiting[query]
-            if not self._waiting and self._task is not None:  # the last caller ends the task
-                self._task.cancel()
-                self._task = None
-                self._running_query = None
-                self._results.unwatch()
+            if not self._waiting and self._task is not None:
+                self._end_task(self._task)
         outcome = future.result() if future.done() else _NO_NEWS
         if isinstance(outcome, Exception):
             raise outcome
-        return outcome or Reply(unless)
+        return Reply(unless) if outcome is None else outcome
+
+    async def _wait_for_run_in_progress(self, query: bytes, future: asyncio.Future[_Outcome]) -> None:
+        """Wait beyond a caller's timeout. Otherwise a query that takes longer than that timeout would never answer."""
+        while self._running_query == query and not future.done():
+            await asyncio.wait([future], timeout=CHECK_S)
+
+    def _end_task(self, task: asyncio.Task[None]) -> None:
+        """Stop the passes, because the last caller has left."""
+        task.cancel()
+        self._task = None
+        self._running_query = None
+        self._results.unwatch()
 
     def _applied(self) -> int:
         return self._machine().inner_applied.index
@@ -195,15 +206,18 @@ class QueryWatch:
     async def _pass_forever(self) -> None:
         """Pass over the waiting queries whenever their results may have changed, until the task is cancelled."""
         while True:
-            await asyncio.sleep(self._throttle.pause_ends_at - time.monotonic())
-            woken = self._results.watch()
+            await self._throttle.pause()
+            woken = self._results.watch()  # before the pass, so that an entry during the pass is not missed
             leader = self._leader()
             spent_s = await self._pass_over_queries()
             check_every_s = min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)
-            is_pass_due = False
-            while not is_pass_due:
-                was_woken = await wait_set(woken, check_every_s)  # normally by an entry, or by a new caller
-                is_pass_due = was_woken or self._is_timed or self._leader() != leader
+            await self._until_pass_is_due(woken, leader, check_every_s)
+
+    async def _until_pass_is_due(self, woken: asyncio.Event, leader_before: NodeId | None, check_every_s: float) -> None:
+        """Wait for an entry, a new caller or a new leader. Timed queries are due at the first check in any case."""
+        while not await wait_set(woken, check_every_s):
+            if self._is_timed or self._leader() != leader_before:
+                return
 
     async def _pass_over_queries(self) -> float:
         """Answer the callers of each waiting query, and return the time that the queries took."""
@@ -213,7 +227,7 @@ class QueryWatch:
         for query in self._stalest_first():
             spent_s += await self._answer(query)
             if not self._is_timed:  # timed queries are short, so they pause only after the whole pass
-                await asyncio.sleep(self._throttle.pause_ends_at - time.monotonic())
+                await self._throttle.pause()
         self._throttle.charge(PAUSE_MIN_S)
         return spent_s
 

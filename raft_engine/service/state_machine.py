@@ -46,8 +46,6 @@ interval.
 LARGE_BYTES = 64 * 1024
 """A call of a replicated class beyond this size may take longer than `SLOW_S` to decode."""
 T = TypeVar("T")
-_OPTIONAL = ("may_take_long", "watch_failure", "check")
-"""The optional methods of a state machine. The engine looks for them, so the wrapper has only those of the application."""
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -197,8 +195,8 @@ class ServiceMachine:
             self._served.raft_prepare()
         self._keys_file = keys_file
         self._results = results
-        self._loop_thread_id = get_ident() if may_use_threads else None
-        """The thread that `_raise_if_on_loop` keeps slow steps off. It is None without `may_use_threads`."""
+        self._protected_thread_id = get_ident() if may_use_threads else None
+        """The loop's thread, which `_raise_if_on_loop` protects from slow steps, or None if they must run there."""
         self.keys = OperatorKeys(self._take_content, views_in_thread=may_use_threads)
         self._gate = Lock()
         """Held during each use of the application's state: to apply, read, digest, snapshot or restore it."""
@@ -215,22 +213,29 @@ class ServiceMachine:
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
         """
-        self._expose_optional_methods()
-        if has_own_loop:
-            self._apply_in_thread_while_slow()
-        self._applies_in_thread: Callable[[], bool] = getattr(self, "may_take_long", _never)
-        """Returns what the engine learns from `may_take_long`, which a wrapper need not have."""
+        self._applies_in_thread: Callable[[], bool] = _never
+        """Returns whether the engine would apply entries in a thread now."""
+        self._offer_optional_methods(has_own_loop=has_own_loop)
 
-    def _expose_optional_methods(self) -> None:
-        """Give the wrapper each optional method that the application has."""
-        for name in _OPTIONAL:
-            if callable(getattr(self.inner, name, None)):
-                setattr(self, name, getattr(self.inner, name))
+    def _offer_optional_methods(self, *, has_own_loop: bool) -> None:
+        """Give the wrapper the optional methods of a state machine that the engine should find on it."""
+        for name in ("watch_failure", "check"):
+            method = getattr(self.inner, name, None)
+            if callable(method):
+                setattr(self, name, method)
+        may_take_long = self._choose_may_take_long(has_own_loop=has_own_loop)
+        if may_take_long is not None:
+            self.may_take_long = may_take_long
+            self._applies_in_thread = may_take_long
 
-    def _apply_in_thread_while_slow(self) -> None:
-        """Extend `may_take_long`, which the engine asks to decide whether to apply entries in a thread."""
-        application_may_take_long = getattr(self, "may_take_long", _never)
-        self.may_take_long = lambda: self.is_slow or application_may_take_long()
+    def _choose_may_take_long(self, *, has_own_loop: bool) -> Callable[[], bool] | None:
+        """Return the wrapper's `may_take_long`, or None if it needs none."""
+        of_application: Callable[[], bool] | None = getattr(self.inner, "may_take_long", None)
+        if not has_own_loop:
+            return of_application if callable(of_application) else None
+        if callable(of_application):
+            return lambda: self.is_slow or of_application()
+        return lambda: self.is_slow
 
     @property
     def is_slow(self) -> bool:
@@ -287,12 +292,12 @@ class ServiceMachine:
             piece = [*entries[start:at], blank]
             if entry.data == MARK_DATA:  # a request for a digest, which covers the state after the piece
                 results += self._apply_to_inner(piece)
-                results[-1] = None
                 self._mark_digest(entry.log_id)
+                result_for_raftctl: object = None
             else:  # a write of keys, which must be saved before the application records the piece as applied
-                key_result = self._apply_key_write(entry)
+                result_for_raftctl = self._apply_key_write(entry)
                 results += self._apply_to_inner(piece)
-                results[-1] = key_result
+            results[-1] = result_for_raftctl  # in place of the result of `blank`
             start = at + 1
         if start < len(entries):
             results += self._apply_to_inner(entries[start:])
@@ -314,25 +319,19 @@ class ServiceMachine:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
 
-        The function runs on the event loop, except in these cases:
-
-            the function is                        it runs in a thread
-            a plain function                       if the state machine is slow
-            an `InThread`                          always
-            an `InThread` whose `unless` is true   if the state machine is slow, and entries are applied in a thread
-
-        Any function also runs in a thread if another thread is using the state.
+        The function runs on the event loop, unless it needs a thread or another thread is using the state.
         """
         if not isinstance(function, InThread):
+            # An ordinary read is expected to be as fast as the state machine's commands.
             needs_thread = self.is_slow
-        elif not function.unless():
-            needs_thread = True
-        else:
-            # The function may rely on the loop's thread, just as commands may, so it leaves the loop only with them.
+        elif function.unless():
+            # This read may rely on the loop's thread, as commands may. So it leaves the loop only if they do.
             needs_thread = self.is_slow and self._applies_in_thread()
-            # A held gate would send the function to a thread below, so let a snapshot or digest release it first.
-            if self._gate.locked():
+            if self._gate.locked():  # for example by a snapshot, which is no reason for this read to leave the loop
                 await self._wait_for_gate()
+        else:
+            # This read may take long, and may run in any thread.
+            needs_thread = True
         if needs_thread:
             return await self._look_in_thread(function)
         has_gate = self._gate.acquire(blocking=False)
@@ -369,7 +368,7 @@ class ServiceMachine:
             NeedsThread: The caller is on the event loop. The engine catches this, and repeats its call
                 of `apply` or `snapshot` in a thread.
         """
-        if get_ident() == self._loop_thread_id:
+        if get_ident() == self._protected_thread_id:
             raise NeedsThread
 
     def _apply_key_write(self, entry: Entry) -> object:
