@@ -334,12 +334,7 @@ class SnapshotFiles:
                 self._append(receiving, offset, data, on_data)
                 is_complete = done and receiving.received_bytes == meta.size_bytes
                 if is_complete and not receiving.is_verified:
-                    damage = self._find_damage(receiving, check_file)
-                    if damage is not None:
-                        self._record_rejection(meta, f"{DAMAGED}: {damage}", lacks_space=False)
-                        self._rewind_transfer(receiving)
-                        return 0, False
-                    receiving.is_verified = True
+                    self._verify_or_rewind(receiving, check_file)
             except SnapshotDeferred as error:  # the disk has too little space
                 self._record_rejection(meta, str(error), lacks_space=True)
                 return 0, False
@@ -458,9 +453,8 @@ class SnapshotFiles:
     def _obsolete_snapshots(self) -> list[SnapshotMeta]:
         """Return the snapshots that are neither the newest nor kept as a copy of the data, oldest first."""
         recent = self._kept[-self._keep :]
-        copies = [meta for meta in recent if not meta.is_point]
         all_but_newest = self._kept[:-1]
-        return [meta for meta in all_but_newest if meta not in copies]
+        return [meta for meta in all_but_newest if meta.is_point or meta not in recent]  # a point is no copy
 
     def _is_open(self, snapshot_id: str) -> bool:
         """Return whether the snapshot's file is open for sending or reading."""
@@ -503,6 +497,15 @@ class SnapshotFiles:
         if receiving.received_bytes - receiving.flushed_bytes >= WRITE_BEHIND_BYTES:
             self._files.write_behind(receiving.descriptor)
             receiving.flushed_bytes = receiving.received_bytes
+
+    def _verify_or_rewind(self, receiving: _Receiving, check_file: CheckFile | None) -> None:
+        """Mark a complete file as verified. If it is damaged, reject it and go back to 0 received bytes."""
+        damage = self._find_damage(receiving, check_file)
+        if damage is None:
+            receiving.is_verified = True
+        else:
+            self._record_rejection(receiving.meta, f"{DAMAGED}: {damage}", lacks_space=False)
+            self._rewind_transfer(receiving)
 
     def _record_rejection(self, meta: SnapshotMeta, reason: str, *, lacks_space: bool) -> None:
         _logger.warning("the snapshot %s is rejected and will be fetched again: %s", meta.snapshot_id, reason)

@@ -22,6 +22,13 @@ Two generations are stored beside the vote (`_Stored`): that of the *current* lo
     after a wipe      B, which is empty            B         A
     after its undo    the first log, renamed C     C         none
 
+The plans have their own stored names for these values. A plan's `retired` is no generation, but a directory.
+
+                          marker       current        restorable
+    a wipe stores         `recovery`   `generation`   `retires`
+    and notes for undo    `before`                    `retired_before`
+    an undo stores        `recovery`   `generation`   `retired_before`
+
 Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
 Described in docs/rejoin.md.
 """
@@ -78,6 +85,8 @@ _UNNAMED: Final = ""
 """The generation of a log that has not been given one: it was never wiped, or only by version 0.1.0."""
 _NOTHING_RESTORABLE: Final = ""
 """The restorable generation while no log may be restored."""
+_NO_BARRIER_YET: Final = Recovery(BEFORE_LOG, "")
+"""The marker in a new plan if the node has none. `_run_wipe` replaces it before the plan is stored."""
 
 
 class _Stored(NamedTuple):
@@ -130,8 +139,9 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
 def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
     """Retire the data in a closed data directory, and return the directory that it was moved to.
 
-    If a wipe was interrupted, or the node has received nothing since the last wipe, that wipe is
-    continued, possibly with a later barrier.
+    A repeated wipe must not retire the empty log, because the real data could then not be restored. So if
+    a wipe was interrupted, or the node has received nothing since the last wipe, that wipe is continued,
+    possibly with a later barrier.
 
     Raises:
         StorageFailed: The disk failed.
@@ -142,11 +152,10 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
             return _run_wipe(path, interrupted, recover_until, reason, files)
         finish_interrupted(path, files)  # an undo may have been interrupted instead
         completed = _last_wipe_if_still_empty(path, files)
-        if completed is None:
-            return _run_wipe(path, _new_wipe(path, files), recover_until, reason, files)
-        if recover_until <= completed.recovery.until:
+        if completed is not None and recover_until <= completed.recovery.until:
             return completed.retired  # its barrier is late enough
-        return _run_wipe(path, completed, recover_until, reason, files)
+        plan = _new_wipe(path, files) if completed is None else completed
+        return _run_wipe(path, plan, recover_until, reason, files)
 
 
 def restore(path: Path, name: str, files: Files) -> str:
@@ -213,7 +222,7 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
     return Wipe(
         retired=retired_directory,
         # What the wipe stores beside the vote:
-        recovery=stored.marker or Recovery(BEFORE_LOG, ""),
+        recovery=stored.marker or _NO_BARRIER_YET,
         generation=new_generation(files),
         retires=restorable.after_wipe,
         # What its undo puts back:
@@ -454,22 +463,19 @@ def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
     """
     stored = _read_stored(path, files)
     has_retired_directory = files.exists(path / plan.retired)
-    if stored.current != _UNNAMED:
-        # An interrupted wipe of version 0.1.0 leaves no generation beside the vote, so this wipe was completed.
-        _delete_wipe_plan(path, files)
-        return None
-    if has_retired_directory and stored.marker is None:
-        # An interrupted wipe stores the marker before it makes the directory, so this wipe was completed too.
-        # The node has recovered since. With a generation beside its vote, it refuses the old log that was moved back.
+    # That version stores no generation, and it stores the marker before it makes the directory.
+    # So neither of these can be true in the middle of its wipe.
+    has_generation = stored.current != _UNNAMED
+    has_recovered = has_retired_directory and stored.marker is None
+    is_complete = has_generation or has_recovered
+    if not is_complete:
+        return _rewrite_with_generations(path, plan, stored.marker, files)
+    if not has_generation:
+        # With a generation beside its vote, the node refuses the old log that was moved back.
         save_generations(path, files, generation=new_generation(files))
-        _delete_wipe_plan(path, files)
-        return None
-    return _rewrite_with_generations(path, plan, stored.marker, files)
-
-
-def _delete_wipe_plan(path: Path, files: Files) -> None:
     files.unlink(path / WIPE_NAME)
     files.fsync_dir(path)
+    return None
 
 
 def _rewrite_with_generations(path: Path, plan: Wipe, marker: Recovery | None, files: Files) -> Wipe:

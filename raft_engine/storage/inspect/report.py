@@ -107,10 +107,7 @@ _KIND_NAME: Final = "kind"
 """The file that `lifecycle/kind_guard.py` keeps in the log's directory."""
 _SQLITE_SIDE_FILE: Final = re.compile(r"state-\d+\.db-(wal|shm|journal)")
 """The names of the files that SQLite leaves beside the database of the key-value store."""
-_LOG_FILE: Final = re.compile(
-    rf"{MARKS_NAME}|{SPARE_NAME}|{GENERATION_NAME}|\d+({SEGMENT_SUFFIX}|{INDEX_SUFFIX}|{OLD_SUFFIX})".replace(".", r"\.")
-)
-"""The names in the log's directory: three fixed names, or a number with one of three suffixes. Dots are literal."""
+_FIXED_LOG_NAMES: Final = frozenset({MARKS_NAME, SPARE_NAME, GENERATION_NAME, POINT_NAME, _KIND_NAME})
 
 
 def is_data_directory(path: Path) -> bool:
@@ -155,10 +152,8 @@ def describe(
     machine_report, machine_problems = state_machine
     report["state_machine"] = machine_report
     has_data_of_point = inspection.state_machine(machine_report, machine_problems)
-    # A point is a snapshot whose data is in the state machine, so it is whole only if that data is there.
-    for snapshot in report["snapshots"] or ():
-        if snapshot["is_point"] and not has_data_of_point:
-            snapshot["is_whole"] = False
+    if not has_data_of_point:
+        _mark_points_incomplete(report["snapshots"] or [])
     unverified_names = inspection.application_files() if machine_report is None else []
     report["unverified"] = [f"{STATE_MACHINE_DIRECTORY}/{name}" for name in unverified_names]
     report["served_class"] = inspection.served_class()
@@ -359,7 +354,7 @@ class _Inspection:
 
     def log(self) -> Report | None:
         directory = self._path / LOG_DIRECTORY
-        self._note_strays(directory, lambda name: name in {_KIND_NAME, POINT_NAME} or _LOG_FILE.fullmatch(name) is not None)
+        self._note_strays(directory, _is_log_file)
         if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None
@@ -415,21 +410,20 @@ class _Inspection:
     ) -> _LoadedSegment | None:
         """Return a segment. If it is damaged, add the problem and return its readable start, or None if it has none."""
         data = self._files.read_whole(path)
-
-        def loaded(header: SegmentHeader, scan: Scan, *, is_sound: bool) -> _LoadedSegment:
-            return _LoadedSegment(path, header, scan, len(data), crc32(memoryview(data)[: scan.end]), is_sound)
-
         end_of_previous = None if previous is None else previous.scan.last
+        damage: StorageError | None = None
         try:
             header, scan = load_segment(data, path, end_of_previous, marks, is_newest=is_newest)
         except StorageError as error:
+            damage = error
             self._add_problem(error, Part.LOG)
-            self._progress(len(data), path.name)
-            is_in_a_record = error.record is not None
-            start = salvaged(data, path) if is_in_a_record else None
-            return None if start is None else loaded(*start, is_sound=False)
         self._progress(len(data), path.name)
-        return loaded(header, scan, is_sound=True)
+        if damage is not None:
+            if damage.record is None:  # the segment as a whole is wrong, for example in its header
+                return None
+            header, scan = salvaged(data, path)
+        content_crc = crc32(memoryview(data)[: scan.end])
+        return _LoadedSegment(path, header, scan, len(data), content_crc, is_sound=damage is None)
 
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check that the vote and the log belong together.
@@ -452,22 +446,28 @@ class _Inspection:
         paths = sorted(directory.glob("*" + SNAPSHOT_SUFFIX))
         inspected = [self._attempt(Part.SNAPSHOT, path, partial(self._inspect_snapshot, path)) for path in paths]
         reports = [report for report in inspected if report is not None]
-        are_all_readable = len(reports) == len(paths)
+        spare_point = self._check_purged_are_covered(directory, are_all_readable=len(reports) == len(paths))
+        if spare_point is not None:
+            self._newest_snapshot = spare_point
+            reports.append(_snapshot_report(spare_point, is_whole=True))
+        return reports
 
+    def _check_purged_are_covered(self, directory: Path, *, are_all_readable: bool) -> SnapshotMeta | None:
+        """Check that a snapshot covers the purged entries. Return the spare point if a start would use it instead.
+
+        The *spare point* is a description of the newest snapshot that the node keeps beside its log (`spare_point.py`).
+        """
         log = self._log_state
         covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
         if log is None or log.purged.index <= covered:
-            return reports
-        # No snapshot covers the purged entries. A start would fall back on the *spare point*, which is a
-        # description of the snapshot that the node keeps beside its log (`spare_point.py`).
+            return None
         spare_point = read_spare_point(self._path, self._files, log)
         if spare_point is not None and has_state_files(self._path, self._files) and are_all_readable:
             self.notes.append("the newest snapshot is missing; the next start makes it again from the state machine")
-            self._newest_snapshot = spare_point
-            return [*reports, _snapshot_report(spare_point, is_whole=True)]
+            return spare_point
         message = f"entries up to {log.purged} are purged, but the newest snapshot ends with entry {covered}"
         self._add_problem(Damaged(message, path=str(directory), hint=REBUILD_NODE_HINT), Part.SNAPSHOT)
-        return reports
+        return None
 
     def state_machine(self, report: Report | None, problems: list[Report]) -> bool:
         """Add the state machine's problems, and check that it matches the log and the snapshots.
@@ -495,21 +495,22 @@ class _Inspection:
         # Without a report, either the state machine has no files and so is empty, or only the application can read them.
         applied = BEFORE_LOG if report is None else log_id_in(report.get("applied"))
         is_applied_known = report is not None or not self.application_files()
-        if required_point is None:
-            has_data = True
-        elif not faults.is_intact:
-            has_data = False
-        elif is_applied_known and self._is_stopped_before(required_point, applied):
-            self._add_problem(older_than_point(applied, required_point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
-            has_data = False
-        else:
-            has_data = True
+        has_data = self._check_holds_point(required_point, faults, applied if is_applied_known else None)
         self._check_continued(applied)
         return has_data
 
-    def _is_stopped_before(self, point: LogId, applied: LogId) -> bool:
-        """Return whether the state machine ends before `point`. A running node may have gone on since `applied` was read."""
-        return applied < point and holder_of(self._path) is None
+    def _check_holds_point(self, point: LogId | None, faults: _MachineFaults, applied: LogId | None) -> bool:
+        """Return False if the state machine is known to lack the data of `point`. `applied` is None if it is unknown."""
+        if point is None:
+            return True
+        if not faults.is_intact:
+            return False  # the faults are among the problems already
+        if applied is None or applied >= point:
+            return True
+        if holder_of(self._path) is not None:
+            return True  # a running node may have gone on since `applied` was read
+        self._add_problem(older_than_point(applied, point, self._path), Part.STATE_MACHINE, Kind.LOST_ENTRIES)
+        return False
 
     def _machine_faults(self, report: Report | None, damage: list[Report]) -> _MachineFaults:
         own_note = read_state_note(self._path / STATE_MACHINE_DIRECTORY)
@@ -722,6 +723,13 @@ class _Inspection:
         self.problems.append(problem_of(error, part, kind))
 
 
+def _mark_points_incomplete(snapshots: list[Report]) -> None:
+    """Say in the reports of points that they are not whole, because the state machine lacks their data."""
+    for snapshot in snapshots:
+        if snapshot["is_point"]:
+            snapshot["is_whole"] = False
+
+
 def _mark_salvageable(report: Report, faults: _MachineFaults) -> None:
     """Say in a state machine's report whether its undamaged keys may be saved."""
     if faults.foreign_part is Part.STATE_MACHINE:
@@ -729,6 +737,13 @@ def _mark_salvageable(report: Report, faults: _MachineFaults) -> None:
         report["is_salvageable"] = False
     else:
         report["is_salvageable"] = not faults.own_note.differs and "applied" in report
+
+
+def _is_log_file(name: str) -> bool:
+    """Return whether a name belongs in the log's directory: a fixed name, or a number with a known suffix."""
+    if name in _FIXED_LOG_NAMES:
+        return True
+    return any(re.fullmatch(r"\d+" + re.escape(suffix), name) for suffix in (SEGMENT_SUFFIX, INDEX_SUFFIX, OLD_SUFFIX))
 
 
 def _is_temporary(name: str) -> bool:

@@ -234,20 +234,19 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                     proven_offset = announced_end  # proof A, for the whole batch
                 continue
         # Step 2. Look for proof C, if the data has no proof yet.
-        if (
-            is_reused
-            and offset >= proven_offset  # no seal has proved these bytes so far
-            and index > durable_upto  # the entry lacks proof B
-        ):
+        # A record before `proven_offset` has proof A or C, and an entry up to `durable_upto` has proof B.
+        may_be_stale = is_reused and offset >= proven_offset and index > durable_upto
+        if may_be_stale:
             later_seals = seals.after(data, offset)  # searches the whole rest of the file
-            announced_end = max(announced_end, later_seals.written)  # several batches may have been unsynced
-            if later_seals.durable <= offset:
-                # There is no proof, so the segment ends here. That is its regular end, with stale bytes
-                # after it, unless a seal has just announced a batch.
-                if awaits_batch:
-                    reason = "the batch was cut short"
+            # If several batches were unsynced at a crash, the incomplete write reaches to the end of the last one.
+            announced_end = max(announced_end, later_seals.written)
+            if later_seals.durable > offset:
+                proven_offset = later_seals.durable  # proof C, also for the records that follow up to there
+            elif awaits_batch:
+                reason = "the batch was cut short"  # a seal has announced records that did not all arrive
                 break
-            proven_offset = later_seals.durable  # proof C, also for the records that follow up to there
+            else:
+                break  # the regular end of the segment: the rest of the file is stale
         # Step 3. Check the record.
         if not has_header:
             reason = "the record is cut short"
@@ -289,14 +288,25 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     if scan.runs:
         scan.last = LogId(scan.runs[-1].term, scan.runs[-1].node_id, LogIndex(index - 1))
     if is_reused:
-        # No zeros show where the written data ends. So it is taken to end with the last announced batch, even
-        # if that batch is incomplete: not before the last accepted record ends, and not beyond the file.
-        scan.data_end = min(len(data), max(announced_end, scan.end))
+        scan.data_end = _reused_data_end(data, announced_end, scan.end)
     if reason:
-        # The data at `offset` is invalid. That is corruption if a later seal says that it was durable.
-        was_durable = seals.after(data, offset).durable > offset
-        scan.problem = Problem(reason, offset, LogIndex(index), is_rot=was_durable)
+        scan.problem = _problem_at(data, seals, offset, LogIndex(index), reason)
     return scan
+
+
+def _problem_at(data: bytes, seals: Seals, offset: int, index: LogIndex, reason: str) -> Problem:
+    """Describe invalid data. It is corruption if a later seal says that it was durable."""
+    was_durable = seals.after(data, offset).durable > offset
+    return Problem(reason, offset, index, is_rot=was_durable)
+
+
+def _reused_data_end(data: bytes, announced_end: int, records_end: int) -> int:
+    """Return where the written data ends in a reused file, which has no zeros to show that.
+
+    The last announced batch counts in full, even if it is incomplete.
+    """
+    written_end = max(announced_end, records_end)
+    return min(written_end, len(data))
 
 
 def _data_end(data: bytes) -> int:

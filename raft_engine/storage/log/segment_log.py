@@ -293,10 +293,12 @@ class SegmentLog:
         is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
         has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
         # While a retired log may be restored, each append has to call `forbid_restore`, which the tail does not do.
-        if is_real_disk and has_entry_to_follow and not self._hard_state.generations.retired:
+        may_undo_wipe = self._hard_state.generations.retired
+        if is_real_disk and has_entry_to_follow and not may_undo_wipe:
+            # The tail prepares no spare, so it must stop where the spare is due, or else where the segment is full.
             fill_limit = self._prepare_spare_if_due()
             self._lent_tail = Tail(self._segments[-1], self._last, fill_limit, self._reader.lock)
-        return self._lent_tail
+        return self._lent_tail  # None between two loans
 
     @_fail_stop
     def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
@@ -347,7 +349,7 @@ class SegmentLog:
 
         # Erase the entries on disk too, so that no start finds them again. Only then is the truncation over.
         self._delete_now(removed)
-        file_size = self._files.size(_open_file(new_active))
+        file_size = self._files.size(_descriptor_of(new_active))
         self._zero_tail(new_active, min(old_data_end, file_size))
         self._mark(truncate_after=None, durable=after)
 
@@ -445,7 +447,7 @@ class SegmentLog:
         """Make the active segment durable, and leave the seal to a later call."""
         active = self._segments[-1] if self._segments else None
         if active is not None and active.durable < active.end:
-            self._files.fdatasync(_open_file(active))
+            self._files.fdatasync(_descriptor_of(active))
             active.durable = active.end
             self._owes_seal = True
 
@@ -455,7 +457,7 @@ class SegmentLog:
         The seal of the next batch overwrites it. If the segment becomes full instead, the seal stays,
         so that corruption of the segment's last record can be detected.
         """
-        self._files.pwrite(_open_file(segment), segment.seals.encode(segment.end, segment.end), segment.end)
+        self._files.pwrite(_descriptor_of(segment), segment.seals.encode(segment.end, segment.end), segment.end)
         self._owes_seal = False
 
     def _write(self, segment: Segment, records: list[bytes]) -> int:
@@ -469,7 +471,7 @@ class SegmentLog:
         batch_bytes = offsets[count] - offsets[0]
         checksums = checksums_of(records) if segment.seals.covers_batches else b""
         seal = segment.seals.encode(segment.end, segment.durable, batch_bytes, checksums)
-        self._files.pwrite(_open_file(segment), b"".join((seal, *records)), segment.end)
+        self._files.pwrite(_descriptor_of(segment), b"".join((seal, *records)), segment.end)
         self._owes_seal = False
         with self._reader.lock:
             segment.add(offsets[:count], offsets[count])
@@ -488,7 +490,7 @@ class SegmentLog:
         self._sync_segment_and_seal()
         # The seal is written after that sync, so it needs a second sync. In a full segment, a later start
         # would report an incomplete seal as corruption.
-        self._files.fdatasync(_open_file(active))
+        self._files.fdatasync(_descriptor_of(active))
         return self._begin_segment(previous=active)
 
     def _begin_segment(self, previous: Segment | None) -> Segment:
@@ -530,7 +532,7 @@ class SegmentLog:
 
     def _begin_index_file(self, segment: Segment, following: SegmentHeader) -> None:
         """Begin to write the index of a full segment, for later starts."""
-        descriptor = _open_file(segment)
+        descriptor = _descriptor_of(segment)
         offsets = segment.offsets
         assert offsets is not None, "the active segment's table is in memory"
         segment.descriptor = None
@@ -618,8 +620,8 @@ class SegmentLog:
 
     def _zero_tail(self, segment: Segment, until: int) -> None:
         """Durably overwrite the bytes from the segment's end to `until` with zeros, and seal the segment."""
-        self._files.zero(_open_file(segment), segment.end, until)
-        self._files.fdatasync(_open_file(segment))
+        self._files.zero(_descriptor_of(segment), segment.end, until)
+        self._files.fdatasync(_descriptor_of(segment))
         segment.durable = segment.end
         self._write_seal(segment)
 
@@ -704,6 +706,7 @@ class SegmentLog:
 
     def _load_full_segments(self, segment_files: list[_SegmentFile]) -> None:
         """Add every segment but the last, and verify the newest of them as far as `verified_bytes` allows."""
+        # Loading begins with the oldest segment. With five full segments and a budget for two, the last two are verified.
         unloaded_bytes = sum(file.size for file in segment_files[:-1])
         for file, following in pairwise(segment_files):
             rest_fits_budget = unloaded_bytes <= self._verified_bytes
@@ -770,11 +773,8 @@ class SegmentLog:
         no seal marks as durable is written again.
         """
         _warn_of_incomplete_write(segment, scan)
-        descriptor = _open_file(segment)
-        if self._marks.truncate_after is not None:  # a crash has interrupted a truncation
-            self._files.zero(descriptor, scan.end, segment.size)
-        elif scan.data_end > scan.end:  # a seal or an incomplete write follows the last record
-            self._files.zero(descriptor, scan.end, scan.data_end)
+        descriptor = _descriptor_of(segment)
+        self._erase_after_last_record(segment, scan)
         durable_end = max(scan.durable, SEGMENT_HEADER_BYTES)
         if durable_end < scan.end:
             self._files.pwrite(descriptor, data[durable_end : scan.end], durable_end)
@@ -784,9 +784,16 @@ class SegmentLog:
         if self._marks.truncate_after is not None:  # the interrupted truncation is complete
             self._mark(truncate_after=None, durable=segment.last_index)
         elif _may_have_cut_batch(segment, scan):
-            # The rest of that batch no longer matches the checksum in its seal. Unless the marks call its
-            # records durable, the next start could take them for leftovers in a reused file, and drop them.
+            # Suppose that a batch had the entries 9 to 11, and only 11 was dropped. Then 9 and 10 do not match the
+            # checksum in their seal. Unless the marks call them durable, the next start could drop them as stale.
             self._mark(durable=segment.last_index)
+
+    def _erase_after_last_record(self, segment: Segment, scan: Scan) -> None:
+        """Overwrite with zeros what follows the last valid record. The caller syncs."""
+        if self._marks.truncate_after is not None:  # a crash has interrupted a truncation
+            self._files.zero(_descriptor_of(segment), scan.end, segment.size)
+        elif scan.data_end > scan.end:  # a seal or an incomplete write follows
+            self._files.zero(_descriptor_of(segment), scan.end, scan.data_end)
 
 
 def _paths_in_log(on_disk: dict[LogIndex, Path], marks: Marks) -> list[Path]:
@@ -819,6 +826,6 @@ def _may_have_cut_batch(segment: Segment, scan: Scan) -> bool:
     return scan.problem is not None and segment.seals.covers_batches
 
 
-def _open_file(segment: Segment) -> int:
+def _descriptor_of(segment: Segment) -> int:
     assert segment.descriptor is not None, "only the active segment is written to"
     return segment.descriptor
