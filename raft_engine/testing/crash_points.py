@@ -214,14 +214,14 @@ class _Exploration(Generic[S, V]):
         and learns their names. With those names, the later passes skip what cannot happen, such as half a rename.
         """
         names: dict[int, str] = {}  # of the operations, by their number
-        for extent in Extent:
-            for number in count(1):
-                if number not in names:
-                    name = self._fail_operation(number, extent)
-                    if name is None:
-                        break  # the script has no further operation
-                    names[number] = name
-                elif extent.applies_to(names[number]):
+        for number in count(1):
+            name = self._fail_operation(number, Extent.NOT_DONE)
+            if name is None:
+                break  # the script has no further operation
+            names[number] = name
+        for extent in (Extent.HALF_DONE, Extent.DONE):
+            for number, name in names.items():
+                if extent.applies_to(name):
                     self._fail_operation(number, extent)
 
     def _fail_operation(self, number: int, extent: Extent) -> str | None:
@@ -327,7 +327,8 @@ class _Exploration(Generic[S, V]):
 
     def _check_it_refuses(self, store: S, calls_returned: int, files: FailingFiles) -> None:
         """Check that a store in which a call has failed refuses further changes."""
-        content_before_failure = self._recording.stages[calls_returned - 1][-1]
+        stages_of_last_returned = self._recording.stages[calls_returned - 1]
+        content_before_failure = stages_of_last_returned[-1]
         try:
             for call in self._subject.go_on(content_before_failure):
                 store = call.do(store)
@@ -389,7 +390,8 @@ class _Exploration(Generic[S, V]):
             return self._count_and_sample("went on, then power lost", self._effort.losses_every)
 
         replica = recording.start
-        content_at_start = recording.stages[0][-1]
+        stages_of_opening = recording.stages[0]
+        content_at_start = stages_of_opening[-1]
         for steps_done, step in enumerate(recording.journal, 1):
             replica.repeat(step)
             expected = recording.legal(recording.completed(steps_done), content_at_start)
@@ -440,11 +442,11 @@ class _Exploration(Generic[S, V]):
         replica = disk.copy()
         disk.kill()
         steps, shown = self._record_start(disk, legal, where)
-        for steps_done, step in enumerate(steps[:-1], 1):
+        for steps_done, step in enumerate(steps, 1):
             replica.repeat(step)
-            self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
-        if steps:
-            replica.repeat(steps[-1])
+            is_still_starting = steps_done < len(steps)
+            if is_still_starting:
+                self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
         self._check_losses(replica, is_extreme_or_sampled, [shown], kind, f"{where}; recovery cut after step {len(steps)}")
 
     def _record_start(self, disk: SimDisk, legal: list[V], where: str) -> tuple[list[Step], V]:

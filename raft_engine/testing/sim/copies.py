@@ -148,16 +148,15 @@ class Copies:
         writes_ms = WORST_MOMENT_WRITES_MS if plan.wants_worst_moment else 0.0
 
         def put_back() -> None:
-            if self._may_put_copy_back(node, copy):
-                original = self._start_on_copy(serial, node, copy)
-                if plan.original_returns:
-                    self._simulation.at(
-                        plan.copy_stays_ms, partial(self.return_to_original, node, copy.saved, original, dice)
-                    )
+            if not self._may_put_copy_back(node, copy):
                 if moment is not None:
-                    moment.strike()
-            elif moment is not None:
-                moment.end()
+                    moment.end()
+                return
+            original = self._start_on_copy(serial, node, copy)
+            if plan.original_returns:
+                self._simulation.at(plan.copy_stays_ms, partial(self.return_to_original, node, copy.saved, original, dice))
+            if moment is not None:
+                moment.strike()
 
         self._simulation.at(plan.delay_ms + writes_ms, put_back)
 
@@ -215,21 +214,23 @@ class Copies:
         if copy_has_not_participated:
             simulation.note("original_put_back", f"{node.me} before its copy participated")
             self._restart_on_original(node, original)
-        elif leader is not None and leader is not node and self._may_return_to_outdated_original(node):
-            moment = WorstMoment(self._simulation, self._clients, leader, node, dice, is_early=True)
-            simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._return_to_outdated_original(node, copy, original, moment))
-        elif tries:
-            simulation.at(200.0, lambda: self.return_to_original(node, copy, original, dice, tries - 1))
+            return
+        if leader is None or leader is node or not self._may_return_to_outdated_original(node):
+            if tries:
+                simulation.at(200.0, lambda: self.return_to_original(node, copy, original, dice, tries - 1))
+            return
+        moment = WorstMoment(simulation, self._clients, leader, node, dice, is_early=True)
+        simulation.at(WORST_MOMENT_WRITES_MS, lambda: self._return_to_outdated_original(node, copy, original, moment))
 
     def _return_to_outdated_original(self, node: SimNode, copy: SavedDisk, original: SavedDisk, moment: WorstMoment) -> None:
-        """Return to the original although its copy has participated."""
+        """Return to the original although its copy has participated, if that is still allowed after the moment's writes."""
         runs_on_copy = node.disk is copy.disk
         if not runs_on_copy or self._simulation.chaos.is_over or not self._may_return_to_outdated_original(node):
             moment.end()
             return
         self._simulation.note("original_put_back", f"{node.me} although its copy participated")
         self._put_in_place(node, original)  # the roles swap: the copy is now the directory that lacks nothing
-        node.stale_original_disk = node.disk
+        node.stale_original_disk = node.disk  # `node.is_outdated` is true while it runs on this disk
         self._simulation.boot(node)
         moment.strike()
 
@@ -271,6 +272,7 @@ class Copies:
         """Stop the node, exclude it, and replace its directory. Return the replaced directory, which is its original."""
         if node.engine is not None:
             self._simulation.stop(node)
+        # For the invariants, what the node has acknowledged on the replaced directory still counts towards a quorum.
         self._simulation.checks.lost.append((node.me, node.durable))
         original = SavedDisk(node.disk, node.durable, tuple(node.unreported), node.me)
         node.original_until_confirmed = original
@@ -389,7 +391,7 @@ class Copies:
         for node in simulation.nodes.values():
             if self._is_excluded_unawares(node):
                 self._try_empty_directory(node)
-                return
+                return  # at most one node gets an empty directory in each call
         excluded = [node for node in simulation.nodes.values() if node.takes_no_part]
         if not excluded:
             return
