@@ -80,33 +80,38 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     observed = _observe(session, node, start_driver)
     keeping_vote = Rejoin(replace(params, blank=False))
     admitting = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
-    # Dead runs are this machine's unfinished runs whose process is gone. The `goals` of either runbook cover both
-    # procedures, so these two calls find a run of either kind.
-    dead = runner.dead_runs(session, admitting if params.blank else keeping_vote)
-    unfinished = _latest_unfinished_run(session, observed, keeping_vote.goals, not_taken_over(dead.files, dead.past))
+    requested = admitting if params.blank else keeping_vote
+    # Dead runs are this machine's unfinished runs whose process is gone. `goals` covers the runs of both procedures.
+    dead_runs = runner.dead_runs(session, requested)
+    open_journals = not_taken_over(dead_runs.files, dead_runs.past)
+    unfinished = _latest_unfinished_run(session, observed, requested.goals, open_journals)
 
     if _must_start_first(observed, params, start_driver, unfinished.progress):
-        first = _StartFirst(replace(params, driver=start_driver))
-        if runner.approve(session, first, dead.files) is None:  # the plan was only to be shown
+        starting = _StartFirst(replace(params, driver=start_driver))
+        if runner.approve(session, starting, dead_runs.files) is None:  # the plan was only to be shown
             return
-        observed = first.start_process(session, observed.cluster)
+        observed = starting.start_process(session, observed.cluster)
 
     doubt = ""
-    if _may_have_been_rebuilt(params, unfinished, dead.files):
+    if _may_have_been_rebuilt(params, unfinished, has_dead_run=bool(dead_runs.files)):
         doubt = printable(_examine_earlier_rebuild(session, observed, params, unfinished.progress))
 
-    has_admission_to_continue = unfinished.goal == admitting.goal and not doubt
-    must_admit = params.blank or _needs_admission(observed, node, unfinished.progress, is_begun=has_admission_to_continue)
+    if params.blank:
+        must_admit = True
+    elif unfinished.goal == admitting.goal and not doubt:
+        must_admit = _must_continue_admission(observed, node, unfinished.progress)
+    else:
+        must_admit = _needs_new_admission(observed, node, unfinished.progress)
     runbook = admitting if must_admit else keeping_vote
     runbook.doubt = doubt  # a doubt about the earlier rebuild makes either runbook start anew
-    runner.start(session, runbook, dead._replace(observed=observed))
+    runner.start(session, runbook, dead_runs._replace(observed=observed))
 
 
-def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, dead: Sequence[RunFile]) -> bool:
+def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, *, has_dead_run: bool) -> bool:
     """Return whether the node's data may be the result of an earlier run, which then has to be checked."""
     if unfinished.progress.undoing:  # a run that is being rolled back has no result
         return False
-    if unfinished.goal or dead:
+    if unfinished.goal or has_dead_run:
         return True
     # `--blank` never wipes a node that has data. But the command may repeat one that has already admitted the node.
     return params.blank
@@ -131,20 +136,21 @@ def _observe(session: Session, node: int, start_driver: str) -> Observation:
 
 
 def _latest_unfinished_run(
-    session: Session, observed: Observation, goals: Collection[str], dead: Sequence[RunFile]
+    session: Session, observed: Observation, goals: Collection[str], open_journals: Sequence[RunFile]
 ) -> _UnfinishedRun:
     """Return the latest unfinished run on the node.
 
     A run whose journal is not on this machine is known only from the cluster's lock. Otherwise the run is the
-    first of `dead`, the journals of the dead runs that no later run has taken over.
+    first of `open_journals`, which belong to the dead runs that no later run has taken over.
     """
     held = visible_lock(session, observed)
     if held is not None and not has_journal(held.holder.run):
         stage = held.holder.stage
         if stage is not None and stage.cluster_id == observed.cluster_id and stage.goal in goals:
             return _UnfinishedRun(stage.goal, stage.progress)
-    if dead:
-        return _UnfinishedRun(runbook_of(dead[0].began).goal, dead[0].progress)
+    if open_journals:
+        latest = open_journals[0]
+        return _UnfinishedRun(runbook_of(latest.began).goal, latest.progress)
     return _UnfinishedRun(goal=None, progress=RunProgress())
 
 
@@ -204,21 +210,26 @@ def _is_down(observed: Observation, node: int) -> bool:
     return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
 
 
-def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, is_begun: bool) -> bool:
-    """Return whether the node has lost its vote, unless an unfinished run with this `progress` must keep its procedure.
-
-    `is_begun` means that the unfinished run is an admission, and that its result is not in doubt.
-    """
+def _must_continue_admission(observed: Observation, node: int, admission: RunProgress) -> bool:
+    """Return whether a node with an unfinished admission stays with that procedure."""
     status = observed.status(node)
-    if status is None:  # nothing shows that another procedure is needed
-        return is_begun
-    is_node_of_run = _has_incarnation_of_run(status, progress)
-    if is_begun:
-        # A rollback must be finished. And the admission itself gives the node a vote, before the run is complete.
-        if progress.undoing or is_node_of_run:
-            return True
-    elif is_node_of_run and (progress.undoing or status.recovering is not None):
-        return False  # the run's own wipe, which keeps the incarnation, may make the node look like an older copy
+    if status is None:
+        return True  # nothing shows that the other procedure is needed
+    if admission.undoing:
+        return True  # the rollback must be finished
+    if _has_incarnation_of_run(status, admission):
+        return True  # if the node has a vote by now, this admission has given it that vote
+    return has_lost_vote(observed, node)
+
+
+def _needs_new_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
+    """Return whether the node shows that it has lost its vote. `progress` is that of the unfinished run, or empty."""
+    status = observed.status(node)
+    if status is None:
+        return False
+    is_recovering_or_rolling_back = status.recovering is not None or progress.undoing
+    if is_recovering_or_rolling_back and _has_incarnation_of_run(status, progress):
+        return False  # the run's own wipe keeps the vote, although the leader may fence the node like an older copy
     return has_lost_vote(observed, node)
 
 

@@ -610,22 +610,24 @@ class Rejoin(Rebuild):
 
     def _start_again(self, run: Run) -> None:
         """Undo the step `stop`, and then revoke the permission if `_undo_protect` has granted it again."""
-        node = self._target
-        ran_before_stop = self.state.ran
-        has_second_permission = self.state.ran_wiped
-        if ran_before_stop:
-            self._start_node(run)
-            has_started = True
-        elif not has_second_permission and status_if_answering(run.client, node) is not None:
-            return  # the node is as the run found it: its process answers, although its engine was stopped
-        else:
-            # The engine may be unable to start, because its old data is damaged. That does not fail the rollback.
-            has_started = wipe.start_for_undo(run, node, lambda: self._start_node(run))
-
-        if has_second_permission:
-            if has_started:
+        if self.state.ran_wiped:
+            engine_runs = self._start_with_old_data(run)
+            if engine_runs:
                 self._await_replication(run)
-            disarm(run, node)
+            disarm(run, self._target)
+            return
+        # If the run found the engine stopped, it is enough that the process answers.
+        is_as_found = not self.state.ran and status_if_answering(run.client, self._target) is not None
+        if not is_as_found:
+            self._start_with_old_data(run)
+
+    def _start_with_old_data(self, run: Run) -> bool:
+        """Start the node, and return whether its engine runs."""
+        if self.state.ran:
+            self._start_node(run)
+            return True
+        # The engine did not run before either, perhaps because its data is damaged. That does not fail the rollback.
+        return wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
 
     def _await_replication(self, run: Run) -> None:
         """Wait until the leader replicates to the node again.

@@ -305,10 +305,13 @@ def why_undo_is_impossible(run: Run, state: WipeState, target: int) -> str | Non
 
     if not look_for_wipe(run, state, target):
         _forget_wipe(state)
-    elif new_data := _sign_of_new_data(target, status, barrier=order.recover_until):
-        state.forbid_undo(new_data)
+        run.save()
+        return None
+    why_too_late = _sign_of_new_data(target, status, barrier=order.recover_until)
+    if why_too_late is not None:
+        state.forbid_undo(why_too_late)
     run.save()
-    return state.recovered
+    return why_too_late
 
 
 def _sign_of_new_data(target: int, status: NodeStatus, barrier: LogId) -> str | None:
@@ -358,18 +361,28 @@ def _locate_old_data(
     """
     status = status_if_answering(run.client, target)
     if _may_repeat_order(state, order, status, driver, may_wipe=may_wipe):
-        try:
-            if place := driver.wipe(order):
-                return place
-        except CtlError as error:
-            if error.code != "command_failed":
-                raise
-            run.note(error.message)
-
+        place = _locate_by_repeating(run, driver, order)
+        if place:
+            return place
     if status is not None:
         was_wiped = look_for_wipe(run, state, target)
         return _recorded_place(state, target) if was_wiped else None
+    return _locate_by_starting(run, state, target, driver)
 
+
+def _locate_by_repeating(run: Run, driver: Driver, order: WipeOrder) -> str:
+    """Send the order again, and return the place that its reply names. A failed command names none."""
+    try:
+        return driver.wipe(order)
+    except CtlError as error:
+        if error.code != "command_failed":
+            raise
+        run.note(error.message)
+        return ""
+
+
+def _locate_by_starting(run: Run, state: WipeState, target: int, driver: Driver) -> str | None:
+    """Start the node, and return the place that it reports, or None if it was not wiped."""
     start_for_undo(run, target, driver.start)
     if not look_for_wipe(run, state, target):
         return None
