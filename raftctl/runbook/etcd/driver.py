@@ -4,8 +4,13 @@ static pod of this machine, or by asking a person.
 The driver's *verbs* are `check`, `stop`, `wipe`, `load`, `restore` and `start`. A *report* is what the commands of
 `check` and `stop` print about the member's machine (`machine_report.py`).
 
-A person has to act (`Machine.needs_person`) with the driver `manual`, and also for a static pod whose commands raftctl
-can only print (`Machine.has_typed_commands`).
+`_do_verb` carries a verb out in one of these ways. The first two are those of `Machine.needs_person`.
+
+    the member                           recognised by                 raftctl
+    has the driver `manual`              `Machine.driver`              asks a person in words
+    is a static pod on another machine   `Machine.has_typed_commands`  prints a command, which a person types
+    is a process of this machine         `MemberDriver._local`         acts on that process
+    any other                                                          runs a command
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a *stranger*, which is a member that answers with the wrong identity, is
@@ -43,9 +48,14 @@ from raftctl.session import Session
 from raftctl.text import for_shell, human_seconds, printable
 
 DRIVERS: Final = ("command", "kubeadm", "local", "manual", "ssh")
+_EXAMPLE_SCRIPT: Final = "ssh root@HOST /usr/local/sbin/etcd-member"
 _EXAMPLES: Final = {
-    words.split()[0]: f"ssh root@HOST /usr/local/sbin/etcd-member {words}"
-    for words in ("check", "stop", "wipe", "start {initial_cluster}", "load {retired}", "restore {retired}")
+    "check": _EXAMPLE_SCRIPT + " check",
+    "stop": _EXAMPLE_SCRIPT + " stop",
+    "wipe": _EXAMPLE_SCRIPT + " wipe",
+    "start": _EXAMPLE_SCRIPT + " start {initial_cluster}",
+    "load": _EXAMPLE_SCRIPT + " load {retired}",
+    "restore": _EXAMPLE_SCRIPT + " restore {retired}",
 }
 """Example commands, with the arguments that the scripts in `examples/etcd/` take."""
 _DATA_SCRIPT_VERBS: Final = frozenset({"load", "restore"})
@@ -68,7 +78,7 @@ def member_driver(session: Session, node: int, asked: str | None, *, wipes: bool
         CtlError: `usage` if etcd has no such driver; `config` if commands are missing or wrong.
     """
     name = asked or session.settings.node(node).driver
-    if asked is None and name == "http":
+    if asked is None and name == "http":  # etcd has no such driver, so the context has chosen none
         name = "kubeadm" if session.settings.context and session.settings.context.manifest else "manual"
     if name not in DRIVERS:
         raise usage(f"the driver {name!r} does not work on etcd", f"use one of: {', '.join(DRIVERS)}")
@@ -269,21 +279,17 @@ class MemberDriver:
         It does not wait for a person at all.
         """
         self._ask_person(self._start_request)
-        self._start_with_old_options(initial_cluster)
+        if self._local is not None:
+            self._start_process_unless_running(self._local, initial_cluster, as_before=True)
+        else:
+            # A static pod needs the command even if it still runs, because its manifest may have been moved away.
+            self._do_verb("start", {"initial_cluster": initial_cluster})
         if not self.machine.needs_person:
             self._until(self.machine.listens, self._start_request)
         # A member that has started empty is recognised by the earlier commit index, which a restore does not record.
         knows_earlier_commit_index = self._state.committed != 0
         if knows_earlier_commit_index and (status := self._ask_status()) is not None:
             self._stop_if_stranger(status, self.machine.place.old_id)
-
-    def _start_with_old_options(self, initial_cluster: str) -> None:
-        """Give the command that undoes a stop. Only a local process is left alone if it still runs."""
-        if self._local is None:
-            # A static pod needs the start even if it still runs, because its manifest may have been moved away.
-            self._do_verb("start", {"initial_cluster": initial_cluster})
-        elif not self.machine.listens():
-            self._show(f"$ {self._local.start(initial_cluster, as_before=True)}")
 
     @property
     def _start_request(self) -> str:
@@ -295,8 +301,7 @@ class MemberDriver:
         How the member gets that list depends on its driver:
 
         - `manual`: A person is asked to start it with the printed options.
-        - `kubeadm`: `start` reads an edited manifest. For a pod on this machine, a new `check` reports the manifest.
-          For typed commands, `try_typed` has got that report.
+        - `kubeadm`: `start` reads an edited copy of the reported manifest.
         - Otherwise the list is an argument of `start`.
         """
         machine = self.machine
@@ -307,15 +312,21 @@ class MemberDriver:
         def wait_for_answer() -> None:
             self._until(lambda: self.answers(new_id), request, guarded=machine.has_typed_commands)
 
-        is_pod_on_this_machine = machine.pod is not None and not machine.has_typed_commands
         if machine.driver == "manual":
             self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
-        elif is_pod_on_this_machine:
-            output = self._do_verb("check", values)
-            self._keep_report(output)
+            if not self._can_print("start"):
+                while_progressing(self._run, new_id, limit, wait_for_answer)
+                return
+
+        self._refresh_manifest_of_local_pod(values)
         with self._joining_manifest(initial_cluster) as stdin:
             self._do_verb("start", values, stdin)
             while_progressing(self._run, new_id, limit, wait_for_answer)
+
+    def _refresh_manifest_of_local_pod(self, values: Mapping[str, str]) -> None:
+        """Get a new report of a pod whose commands raftctl runs. For typed commands, `try_typed` has got the report."""
+        if self.machine.pod is not None and not self.machine.needs_person:
+            self._keep_report(self._do_verb("check", values))
 
     @contextlib.contextmanager
     def _joining_manifest(self, initial_cluster: str) -> Iterator[Path | None]:
@@ -388,8 +399,9 @@ class MemberDriver:
         """
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.needs_person:
-            redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
-            self._print_command(verb, values, redirection)
+            if self._can_print(verb):
+                redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
+                self._print_command(verb, values, redirection)
             return ""
         if self._local is not None and verb not in _DATA_SCRIPT_VERBS:
             self._act_on_process(self._local, verb, values["initial_cluster"])
@@ -402,8 +414,14 @@ class MemberDriver:
             local.stop()
         elif verb == "wipe":
             self._show(local.wipe())
-        elif not self.machine.listens():  # a killed run may have started the member already
-            self._show(f"$ {local.start(initial_cluster)}")
+        else:
+            self._start_process_unless_running(local, initial_cluster)
+
+    def _start_process_unless_running(self, local: LocalMember, initial_cluster: str, *, as_before: bool = False) -> None:
+        """Start a process of this machine. Like the command `start` of any other driver, this is safe to repeat."""
+        if not self.machine.listens():
+            command_line = local.start(initial_cluster, as_before=as_before)
+            self._show(f"$ {command_line}")
 
     def _run_command(self, machine: Machine, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> str:
         run = self._run
@@ -412,19 +430,23 @@ class MemberDriver:
             limit_s = min(limit_s, self._limit_s)
         return machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
 
-    def _print_command(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
-        """Print the command of a verb, if raftctl knows the command.
+    def _can_print(self, verb: str) -> bool:
+        """Return whether raftctl knows a command that a person could type for a verb.
 
-        Until the machine has sent a report, the scripts may be missing there, so the command that copies them
-        is printed too.
+        It knows all commands of a pod, even with the driver `manual` if the run has taken over one with `kubeadm`.
         """
+        return self.machine.pod is not None or verb in _DATA_SCRIPT_VERBS
+
+    def _print_command(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
+        """Print the command of a verb, after the command that copies a pod's scripts if they may be missing."""
         pod = self.machine.pod
         say = self._run.output.say
-        if pod is not None and verb in {"check", "stop"} and self._report is None:
+        may_be_first_command = verb in {"check", "stop"} and self._report is None
+        if pod is not None and may_be_first_command:
             say(printable(f"  $ {pod.copy_command}"))
-        if pod is not None or verb in _DATA_SCRIPT_VERBS:
-            words = self.machine.words(self._run.session, verb, values, self._report)
-            say(printable(f"  $ {pod.over_ssh(words) if pod else shlex.join(words)}{redirection}"))
+        words = self.machine.words(self._run.session, verb, values, self._report)
+        command = pod.over_ssh(words) if pod else shlex.join(words)
+        say(printable(f"  $ {command}{redirection}"))
 
     def _ask_person(self, request: str) -> None:
         """Print the request if a person operates this member."""

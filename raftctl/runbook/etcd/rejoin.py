@@ -346,15 +346,19 @@ class EtcdRejoin(Runbook):
         driver.try_typed()
         state.retired = state.retired or time.strftime("retired-%Y%m%dT%H%M%SZ", time.gmtime())
         run.save()
-        at_stake = self._at_stake(run)
-        # If the member has voted, the person has typed this wipe before, and a second wipe with the same name does
-        # nothing. But after a failed start, the wipe has a new name.
-        wipe_spares_vote = not state.start_failed
-        if at_stake is _AtStake.NOTHING or (at_stake is _AtStake.A_VOTE and wipe_spares_vote):
+        if self._is_typed_wipe_safe(run):
             request = f"go to {driver.machine}: stop it, empty its directory, and start it"
             driver.act("stop wipe", request, retired=state.retired)
         else:
             driver.act("stop", f"go to {driver.machine}: stop it, and start it", retired=state.retired)
+
+    def _is_typed_wipe_safe(self, run: Run) -> bool:
+        at_stake = self._at_stake(run)
+        if at_stake is _AtStake.A_VOTE:
+            # If the member has voted, the person has already typed the wipe and the start. Typing that wipe again does
+            # nothing, as long as it has the same name for the old data. A failed start changes the name.
+            return not self.state.start_failed
+        return at_stake is _AtStake.NOTHING
 
     def _at_stake(self, run: Run) -> _AtStake:
         """Poll the cluster, and return what a wipe could lose now."""

@@ -178,18 +178,21 @@ class EtcdRestore(Runbook):
         """Return the rules of the stop. Members may have returned since the plan was made."""
         state = self.state
         rules = [self._latest_restore_rule(run), left_out_stopped(listening(self.params.given_up))]
-        # The quorum must still be lost if the plan relied on that: it restores a survivor, or it saw no quorum.
-        has_regained_quorum = observed.quorum.reached and not state.had_quorum
-        if observed.statuses and (self.params.is_from_survivor or has_regained_quorum):
+        if self._must_recheck_lost_quorum(observed):
             rules.append(quorum_lost(observed))
         # If the plan saw a quorum, it has already accepted the loss of new writes.
         if not state.had_quorum and state.known_revision is not None:
-            # Any command with the same state directory and context may have recorded a revision.
-            recorded_revision = run.session.etcd.identity.known.revision
-            latest_revision = max(recorded_revision, highest_revision(observed))
-            planned_or_saved_revision = max(state.known_revision, state.saved_revision)
-            rules.append(no_new_writes(latest_revision, planned_or_saved_revision, run.run_id))
+            accounted_for = max(state.known_revision, state.saved_revision)  # by the plan, or by the saved snapshot
+            rules.append(no_new_writes(_latest_revision(run, observed), accounted_for, run.run_id))
         return rules
+
+    def _must_recheck_lost_quorum(self, observed: Observation) -> bool:
+        if not observed.statuses:
+            return False  # no member answers, as when the run has stopped them all
+        if self.params.is_from_survivor:
+            return True  # only a lost quorum justifies such a restore
+        # A file may replace a working cluster, but only if the plan saw that cluster working.
+        return observed.quorum.reached and not self.state.had_quorum
 
     def _rules_to_load(self, run: Run, _observed: Observation) -> list[Finding]:
         returned = self._returned(run, self._ask_cluster_ids(run))
@@ -267,7 +270,8 @@ class EtcdRestore(Runbook):
     def _build(self, run: Run) -> str:
         params = self.params
         state = self.state
-        snapshot = Path(params.file.path if params.file else state.backup or "")
+        saved_from_survivor = state.backup or ""
+        snapshot = Path(params.file.path if params.file else saved_from_survivor)
         snapshot_revision = params.etcdutl.revision_of(snapshot, run.poll)
         shared_options = self._etcdutl_options(snapshot_revision)
         try:
@@ -324,11 +328,7 @@ class EtcdRestore(Runbook):
         return "all members are stopped"
 
     def _await_all_down(self, run: Run, driven: list[int]) -> None:
-        """Wait until no member listens. One such poll is not enough, so the wait is repeated.
-
-        Only `driven` is passed to the wait, because a person has stopped the other members already, and need
-        not be told again that the run waits.
-        """
+        """Wait until no member listens. One such poll is not enough, so the wait is repeated."""
         for _ in range(POLLS_UNTIL_DOWN):
             self._await(run, "stopped", driven, lambda: [*listening(self.params.members)])
 
@@ -587,9 +587,9 @@ class EtcdRestore(Runbook):
         return [node for node in self._nodes if not self._driver(run, node).machine.needs_person]
 
     def _await(
-        self, run: Run, goal: str, nodes: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
+        self, run: Run, goal: str, acted_on: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
     ) -> None:
-        """Wait until `nodes` have reached a goal.
+        """Wait until `missing()` returns no member.
 
         If the time runs out or Ctrl-C is pressed, the outcome depends on the members that are still pending:
         - If all of them are driven, the step fails as usual, and the run is undone if possible.
@@ -597,6 +597,7 @@ class EtcdRestore(Runbook):
 
         Args:
             goal: The goal as it appears in the error message, such as "stopped".
+            acted_on: The members just stopped or started. If a person operates one of them, the wait is announced.
             missing: Returns the members that have not reached the goal yet.
             guarded: As for `Run.poll`.
         """
@@ -605,23 +606,25 @@ class EtcdRestore(Runbook):
         limit = human_seconds(self.params.timeout_s)
         resume = Command("runs resume", run.run_id)
 
-        pending = nodes  # until the first poll, which Ctrl-C may interrupt
+        def needs_person(nodes: list[int]) -> bool:
+            return any(node not in driven for node in nodes)
+
+        pending = acted_on  # until the first poll, which Ctrl-C may interrupt
         try:
-            if not driven.issuperset(nodes):
+            if needs_person(acted_on):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
             pending = missing()
             while pending and again():
                 pending = missing()
         except KeyboardInterrupt:
-            if driven.issuperset(pending):
-                raise
-            raise _left_to_operator(pending, goal) from None
-        if not pending:
-            return
-        if driven.issuperset(pending):
+            if needs_person(pending):
+                raise _left_to_operator(pending, goal) from None
+            raise
+        if needs_person(pending):
+            raise _left_to_operator(pending, goal)
+        if pending:
             message = f"{node_list(pending, 'is', 'are')} not {goal} after {limit}"
             raise CtlError("not_observed", message, hint=READ_THE_LOG)
-        raise _left_to_operator(pending, goal)
 
     def _ask_cluster_ids(self, run: Run, members: Mapping[int, Member] | None = None) -> _Answers:
         """Return the id of the cluster for which each member answers. By default, the restored members are asked.
@@ -646,7 +649,7 @@ class EtcdRestore(Runbook):
     def _sighted(self, run: Run) -> set[tuple[int, str]]:
         """Return the members that any command of this machine has seen answering, each with the id of the cluster."""
         if not run.run_id or not run.has_begun("build"):
-            return set()
+            return set()  # `sightings.seen` would start a recording, which only the undo of `build` or the last step ends
         members = [*self.params.members.items(), *self.params.given_up.items()]
         seen = sightings.seen(run.run_id)
         return {(node, cluster) for cluster, url in seen for node, member in members if url in member.client_urls}
@@ -726,6 +729,11 @@ class EtcdRestore(Runbook):
             lines.append(f"  warning:   {never_start(data['left_out'])}")
         lines.append(Labelled("  next:      ", Advice("take a new backup", Command("backup save", FILE))))
         return lines
+
+
+def _latest_revision(run: Run, observed: Observation) -> int:
+    """Return the highest revision that this poll shows, or that any command has recorded for the context."""
+    return max(run.session.etcd.identity.known.revision, highest_revision(observed))
 
 
 def _left_to_operator(pending: list[int], goal: str) -> CtlError:

@@ -1,4 +1,8 @@
-"""The plan of `backup restore` on etcd: the parameters, the rules, the warnings about lost data, and the initial state."""
+"""The plan of `backup restore` on etcd: the parameters, the rules, the warnings about lost data, and the initial state.
+
+The data comes from a snapshot file, or from a *survivor*: a member that still answers although the quorum is lost.
+The new cluster's revision is *bumped* above every revision that a client may have seen, so that it never goes back.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +103,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         revision: The revision of the new cluster; 0 if etcdutl cannot bump it.
         running: The members that ran when the plan was made.
         old_id: The id of the cluster that is replaced; empty if it has never answered.
-        known_revision: The highest revision of that cluster that the plan knew of.
+        known_revision: The highest revision of that cluster that the plan has polled, or the context has recorded.
         had_quorum: Whether the plan saw a cluster that accepts writes.
         token: The cluster token, from which etcd derives the ids of the new cluster.
         retired: The name that the old data gets.
@@ -173,9 +177,10 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     for node, member in sorted(params.members.items()):
         machine = locate(session, state, node, params.drivers[node], Place.of(member))  # adds its pod or process to `state`
         machines.append(machine)
+    moved = [node for node in params.members if node in params.given_up]  # restored, but at other addresses
     findings = [
         *_source_rules(params, observed),
-        members_known(observed, running, moved=params.given_up),
+        members_known(observed, running, moved=moved),
         left_out_stopped(listening(params.given_up)),
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
         _has_space(needed_here),
@@ -213,23 +218,28 @@ def _first_state(
     params: EtcdRestoreParams, session: Session, observed: Observation, running: Iterable[int], earlier: Sequence[RunFile]
 ) -> EtcdRestoreState:
     """Return the state with which the run begins. `earlier` has this machine's other restores of the cluster."""
-    of_cluster = max(highest_revision(observed), session.etcd.identity.known.revision)
-    of_file = params.file.revision if params.file else 0
-    # Earlier restores count, so that restoring the same file twice gives a higher revision.
-    of_earlier = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
-    highest = max(of_cluster, of_file, *of_earlier)
+    known_revision = max(highest_revision(observed), session.etcd.identity.known.revision)
     return EtcdRestoreState(
         cluster=session.settings.context_name or "",
         initial_cluster=initial_cluster_of(params.members[node] for node in sorted(params.members)),
-        revision=highest + params.bump if params.etcdutl.bumps else 0,
+        revision=_new_revision(params, known_revision, earlier),
         running=[*running],
         old_id=session.etcd.identity.id,
-        known_revision=of_cluster,
+        known_revision=known_revision,
         had_quorum=observed.quorum.reached,
         token=secrets.token_hex(8),
         retired=time.strftime(f"retired-%Y%m%dT%H%M%SZ-{secrets.randbelow(10_000)}", time.gmtime()),
         load_bytes=_database_bytes(params, observed) + 2 * LOG_BYTES,  # a running member keeps a second log file ready
     )
+
+
+def _new_revision(params: EtcdRestoreParams, known_revision: int, earlier: Sequence[RunFile]) -> int:
+    """Return the revision at which the new cluster begins, or 0 if etcdutl cannot bump it."""
+    file_revision = params.file.revision if params.file else 0
+    # Earlier restores count, so that restoring the same file twice gives a higher revision.
+    restored_revisions = [state_of(run.began.facts, EtcdRestoreState).revision for run in earlier]
+    highest = max(known_revision, file_revision, *restored_revisions)
+    return highest + params.bump if params.etcdutl.bumps else 0
 
 
 def _sentences(
@@ -238,17 +248,25 @@ def _sentences(
     """Return the steps as the plan lists them."""
     file = params.file
     nodes = sorted(params.members)
-    best = best_copy(observed)
-    source = f"{file.path} (revision {file.revision})" if file else "that snapshot"
-    bumped = f", at revision {state.revision}, with all earlier revisions compacted" if state.revision else ""
-    saved = f"of node {best.node_id} in the directory of the journal" if best else "if a member answers by then"
+    if best := best_copy(observed):
+        save = f"save a snapshot of node {best.node_id} in the directory of the journal"
+    else:
+        save = "save a snapshot if a member answers by then"
+
+    if file:
+        prepare = f"prepare the new data of {node_list(nodes)} from {file.path} (revision {file.revision})"
+    else:
+        prepare = f"prepare the new data of {node_list(nodes)} from that snapshot"
+    if state.revision:
+        prepare += f", at revision {state.revision}, with all earlier revisions compacted"
+
     replacements = [
         f"replace the data of node {one.node} ({one.place.name} at {one.place.client_url}) {one.how_driven}"
         for one in machines
     ]
     return [
-        f"save a snapshot {saved}",
-        f"prepare the new data of {node_list(nodes)} from {source}{bumped}",
+        save,
+        prepare,
         f"stop {node_list(nodes)}",
         Advice(*replacements),
         "start the members as a new cluster (no rollback is possible once a majority runs)",
@@ -296,12 +314,14 @@ def _losses(params: EtcdRestoreParams, observed: Observation) -> list[Hint]:
 
 def _lost_writes(file: SnapshotFile | None, observed: Observation) -> list[str]:
     """Return the notes that say from which revision on the writes are lost. Without a file, a survivor is restored."""
-    cluster_revision = highest_revision(observed)
+    polled_revision = highest_revision(observed)
     if file is None:
-        return [f"writes after revision {cluster_revision} are lost, even if the other members acknowledged them"]
-    comparison = f" (the cluster is at revision {cluster_revision})" if cluster_revision else ""
-    notes = [f"every write after revision {file.revision} is lost{comparison}"]
-    if observed.quorum.is_lost and cluster_revision > file.revision:
+        return [f"writes after revision {polled_revision} are lost, even if the other members acknowledged them"]
+    loss = f"every write after revision {file.revision} is lost"
+    if polled_revision:
+        loss += f" (the cluster is at revision {polled_revision})"
+    notes = [loss]
+    if observed.quorum.is_lost and polled_revision > file.revision:
         notes.append("a survivor has newer data: to keep it, use --from-survivor instead of the file")
     return notes
 
@@ -309,9 +329,9 @@ def _lost_writes(file: SnapshotFile | None, observed: Observation) -> list[str]:
 def _cautions(params: EtcdRestoreParams, session: Session, observed: Observation, state: EtcdRestoreState) -> list[str]:
     """Return the notes on newer data, on the quota and on passwords, as far as they apply."""
     notes = []
-    seen_revision = state.known_revision or 0
-    if seen_revision > highest_revision(observed):
-        notes.append(f"this context has seen revision {seen_revision}, so a member that does not answer has newer data")
+    known_revision = state.known_revision or 0
+    if known_revision > highest_revision(observed):
+        notes.append(f"this context has seen revision {known_revision}, so a member that does not answer has newer data")
     restored_bytes = params.file.size_bytes if params.file else _database_bytes(params, observed)
     if params.quota_bytes and restored_bytes > params.quota_bytes * QUOTA_SHARE_MAX:
         sizes = f"the database has {human_bytes(restored_bytes)}, and the quota is {human_bytes(params.quota_bytes)}"
