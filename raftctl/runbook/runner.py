@@ -33,7 +33,7 @@ from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling, Starting
-from raftctl.advice import NO_ADVICE, Advice, Command, see
+from raftctl.advice import NO_ADVICE, Advice, Command, Hint, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
@@ -198,7 +198,7 @@ def _decide_on_dead_runs(session: Session, runbook: Runbook, dead: DeadRuns) -> 
         latest = without_successor[0]  # an older run is never resumed
         if _can_be_resumed_by(session, runbook, observed, latest):
             resumable.append(latest.run_id)
-    holds = bool(past) and runbook.still_holds(observed)
+    holds = bool(past) and runbook.still_holds(observed)  # only a past run has a result that could hold
     return decide(runbook, [file.run_id for file in files], past, holds=holds, resumable=resumable)
 
 
@@ -483,16 +483,20 @@ def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile
     waits = _PlanningWaits(session, runbook)
     observed = session.seen or _poll_for_plan(session, runbook, waits, previous=None, with_full_timeout=False)
     planned = _first_plan(session, runbook, observed, replaced)
-    with_full_timeout = False
+    # Polls are quick at first. Once one has given silent nodes the full timeout, all later polls do so too.
+    polls_quickly = True
     while _failed_rules(planned.plan) and not session.deadline.is_over:
-        with_full_timeout |= _took_full_timeout(session, observed)
-        has_silent_node = any(node.status is None for node in observed.nodes)
-        if has_silent_node and not with_full_timeout:
-            with_full_timeout = True  # the node may only be slow, so poll again at once
-        elif not waits.wait_for_rules(planned):
-            break
+        if _took_full_timeout(session, observed):
+            polls_quickly = False
+        may_have_missed_slow_node = polls_quickly and any(node.status is None for node in observed.nodes)
+        if may_have_missed_slow_node:
+            polls_quickly = False  # the next poll follows without a pause
+        else:
+            is_worth_retrying = waits.wait_for_rules(planned)
+            if not is_worth_retrying:
+                break
 
-        observed = _poll_for_plan(session, runbook, waits, previous=observed, with_full_timeout=with_full_timeout)
+        observed = _poll_for_plan(session, runbook, waits, previous=observed, with_full_timeout=not polls_quickly)
         next_plan = _next_plan(session, runbook, observed, planned, replaced)
         if next_plan is None:  # the time has run out
             break
@@ -767,21 +771,26 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     run = Run(session, runbook, file.progress, _overrides(session, file), run_id=file.run_id)
     goes_back = undo or run.progress.undoing
     what = _what(runbook, file, undo=goes_back)
-    empty_plan = Plan(cluster=file.began.cluster, what=what, findings=[], steps=[], tier=_tier(file), node=runbook.node)
-    if not file.next_commands:
-        _show_rehearsal(run, file, empty_plan)
+    tier = _tier(file)
+
+    def plan_without_rules(steps: Sequence[Hint]) -> Plan:
+        return Plan(cluster=file.began.cluster, what=what, findings=[], steps=steps, tier=tier, node=runbook.node)
+
+    if not file.next_commands:  # the run cannot be continued
+        _show_rehearsal(run, file, plan_without_rules([]))
         return
 
-    steps_only = msgspec.structs.replace(empty_plan, steps=sentences(steps_left(run, undo=goes_back), undo=goes_back))
+    # The journal alone tells the remaining steps, so they are shown even if the cluster does not answer.
+    steps_only = plan_without_rules(sentences(steps_left(run, undo=goes_back), undo=goes_back))
     with _showing_if_unreachable(run, file, steps_only):
         observed = _poll_cluster_of_run(session, runbook, file)
         ending = _ending_elsewhere(run, observed)
     if ending is not None:
-        _show_rehearsal(run, file, msgspec.structs.replace(empty_plan, steps=[f"close the run, because {ending.message}"]))
+        _show_rehearsal(run, file, plan_without_rules([f"close the run, because {ending.message}"]))
         return
 
     with _showing_if_unreachable(run, file, steps_only):
-        plan = rest_of(run, what, empty_plan.tier, undo=goes_back)
+        plan = rest_of(run, what, tier, undo=goes_back)
     if not goes_back:
         with _showing_if_unreachable(run, file, plan):
             plan = _with_broken_tools(run, plan)
