@@ -70,12 +70,16 @@ def fill_parameters(words: Sequence[str], values: Mapping[str, object], where: s
         CtlError: `config` if two shells would read a value and interpret it.
     """
     filled = _fill_words(words, values, lambda script: _ParameterQuoter(script, where))
-    # In `ssh HOST {script}`, the parameter is the whole script, and must not be quoted. The quoter recognises that in
-    # `sh -c {script}`, but here it has seen `HOST {script}`. So the last word is filled again, without quoting.
-    is_remote_command_one_word = len(_remote_command(words)) == 1
-    if is_remote_command_one_word and _PLACEHOLDER.fullmatch(words[-1]):
-        filled[-1] = words[-1].format_map(values)
+    if _is_whole_ssh_script_a_parameter(words):
+        unquoted_script = words[-1].format_map(values)
+        return [*filled[:-1], unquoted_script]
     return filled
+
+
+def _is_whole_ssh_script_a_parameter(words: Sequence[str]) -> bool:
+    """Return whether the command has the form `ssh [OPTIONS] HOST {script}`."""
+    remote_command = _remote_command(words)
+    return len(remote_command) == 1 and _PLACEHOLDER.fullmatch(remote_command[0]) is not None
 
 
 def fill(words: Sequence[str], values: Mapping[str, object]) -> list[str]:
@@ -109,13 +113,18 @@ def _fill_words(words: Sequence[str], values: Mapping[str, object], quoter_of_sc
     return filled
 
 
+def _program_name(word: str) -> str:
+    """Return a word without its directory: `sh` for `/bin/sh`."""
+    return word.rpartition("/")[2]
+
+
 def _first_joined_word(words: Sequence[str]) -> int:
     """Return the position after a program such as `ssh`, or the number of words if there is no such program.
 
     Such a program joins all following words with spaces, so these words must be quoted as one script.
     """
     for at, word in enumerate(words):
-        if word.rpartition("/")[2] in REMOTE_SHELL_PROGRAMS:
+        if _program_name(word) in REMOTE_SHELL_PROGRAMS:
             return at + 1
     return len(words)
 
@@ -123,7 +132,7 @@ def _first_joined_word(words: Sequence[str]) -> int:
 def _is_script(words: Sequence[str], at: int) -> bool:
     """Return whether the word at a position is the script of a program such as `sh -c`."""
     # Any earlier word may be the program, as in `sudo -u raft /bin/sh -c SCRIPT`.
-    programs = [word.rpartition("/")[2] for word in words[:at]]
+    programs = [_program_name(word) for word in words[:at]]
     if _TAKES_SCRIPT.isdisjoint(programs):
         return False
     if _SCRIPT_OPTION.fullmatch(words[at - 1]) or words[at].startswith("--command="):
@@ -141,10 +150,13 @@ def _script_of_shell(words: Sequence[str], shell_at: int) -> int | None:
     has_script = False
     at = shell_at + 1
     while at < len(words) and words[at].startswith(("-", "+")):
-        letters = "" if words[at].startswith("--") else words[at]
-        has_script = has_script or "c" in letters
-        value_count = letters.lower().count("o")  # each `-o` or `-O` takes the name of a setting as a further word
-        at += 1 + value_count
+        option = words[at]
+        at += 1
+        if option.startswith("--"):
+            continue  # the letters of a long option are no options of their own
+        if "c" in option:
+            has_script = True
+        at += option.lower().count("o")  # each `-o` or `-O` takes the name of a setting as a further word
     return at if has_script else None
 
 
@@ -161,7 +173,7 @@ def check_harmless(value: str, what: str, where: str) -> None:
 
 def _remote_command(words: Sequence[str]) -> Sequence[str]:
     """Return the words that follow `ssh`, its options and the host."""
-    programs = [word.rpartition("/")[2] for word in words]
+    programs = [_program_name(word) for word in words]
     at = programs.index("ssh") + 1 if "ssh" in programs else len(words)
     while at < len(words) and words[at].startswith("-"):
         at += 2 if _SSH_OPTION_WITH_VALUE.fullmatch(words[at]) else 1
