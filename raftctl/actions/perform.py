@@ -7,18 +7,17 @@ A plan's *tier* decides how it is confirmed: a mild plan needs no answer, a mode
 needs the cluster's name. After `approve`, each `perform…` function calls `_carry_out`, which has four stages:
 
 1. Carry out the snapshots that the actions need first.
-2. Send the requests, until a node refuses one.
-3. Await the effects of the requests that were sent, even if a later one was refused.
-4. Raise that refusal.
+2. Send the requests. If one fails, either skip its node (`perform_on_fit`) or stop sending.
+3. Await the effects of the requests that were sent, even if a later one has failed.
+4. Raise the error that stopped the sending.
 
 `_carry_out` collects the results in an `_Outcome` of its caller, which prints them even after an error.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
-from contextlib import nullcontext
-from typing import Final, NoReturn, TypeVar
+from collections.abc import Callable, Container, Iterator, Sequence
+from typing import Final, NamedTuple, NoReturn, TypeVar
 
 import msgspec
 
@@ -110,7 +109,7 @@ def perform(session: Session, actions: Sequence[Action]) -> None:
     """Carry out all actions and print the results. All requests are sent before any effect is awaited.
 
     Raises:
-        CtlError: The first action that was refused or not observed; `--confirm` names another cluster.
+        CtlError: As for `approve`; or the first action that has failed or was not observed.
     """
     if not _explain_or_approve(session, actions):
         return
@@ -185,7 +184,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
     """Confirm `whole` once, then plan and carry out each step after the effect of the previous step was observed.
 
     Raises:
-        CtlError: The first step that was refused or not observed; the results of earlier steps are printed.
+        CtlError: The first step that a rule refuses, that fails or that is not observed; the results of earlier steps are printed.
     """
     if not _explain_or_approve(session, [whole]):
         return
@@ -272,7 +271,7 @@ def _carry_out(session: Session, actions: Sequence[Action], outcome: _Outcome, s
     """Carry out the actions, and add to `outcome`. After a `skippable` error, the other nodes are still served.
 
     Raises:
-        CtlError: The first action that was refused or not observed.
+        CtlError: The first action that has failed or was not observed.
     """
     # The only action that has a preparation is a purge, which may need a snapshot first.
     snapshots = [action.first for action in actions if action.first is not None]
@@ -280,66 +279,39 @@ def _carry_out(session: Session, actions: Sequence[Action], outcome: _Outcome, s
         of_snapshots = _Outcome()
         _carry_out(session, snapshots, of_snapshots, skippable)
         outcome.failed.update(of_snapshots.failed)  # a node whose snapshot has failed gets no purge
-    waiting, refused = _send_all(session, actions, outcome, skippable)
-    if waiting:
-        _await_with_progress(session, waiting, outcome.results)
-    if refused is not None:
-        _raise_refusal(refused, has_results=bool(outcome.results), took_snapshots=bool(snapshots))
 
-
-def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
-    """Await the effects, with a progress bar if a node has to catch up."""
-    shows_progress = bool(waiting[0].action.catches_up)
-    with session.output.progress() if shows_progress else nullcontext() as bar:
-        _await_effects(session, waiting, results, bar)
-
-
-def _raise_refusal(refused: CtlError, *, has_results: bool, took_snapshots: bool) -> NoReturn:
-    """Raise a node's refusal.
-
-    The message of `precondition_failed` says that nothing was changed, so it is replaced if earlier requests have succeeded.
-    """
-    if refused.code != "precondition_failed":
-        raise refused
-    if has_results:
-        raise _rest_refused("a part of the plan was carried out", refused) from refused
-    if took_snapshots:
-        raise _rest_refused("the snapshot was taken", refused) from refused
-    raise refused
-
-
-def _rest_refused(done: str, refused: CtlError) -> CtlError:
-    message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
-    return CtlError(refused.code, message, hint="repeat the command", status=refused.status)
-
-
-def _send_all(
-    session: Session, actions: Sequence[Action], outcome: _Outcome, skippable: Container[ExitCode]
-) -> tuple[list[_Sent], CtlError | None]:
-    """Send the requests until one is refused.
-
-    A reply that already reports the effect goes to `outcome.results`. A skippable error goes to `outcome.failed`,
-    and does not count as a refusal.
-
-    Returns:
-        The requests whose effect is still to be observed, and the refusal.
-    """
     waiting: list[_Sent] = []
+    stopped_by: CtlError | None = None
     for action in actions:
         if action.node in outcome.failed:
             continue
         try:
             sent = _send(session, action)
         except CtlError as error:
-            if action.node is None or error.exit_code not in skippable:
-                return waiting, error
-            outcome.failed[action.node] = error
-            continue
+            if action.node is not None and error.exit_code in skippable:
+                outcome.failed[action.node] = error
+                continue
+            stopped_by = error
+            break
         if sent.reply.observed:
             outcome.results.append(sent.reply)
         else:
             waiting.append(sent)
-    return waiting, None
+
+    if waiting:
+        _await_with_progress(session, waiting, outcome.results)
+    if stopped_by is not None:
+        _raise_request_error(stopped_by, has_results=bool(outcome.results), took_snapshots=bool(snapshots))
+
+
+def _raise_request_error(error: CtlError, *, has_results: bool, took_snapshots: bool) -> NoReturn:
+    """Raise the error of a request. Reword it if it says that nothing was changed, although earlier requests succeeded."""
+    says_nothing_changed = error.code == "precondition_failed"
+    if says_nothing_changed and (has_results or took_snapshots):
+        done = "a part of the plan was carried out" if has_results else "the snapshot was taken"
+        message = f"{done}, but the rest was refused, because the cluster has changed since the plan was made"
+        raise CtlError(error.code, message, hint="repeat the command", status=error.status) from error
+    raise error
 
 
 def _send(session: Session, action: Action) -> _Sent:
@@ -352,6 +324,20 @@ def _send(session: Session, action: Action) -> _Sent:
         return _Sent(action, action.reply(action.node or _NO_NODE, error.message, changed=True), is_reply_lost=True)
 
 
+def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
+    """Await the effects, with a progress bar if a node has to catch up."""
+    if _node_catching_up(waiting) == _NO_NODE:
+        _await_effects(session, waiting, results, bar=None)
+        return
+    with session.output.progress() as bar:
+        _await_effects(session, waiting, results, bar)
+
+
+def _node_catching_up(waiting: Sequence[_Sent]) -> int:
+    """Return the node whose progress the bar shows, or `_NO_NODE`."""
+    return waiting[0].action.catches_up or _NO_NODE
+
+
 def _await_effects(session: Session, sent: Sequence[_Sent], results: list[ActionReply], bar: ProgressBar | None) -> None:
     """Poll until all effects are observed, and add each to `results`.
 
@@ -360,26 +346,31 @@ def _await_effects(session: Session, sent: Sequence[_Sent], results: list[Action
     """
     last_state = ""  # describes the cluster in the error, if the time runs out
     waiting = list(sent)
-    while waiting and not session.deadline.is_over:
+    for _ in _rounds_until_deadline(session):
         acting = [request.action.node for request in waiting if request.action.node is not None]
         observed = session.client.observe(full_timeout_for=acting)
         waiting = _collect_effects(waiting, observed, results)
         if not waiting:
-            break
+            if bar is not None:
+                bar.finish()
+            session.changes.seen()  # after a later Ctrl-C, these requests are not reported as unconfirmed
+            return
 
         if bar is not None:
-            show_catch_up(bar, observed, waiting[0].action.catches_up or _NO_NODE)
+            show_catch_up(bar, observed, _node_catching_up(waiting))
         # Without an explicit --timeout, wait for as long as a node is still working on the request.
         if not session.has_timeout and any(request.action.works(observed) for request in waiting):
             session.deadline.restart()
         last_state = _state_to_report(session, observed, last_state)
+    raise _not_observed(waiting[0], session.timeout_s, last_state)
+
+
+def _rounds_until_deadline(session: Session) -> Iterator[None]:
+    """Yield for as long as there is time, with a short pause between the rounds."""
+    while not session.deadline.is_over:
+        yield
         if not session.deadline.again():
-            break
-    if waiting:
-        raise _not_observed(waiting[0], session.timeout_s, last_state)
-    if bar is not None:
-        bar.finish()
-    session.changes.seen()  # after a later Ctrl-C, these requests are not reported as unconfirmed
+            return
 
 
 def _state_to_report(session: Session, observed: Observation, earlier_state: str) -> str:
@@ -424,28 +415,32 @@ def _not_observed(sent: _Sent, timeout_s: float, last_state: str) -> CtlError:
 # -- showing ---------------------------------------------------------------------------------------
 
 
+class _Row(NamedTuple):
+    """One result in both forms: `reply` for JSON, and `line` for people."""
+
+    reply: ActionReply
+    line: str
+
+
 def _show_results(
     session: Session, actions: Sequence[Action], results: Sequence[ActionReply], *, skipped: Sequence[LeftOut]
 ) -> None:
     """Print the results, if there are any. `-o name` prints only the nodes at which the action succeeded."""
     if not results:
         return
-    skipped_rows = [actions[0].reply(one.node, f"not done: {one.why}") for one in skipped]
-    if skipped_rows:
-        rows = sorted((*results, *skipped_rows), key=lambda row: row.node)
-    else:
-        rows = _in_order_of(actions, results)
-    data = [msgspec.to_builtins(row, str_keys=True) for row in rows]
-    lines = []
-    served_nodes = []
-    for row in rows:
-        if row in skipped_rows:
-            lines.append(session.output.prose(f"node {row.node}: {printable(row.detail)}"))
-        else:
-            lines.append(session.output.prose(_result_line(row)))
-            served_nodes.append(row.node)
-    distinct_lines = list(dict.fromkeys(lines))
-    session.output.show_one_or_more("action", data, distinct_lines, names=served_nodes)
+    served = sorted(results, key=lambda result: result.node) if skipped else _in_order_of(actions, results)
+    rows = [_Row(result, _result_line(result)) for result in served]
+    if skipped:
+        rows += [_skipped_row(actions[0], one) for one in skipped]
+        rows.sort(key=lambda row: row.reply.node)
+    data = [msgspec.to_builtins(row.reply, str_keys=True) for row in rows]
+    distinct_lines = list(dict.fromkeys(session.output.prose(row.line) for row in rows))
+    session.output.show_one_or_more("action", data, distinct_lines, names=[result.node for result in served])
+
+
+def _skipped_row(action: Action, skipped: LeftOut) -> _Row:
+    detail = f"not done: {skipped.why}"
+    return _Row(action.reply(skipped.node, detail), f"node {skipped.node}: {printable(detail)}")
 
 
 def _in_order_of(actions: Sequence[Action], results: Sequence[ActionReply]) -> list[ActionReply]:
