@@ -1,7 +1,7 @@
 """Saves a backup: chooses a node, downloads the backup from it, verifies and records the backup.
 
 Keys and checksums are checked as they arrive. A file gets its final name only after the whole file was read
-back. If the node fails, another node is asked (`Saver._prepare_retry_or_raise` has the rules).
+back. If the node fails, another node is asked (`Saver._request_from_any_node` has the rules).
 
 A *part* is the range of a backup's bytes that one request downloads. A backup is *current* if it holds every write
 that was acknowledged before it was made. Confirming that needs a quorum. To *record* a backup is to note it under a
@@ -88,8 +88,8 @@ class SavePlan(Plan, frozen=True, kw_only=True):
 class Recording(NamedTuple):
     """Whether a backup was recorded in the cluster.
 
-    `failure` says why the backup was not recorded. `failure` is empty if the cluster has recorded a later
-    backup.
+    A backup that is not recorded has a `failure`, which says why, and which keeps older backups from being deleted.
+    The one exception is a backup that needs no record, because the cluster has recorded a later one.
     """
 
     is_recorded: bool
@@ -316,7 +316,7 @@ class Saver:
         for path in target.parts(observed.cluster):
             about = described(path)
             file = UnfinishedFile(path)
-            source = self._resumable_source(about, file.size, observed) if about is not None and about.id else None
+            source = self._resumable_source(about, file.size, observed)
             if source is not None:
                 self._session.output.note(f"resuming {printable(str(path))}")
                 return file, source
@@ -324,8 +324,10 @@ class Saver:
             file.close()
         return None
 
-    def _resumable_source(self, about: BackupDescription, size: int, observed: Observation) -> Source | None:
+    def _resumable_source(self, about: BackupDescription | None, size: int, observed: Observation) -> Source | None:
         """Return the source of an unfinished file of `size` bytes, or None if its download cannot be resumed."""
+        if about is None or not about.id:  # the file does not say which backup it belongs to
+            return None
         if not self._is_as_asked(about):
             return None
         is_of_cluster = observed.view is not None and observed.view.cluster_id == about.cluster_id
@@ -367,6 +369,8 @@ class Saver:
     ) -> tuple[list[Path], dict[str, int]]:
         """Delete the files in `to_delete` that are still expendable. Return the deleted files, and the number
         of backups that are left of each other cluster.
+
+        `to_delete` was chosen before the backup existed. So the plan's retention is applied again, with the file `saved`.
         """
         removed: list[Path] = []
         if not target.is_directory:
@@ -382,13 +386,12 @@ class Saver:
                     if path in still_expendable:
                         delete(path)
                         removed.append(path)
-            backups_by_cluster = target.backups(name)
-            return removed, {
-                other_id: len(paths) for other_id, paths in backups_by_cluster.items() if other_id != cluster_id
-            }
+            counts = {each_id: len(backups) for each_id, backups in target.backups(name).items()}
         except OSError as error:
             self._session.output.warn(f"older backups could not be removed: {error}")
             return removed, {}
+        counts.pop(cluster_id, None)
+        return removed, counts
 
     # -- into a pipe -------------------------------------------------------------------------------
 
@@ -426,7 +429,9 @@ class Saver:
     def _request_from_any_node(self, observed: Observation) -> tuple[Source, bytes]:
         """Ask the nodes for a backup, the most suitable node first. Return the backup and its first bytes.
 
-        When only nodes that are busy with another backup are left, wait, and then give every node a new chance.
+        - A node that fails, or is busy with another backup, is skipped.
+        - When only busy nodes are left, wait, and then give every node a new chance.
+        - A missing quorum is not the node's fault. So skip no node, and retry for `_QUORUM_WITHIN_S`.
 
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
@@ -441,25 +446,19 @@ class Saver:
             try:
                 return self._request_from(node)
             except CtlError as error:
-                self._prepare_retry_or_raise(node, error, quorum_deadline)
+                if error.code in _NODE_FAILED:
+                    self._skip_node_or_raise(node, error)
+                elif error.code in _NO_QUORUM:
+                    if time.monotonic() >= quorum_deadline:
+                        hint = "to save the data of one node without a quorum, add --stale"
+                        raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
+                else:
+                    raise
+                if error.code != "busy":  # after a busy node, the next one is asked at once
+                    has_time_after_pause = self._session.deadline.again(every_s=0.5)
+                    if not has_time_after_pause:
+                        raise
             observed = self._session.observe()
-
-    def _prepare_retry_or_raise(self, node: int, error: CtlError, quorum_deadline: float) -> None:
-        """Handle a failed request for a backup, and return when the next request may be sent."""
-        if error.code == "busy":
-            self._skip(node, error)
-            return  # the next node is asked without a pause
-        if error.code in _NODE_FAILED:
-            self._skip_node_or_raise(node, error)
-        elif error.code in _NO_QUORUM:  # that is not the node's fault, so the node is not skipped
-            if time.monotonic() >= quorum_deadline:
-                hint = "to save the data of one node without a quorum, add --stale"
-                raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
-        else:
-            raise error
-        has_time_after_pause = self._session.deadline.again(every_s=0.5)
-        if not has_time_after_pause:
-            raise error
 
     def _choose_node(self, observed: Observation) -> int:
         """Return the node that the operator named, or else the most suitable one that has not failed.
@@ -500,7 +499,7 @@ class Saver:
             )
 
     def _skip_node_or_raise(self, node: int, error: CtlError) -> None:
-        """Skip a node that has failed, if the command can go on without that node.
+        """Leave a failed node out of the next choices, and tell the operator why, once for each kind of error.
 
         Raises:
             CtlError: The node's error, if the operator named this node and the node is not merely busy.
@@ -509,15 +508,12 @@ class Saver:
             error = CtlError(
                 error.code, "its version does not support backups", hint="upgrade the node", status=error.status
             )
-        if self._node is not None and error.code != "busy":
+        is_busy = error.code == "busy"
+        if self._node is not None and not is_busy:
             raise error
-        self._skip(node, error)
-
-    def _skip(self, node: int, error: CtlError) -> None:
-        """Leave a node out of the next choices, and tell the operator why, once for each kind of error."""
         if (node, error.code) not in self._reported:
             self._reported.add((node, error.code))
-            then = "waiting for it or another node" if error.code == "busy" else "trying another node"
+            then = "waiting for it or another node" if is_busy else "trying another node"
             self._session.output.note(f"node {node}: {printable(error.message)}; {then}")
         self._skipped[node] = error
 
