@@ -198,23 +198,20 @@ def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[
         CtlError: The nodes were not found at rest, and the mark cannot be written.
     """
     can_mark = not session.flags.dry_run and observed.leader is not None
-    if not can_mark:
-        at_rest = _try_at_rest(session, nodes, ROUNDS_MAX)
-        if at_rest is None:
-            raise _no_common_entry(dry_run=session.flags.dry_run)
-        return at_rest
-
-    first_rounds = _rounds_before_mark(observed, nodes)
+    first_rounds = _rounds_before_mark(observed, nodes) if can_mark else ROUNDS_MAX
     at_rest = _try_at_rest(session, nodes, first_rounds)
     if at_rest is not None:
         return at_rest
+    if not can_mark:
+        raise _no_common_entry(dry_run=session.flags.dry_run)
     try:
         return _at_a_mark(session, nodes)
     except CtlError as error:
         if error.exit_code is not ExitCode.AUTH:
             raise
         # This client may not write a mark, so its only chance is that the nodes come to rest.
-        at_rest = _try_at_rest(session, nodes, ROUNDS_MAX - first_rounds)
+        rounds_left = ROUNDS_MAX - first_rounds
+        at_rest = _try_at_rest(session, nodes, rounds_left)
         if at_rest is None:
             raise
         return at_rest
@@ -270,7 +267,6 @@ def _to_rebuild(observed: Observation, node: int) -> Hint:
 
 def _why_skipped(observed: Observation, node: int) -> str:
     """Return why a node is not asked, or an empty string. A node that has halted would never reach the entry."""
-    report = observed.report(node)
     status = observed.status(node)
     if status is not None:
         has_unapplied = index_of(status.applied) < index_of(status.committed)
@@ -278,6 +274,7 @@ def _why_skipped(observed: Observation, node: int) -> str:
             return "is out of service, and has not applied its log"
         if status.has_alarm("snapshot_rejected") and observed.stall(node):
             return "is behind, and cannot install the leader's snapshot (alarm snapshot_rejected)"
+    report = observed.report(node)  # how the poll of the node went
     if report is not None and report.is_unknown and report.error is not None:
         return f"was not polled: {report.error.detail}"
     return "does not answer, or its engine is stopped" if node in observed.down else ""
@@ -290,7 +287,9 @@ def _digests_at(session: Session, nodes: Sequence[int], index: int | None) -> An
 def _are_at_same_entry(observed: Observation, nodes: Sequence[int]) -> bool:
     """Return whether all nodes are at the same entry. Digests of different entries cannot be compared."""
     statuses = [status for status in observed.statuses if status.node_id in nodes]
-    return len({index_of(log_id) for status in statuses for log_id in (status.applied, status.last_log)}) <= 1
+    applied_indexes = {index_of(status.applied) for status in statuses}
+    last_indexes = {index_of(status.last_log) for status in statuses}
+    return len(applied_indexes | last_indexes) <= 1
 
 
 def _try_at_rest(session: Session, nodes: Sequence[int], rounds: int) -> _Digests | None:

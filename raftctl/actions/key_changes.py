@@ -105,7 +105,8 @@ class Changes:
         self._append([change])
 
     def add_deletions(self, keys: Iterable[bytes]) -> None:
-        """Add deletions whose revisions are not known. Plain tuples are made much faster than `Change` objects."""
+        """Add deletions whose revisions are not known."""
+        # A plain (key, value, revision) is made much faster than a `Change`, and is read back as one.
         self._append([(key, None, None) for key in keys])
 
     def _append(self, changes: Sequence[tuple[object, ...]]) -> None:
@@ -208,31 +209,36 @@ class KeyWriter:
         """
         planned_keys = _PlannedKeys(planned)
         with self._in_steps(planned, command, title="deleting", participle="deleted") as end_step:
-            self._delete_in_parts(prefix, upto_revision, planned_keys, end_step)
+            rest_after = self._delete_in_parts(prefix, upto_revision, planned_keys, end_step)
+            if rest_after is not None:
+                self._delete_rest_by_key(prefix, rest_after, upto_revision, planned_keys, end_step)
         if self._has_lost_reply:
             # The repeated request does not count the keys that the unanswered one has deleted. So count by the plan.
             self.deleted = planned.count - self.raced.count
 
     def _delete_in_parts(
         self, prefix: bytes, upto_revision: int, planned_keys: _PlannedKeys, end_step: Callable[[], None]
-    ) -> None:
-        """Have the node delete one part after another. If it cannot delete a prefix, delete the rest by key."""
+    ) -> bytes | None:
+        """Have the node delete one part after another.
+
+        Returns:
+            None if all parts are deleted. If the node cannot delete a prefix, the key after which the rest begins.
+        """
         after = _BEFORE_ALL_KEYS
         while True:
             try:
                 part = until_decided(self._session, partial(self._send_deletion, prefix, after, upto_revision))
             except CtlError as error:
                 if error.status in _NO_SUCH_ROUTE:
-                    break
+                    return after
                 raise
             self._stop_naming_command()
             self.deleted += part.deleted
             self._count_kept(part.kept, planned_keys)
             end_step()
             if part.next is None:
-                return
+                return None
             after = part.next
-        self._delete_rest_by_key(prefix, after, upto_revision, planned_keys, end_step)
 
     def _count_kept(self, kept: Iterable[bytes], planned_keys: _PlannedKeys) -> None:
         """Count the keys that were too new to be deleted: as `raced` if they are in the plan, and otherwise as `created`."""
@@ -314,12 +320,13 @@ class KeyWriter:
         try:
             self._send(batch)
         except CtlError as error:
-            if len(batch) > 1 and error.code in {"precondition_failed", "too_large"}:
+            has_raced = error.code == "precondition_failed"
+            if len(batch) > 1 and (has_raced or error.code == "too_large"):
                 middle = len(batch) // 2
                 self._write(batch[:middle])
                 self._write(batch[middle:])
                 return
-            if error.code == "precondition_failed":
+            if has_raced:  # the batch is down to the key that has changed
                 self.raced.add(batch[0].key)
                 return
             raise

@@ -16,6 +16,11 @@ same indexes. So `History` (see `backup_history.py`) has five limits, with which
     shared      The cluster's writes up to here were in the backup's log too.
     newer       The cluster's writes after this are newer than the backup, so a replay keeps them.
 
+For example, the logs fork after entry 80. The disk knew of commits up to 90 and ends at 100, and the log that the
+recovery kept ends at 85, in an earlier term. Then `applied` and `shared` are 80, `confirmed` is 90, and `possible` and
+`newer` are 100. A replay copies the writes 81 to 90, or 81 to 100 with `--unconfirmed`. It leaves out each key that the
+cluster has written after 100.
+
 Two kinds of disk are special:
 
 - If the disk's log ends at or before the last entry that the recovery kept, or in an earlier term, it has no
@@ -137,7 +142,7 @@ def fate_of(change: Change, request: Request, history: History, last_index: int)
     if request.missing and is_in_cluster:
         return None
     backup_revision = change.saved
-    cluster_revision = change.revision or 0
+    cluster_revision = change.revision or 0  # a key that the cluster lacks counts as older than any write
     if backup_revision is None:
         return _fate_of_extra_key(cluster_revision, request, history, last_index)
 
@@ -339,26 +344,26 @@ def _in_words(effect: Effect) -> str:
 
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
-    """Yield the differences between two sequences of rows that are both sorted by key."""
-    saved = next(wanted, None)
-    current = next(present, None)
-    while saved is not None and current is not None:
-        if saved.key < current.key:
-            yield Change(saved.key, saved.value, None, saved.revision)
-            saved = next(wanted, None)
-        elif current.key < saved.key:
-            yield Change(current.key, None, current.revision)
-            current = next(present, None)
+    """Yield the changes that turn the `present` rows into the `wanted` rows. Both are sorted by key."""
+    wanted_row = next(wanted, None)
+    present_row = next(present, None)
+    while wanted_row is not None and present_row is not None:
+        if wanted_row.key < present_row.key:  # an addition
+            yield Change(wanted_row.key, wanted_row.value, None, wanted_row.revision)
+            wanted_row = next(wanted, None)
+        elif present_row.key < wanted_row.key:  # a deletion
+            yield Change(present_row.key, None, present_row.revision)
+            present_row = next(present, None)
         else:
-            if saved.value != current.value:
-                yield Change(saved.key, saved.value, current.revision, saved.revision)
-            saved = next(wanted, None)
-            current = next(present, None)
+            if wanted_row.value != present_row.value:  # a replacement
+                yield Change(wanted_row.key, wanted_row.value, present_row.revision, wanted_row.revision)
+            wanted_row = next(wanted, None)
+            present_row = next(present, None)
 
-    # One side has ended, so it lacks all remaining keys of the other side.
-    while saved is not None:
-        yield Change(saved.key, saved.value, None, saved.revision)
-        saved = next(wanted, None)
-    while current is not None:
-        yield Change(current.key, None, current.revision)
-        current = next(present, None)
+    # One side has ended, so only additions or only deletions remain.
+    while wanted_row is not None:
+        yield Change(wanted_row.key, wanted_row.value, None, wanted_row.revision)
+        wanted_row = next(wanted, None)
+    while present_row is not None:
+        yield Change(present_row.key, None, present_row.revision)
+        present_row = next(present, None)
