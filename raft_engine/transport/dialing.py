@@ -120,7 +120,9 @@ class Link:
         successor or its predecessor.
         """
         self._up_to_date_for: LoadedTls | None = None
-        """The TLS settings under which the current connection needs no renewal, if there are any."""
+        """The TLS settings under which the current connection needs no renewal. None means that any TLS
+        settings call for a renewal. A node without TLS settings ignores this (`is_outdated`).
+        """
         self._connection_lost: asyncio.Future[str]
         """Receives the reason when the current connection is closed."""
         self._is_link_ended = False
@@ -190,7 +192,7 @@ class Link:
             frame_bytes_max=HELLO_BYTES_MAX,
             queue_bytes_max=self.queue_bytes_max,
         )
-        self._forget_unconnected(dialed)
+        self._forget_unconnected(dialed)  # drops the one for the previous IP address
         self._dialed[connection] = dialed
         if self._is_link_ended:  # the link ended while `renew` was connecting
             connection.abort("no longer needed")
@@ -364,14 +366,17 @@ class Link:
         closed if the peer's certificate is no longer accepted.
         """
         loaded = self.identity.tls.loaded
+        # Suppose that the peer speaks no TLS, and the settings allow that. A connection with TLS then gets a
+        # successor in plaintext. A connection in plaintext needs none, so the dial is left to raise `NoTlsError`.
+        wants_plaintext_successor = self.uses_tls
         try:
-            # If the peer speaks no TLS, a connection in plaintext is kept (below) instead of replaced by another one.
-            dialed = await self._dial(in_plaintext_too=self.uses_tls)
+            dialed = await self._dial(in_plaintext_too=wants_plaintext_successor)
             return await dialed.handshake_result
-        except NoTlsError as error:  # the peer does not speak TLS
-            if loaded is None or loaded.settings.mode != "allow":
+        except NoTlsError as error:
+            may_stay_in_plaintext = loaded is not None and loaded.settings.mode == "allow"
+            if not may_stay_in_plaintext:
                 return str(error)
-            self._up_to_date_for = loaded  # the settings allow the plaintext connection, so it is up to date
+            self._up_to_date_for = loaded
             return ""
         except DistrustError as error:
             if self.connection is not None:

@@ -63,6 +63,12 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     - OpenSSL or `make` refuses it. `failed` is called at once, and `closed` when the socket has closed.
     - The socket closes first. `failed` is called, and then `closed`.
 
+    After the handshake, each direction ends on its own, with the TLS alert `close_notify`:
+
+    - Sending ends with `close` or `write_eof`. Later writes are dropped.
+    - Receiving ends with the other side's alert or the socket's EOF. The protocol's `eof_received` then
+      decides whether the connection stays open for sending.
+
     Args:
         make: Can read the other side's certificate, and raises an exception to refuse that side.
         failed: Called once if the handshake fails or the connection ends before the handshake is
@@ -94,7 +100,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._context = context
         self._make = make
         self._on_failed = failed
-        self._on_ready = ready or TlsLayer.step
+        self._on_ready = ready or TlsLayer.step  # either is called with this layer
         self._on_closed = closed
         self._describe = describe
         self._is_handshaking = True
@@ -223,20 +229,21 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         If OpenSSL reports an error, store it in `_decryption_error`, and return the data that came before it.
         """
         parts: list[bytes] = []
+        has_ended = False
         try:
             while part := self._ssl.read(_RECORD_BYTES_MAX):
                 parts.append(part)
-                if not self._incoming.pending:
-                    return parts, False
-        except ssl.SSLWantReadError:  # no further record is complete
-            return parts, False
-        except ssl.SSLZeroReturnError:  # the other side has sent `close_notify`
-            return parts, True
+                if not self._incoming.pending:  # saves a read that would only raise `SSLWantReadError`
+                    return parts, has_ended
+            has_ended = True  # OpenSSL reports `close_notify` as an empty read, or as the error below
+        except ssl.SSLZeroReturnError:
+            has_ended = True
+        except ssl.SSLWantReadError:
+            pass  # no further record is complete
         except ssl.SSLError as error:
             self._decryption_error = self._describe(error)
             self._ignores_input = True
-            return parts, False
-        return parts, True  # an empty read also means `close_notify`
+        return parts, has_ended
 
     def eof_received(self) -> bool:
         """Return whether the socket stays open."""
