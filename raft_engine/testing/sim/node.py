@@ -385,7 +385,8 @@ class SimNode:
 
     def repair(self) -> None:
         """Repair the machine. The data on its disk stay as they are."""
-        self._calls_until_death = self._disk_fault = None
+        self._calls_until_death = None
+        self._disk_fault = None
         self.paused_until = self.slow_until = self.drops_large_until = self.stalled_until = 0.0
         self.under_repair = False
 
@@ -479,7 +480,8 @@ class SimNode:
 
     def create_directory(self) -> None:
         """Create an empty data directory with a new incarnation. No fault happens meanwhile."""
-        self._calls_until_death = self._disk_fault = None
+        self._calls_until_death = None
+        self._disk_fault = None
         with closing(self.open(stores=False)) as data_dir:
             self.me = PeerId(self.node_id, data_dir.identity.incarnation)
 
@@ -532,22 +534,32 @@ class SimNode:
         data_dir.ensure_first_entry()
         self.machine = self._new_machine()
         restored = restore_node(data_dir.log, data_dir.snapshots, self.machine)
-        simulation = self.simulation
+        self._check_recovered_log(data_dir, restored)
+        if self.simulation.faults.exchanges_starts:
+            restored = self._set_up_copy_detection(data_dir, restored)
+        self._create_engine(data_dir, restored)
+        return restored
+
+    def _check_recovered_log(self, data_dir: DataDir, restored: Restored) -> None:
+        """Check that no durable data was lost, and let the model of the log continue from what was found."""
         recovered = _read_and_verify_log(data_dir, restored)
-        simulation.checks.recovered(self, recovered)
+        self.simulation.checks.recovered(self, recovered)
         self._reset_log_model(recovered)
         self.is_rotten = False  # every byte of the log was verified
-        if simulation.faults.exchanges_starts:
-            self.handshakes = Handshakes(self, data_dir)
-            self.confirming = Confirming(self, data_dir, self.handshakes.boots)
-            restored = msgspec.structs.replace(restored, excluded=self.confirming.directory.excluded)
-            self.takes_no_part = self.confirming.is_excluded
+
+    def _set_up_copy_detection(self, data_dir: DataDir, restored: Restored) -> Restored:
+        """Let the node compare its boots with its peers. Return `restored` with the directory's exclusion, if any."""
+        self.handshakes = Handshakes(self, data_dir)
+        self.confirming = Confirming(self, data_dir, self.handshakes.boots)
+        self.takes_no_part = self.confirming.is_excluded
+        return msgspec.structs.replace(restored, excluded=self.confirming.directory.excluded)
+
+    def _create_engine(self, data_dir: DataDir, restored: Restored) -> None:
         self.broken = ""
         self.tickets = Tickets()
-        self._last_post_due_at = simulation.now
+        self._last_post_due_at = self.simulation.now
         self._dispatcher = self._new_dispatcher(data_dir, restored)
-        self.engine = Engine(simulation.config, self.me, restored, self.dice.random, self.clock())
-        return restored
+        self.engine = Engine(self.simulation.config, self.me, restored, self.dice.random, self.clock())
 
     def _new_dispatcher(self, data_dir: DataDir, restored: Restored) -> Dispatcher:
         """Return the real dispatcher and workers, on simulated threads and the simulated network."""
@@ -888,10 +900,11 @@ def _spans_sectors(write: Write) -> bool:
 
 def _sectors(write: Write) -> Iterator[Write]:
     """Yield the parts of a write that a disk writes completely or not at all."""
+    inode = write.node
     offset = write.offset
     data = write.data
     while data:
         size = SECTOR_BYTES - offset % SECTOR_BYTES
-        yield Write(write.node, offset, data[:size])
+        yield Write(inode, offset, data[:size])
         offset = offset + size
         data = data[size:]

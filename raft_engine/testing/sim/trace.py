@@ -77,6 +77,15 @@ class Line:
     CoreTrace.tla.
     """
 
+    # The `numbers` of each step that has any:
+    #   Append                          the leader's term, previous index, previous term, last index, commit index
+    #   Chunk, Install                  the leader's term, the snapshot's last index
+    #   PreGrant, Grant                 the term, and the term and index of the last entry of the candidate `other`
+    #   AdoptTerm                       the new term
+    #   Campaign                        the new term, and 1 if a pre-vote was won, or else 0
+    #   Flush                           how many writes have become durable
+    #   Commit, BuildSnapshot, Purge    the index up to which that is done
+    #   Crash                           the index up to which the recovered log is purged
     step: str
     server: str
     numbers: tuple[int, ...] = ()
@@ -273,8 +282,9 @@ def _entries(entries: Sequence[Entry]) -> tuple[tuple[Term, Membership | None], 
 
 def _follows(state: RaftState, before: After, sender: PeerId, message: AppendRequest | SnapshotChunk) -> bool:
     """Return whether the node follows the leader that sent this message (`following._follow`)."""
-    wanted = Vote(message.vote.term, sender.node_id, committed=True)
-    return state.vote == wanted and message.vote.term >= before.term and state.leader is None
+    accepts_sender_as_leader = state.vote == Vote(message.vote.term, sender.node_id, committed=True)
+    is_outdated = message.vote.term < before.term
+    return accepts_sender_as_leader and not is_outdated and state.leader is None
 
 
 def _grant_step(server: str, candidate: str, request: VoteRequest) -> Line:
