@@ -186,6 +186,29 @@ class Neutral:
             raise Rejected(f"the arguments of {self._name} cannot be read: {error!r:.200}") from error
 
 
+class _ResultReader(ColumnReader):
+    """Reads one result, which another version of the class may have written.
+
+    That version may have another name for a class, so the successor of an unknown class is guessed. A class that
+    the result has already named exists in both versions, and so is no candidate. The guess therefore depends on
+    the order in which known and unknown classes appear.
+    """
+
+    def __init__(self, state: State, method: Method[..., Any]) -> None:
+        super().__init__(state.names, renamed=self._guess_successor, is_lenient=True)
+        self._state = state
+        self._method = method
+
+    def _guess_successor(self, unknown: Shape) -> Any:
+        names_so_far = [earlier.name or "" for earlier in self.shapes]
+        successor = self._state.program.successor_of_shape(unknown, result_place(self._method), names_so_far)
+        return self._state.names.find(successor or "")
+
+    def has_met_known_and_unknown_classes(self) -> bool:
+        is_known = [self._state.names.find(shape.name) is not None for shape in self.shapes if shape.name]
+        return any(is_known) and not all(is_known)
+
+
 class Codec:
     """Encodes and decodes the calls and results of one object."""
 
@@ -203,6 +226,10 @@ class Codec:
         if self.state.versions:
             return not self.state.keeps_plain_calls
         return self._got_exact
+
+    @property
+    def is_known_to_keep_plain_calls(self) -> bool:
+        return self.has_exact_calls is False
 
     @functools.cached_property
     def _call_catalog(self) -> _FixedCatalog:
@@ -274,7 +301,7 @@ class Codec:
         if type(result) in SCALARS:
             return EXACT_MARK + frame_of([result])
         if by_columns:
-            with suppress(Exception):
+            with suppress(Exception):  # not every result can be arranged in columns
                 return _written(ColumnWriter(self.state.names), result)
         return _written(Writer(self.state.names, Purpose.CALL), result)
 
@@ -288,52 +315,30 @@ class Codec:
                 converted to its annotation.
         """
         is_exact = data.startswith(EXACT_MARK)
-        if isinstance(method, Command) and not self._got_exact:
+        is_command = isinstance(method, Command)
+        if is_command and not self._got_exact:
             self._got_exact = is_exact
         if not is_exact:
             return method.decode_plain_result(data)
         frames = data[len(EXACT_MARK) :]
         values = scalars_in(frames)
         if not values:  # the fast path for scalars does not apply
-            values = self._read_result(method, frames)
+            reader = _ResultReader(self.state, method)
+            values = [*reader.read([frames])]
+            if reader.has_columns and reader.has_met_known_and_unknown_classes():
+                # Columns change the order of the classes, which must not change the reader's guesses.
+                by_rows = self._recoded_by_rows(frames)
+                values = [*_ResultReader(self.state, method).read([by_rows])]
         (result,) = values
 
-        if isinstance(method, Command):
-            if is_own:
-                return result
-        elif method.is_built_in and _is_flat(result):
+        if is_command and is_own:
+            return result
+        if not is_command and method.is_built_in and _is_flat(result):
             return result
         try:
             return conformed(result, method.types.get("return", Any), Role.RESULT)
-        except RecursionError:
+        except RecursionError:  # the result is too deep to convert
             return result
-
-    def _read_result(self, method: Method[..., Any], data: bytes) -> list[Any]:
-        """Decode a result that another version of the class may have written. Return a list with that one value.
-
-        That version may have another name for a class. When the reader meets an unknown class, `renamed` guesses its
-        successor in this program. A class that the result has already named exists in both versions, and so is no
-        candidate. The guess therefore depends on the order in which the classes appear.
-
-        Columns change that order. So if a result by columns has both known and unknown classes, it is encoded by rows
-        and read a second time, which gives the same guesses as without columns.
-        """
-
-        def renamed(shape: Shape) -> Any:
-            """Return the successor of the class that `shape` describes. `reader` calls this while it reads."""
-            names_so_far = [earlier.name or "" for earlier in reader.shapes]
-            successor = self.state.program.successor_of_shape(shape, result_place(method), names_so_far)
-            return self.state.names.find(successor or "")
-
-        reader = ColumnReader(self.state.names, renamed=renamed, is_lenient=True)
-        values = [*reader.read([data])]
-        if not reader.has_columns:
-            return values
-        is_known = [self.state.names.find(shape.name) is not None for shape in reader.shapes if shape.name]
-        knows_only_some_classes = any(is_known) and not all(is_known)
-        if knows_only_some_classes:
-            return self._read_result(method, self._recoded_by_rows(data))
-        return values
 
     def _recoded_by_rows(self, by_columns: bytes) -> bytes:
         """Return the frames of the same result without columns. No object is built, so each class keeps its name."""
@@ -355,6 +360,9 @@ def _written(writer: Writer, result: object) -> bytes:
 
 class Request:
     """A call on its way to a member.
+
+    The exact form is encoded first. If a member refuses that form, the sender asks for `plain`. If the exact form
+    cannot hold the call at all, `_plain_fallback` decides whether the plain form takes its place.
 
     Attributes:
         data: The call in the exact form, unless only the plain form can hold it.
@@ -385,30 +393,33 @@ class Request:
             if fallback is None:
                 raise
             self.data = fallback
-        may_need_plain = codec.has_exact_calls is not True  # the cluster keeps plain calls, or that is unknown
-        if may_need_plain and not SCALARS.issuperset(map(type, arguments.values())):
-            # The caller may change a mutable argument before it awaits the call, so let `plain`
-            # cache the plain form now.
-            with suppress(Exception):
+        if codec.has_exact_calls:
+            return
+        # The plain form may be needed. The caller may change a mutable argument before it awaits the call, so that
+        # form is cached at once.
+        if not SCALARS.issuperset(map(type, arguments.values())):
+            with suppress(Exception):  # an error matters only if the sender asks for this form
                 self.plain()
 
     def _plain_fallback(self, error: Exception) -> bytes | None:
-        """Return the plain form to send after the exact form has failed with `error`, or None to give up.
-
-        The plain form is sent if the cluster has only plain calls. It is also sent, with a warning, if the exact
-        form cannot hold an argument whose plain form fits the annotation.
-        """
-        with suppress(Exception):  # the plain form cannot hold the call either, or does not fit the annotations
+        """Return the plain form to send after the exact form has failed with `error`, or None to give up."""
+        try:
             data = self.plain()
-            is_known_to_keep_plain_calls = self._codec.has_exact_calls is False
-            if is_known_to_keep_plain_calls:
-                return data
-            has_unsupported_type = isinstance(error, TypeError)
-            if has_unsupported_type:
-                self.method.checked(decode_call(data).arguments, len(data))  # raises unless the annotations fit
-                warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
-                return data
-        return None
+        except Exception:  # noqa: BLE001 (neither form holds the call, and the caller raises `error`)
+            return None
+        if self._codec.is_known_to_keep_plain_calls:
+            return data
+
+        # In any other cluster, the plain form serves only for an unsupported type whose data fits the annotation.
+        has_unsupported_type = isinstance(error, TypeError)
+        if not has_unsupported_type:
+            return None
+        try:
+            self.method.checked(decode_call(data).arguments, len(data))
+            warn_once(Request, str(error), "only the annotated fields of an object are sent, because")
+        except Exception:  # noqa: BLE001 (the data does not fit, and the caller raises `error`)
+            return None
+        return data
 
     def plain(self) -> bytes:
         """Return the call in the plain form, which is encoded only once.
@@ -428,6 +439,8 @@ class Request:
         try:
             self._cached_plain = encode_call(method.plain_name, self._arguments, time.time_ns() // 1_000_000)
         except (TypeError, OverflowError, UnicodeError, RecursionError) as error:
+            # Programs of 0.3.0 catch the built-in errors. `NotPlain` is a `TypeError` and an `OverflowError` for
+            # their sake, but it is no `UnicodeError`. So they get that error unchanged.
             if isinstance(error, UnicodeError) and not self._codec.has_exact_calls:
                 raise
             raise NotPlain(f"{problem}, and exact_calls=True in a cluster from before 0.4.0: {error}") from None

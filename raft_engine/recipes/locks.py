@@ -54,6 +54,7 @@ import sys
 import threading
 import time
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
@@ -140,7 +141,8 @@ class Holder:
         """Return the time on which `held_until` is counted, which goes on while the machine is
         suspended. A class in memory has a clock of its own.
         """
-        return getattr(self._shared.raft_client, "lease_time", lambda: now_ms() / 1000)()
+        own_clock: Callable[[], float] | None = getattr(self._shared.raft_client, "lease_time", None)
+        return now_ms() / 1000 if own_clock is None else own_clock()
 
     @property
     def is_inherited(self) -> bool:
@@ -210,8 +212,8 @@ class Holder:
         - It returns a token. The caller holds the lock, unless the answer took longer than the lease lasts.
         - It returns `_QUEUED`. The caller waits in the queue, until it has the lock or a reason to ask again.
         """
-        expired_lease = _NO_LEASE
-        has_been_answered = False
+        expired_lease = _NO_LEASE  # the holder's lease, if the latest wait has seen it expire
+        is_first_request = True
         late_grants = 0
         while not self._is_dismissed:
             asked_at = time.monotonic()  # the clock of deadlines and of `Place.renewed_at`
@@ -219,14 +221,13 @@ class Holder:
             try:
                 token = await self._ask(expired_lease)
             except RaftError as error:
-                may_be_queued = has_been_answered or isinstance(error, OutcomeUnknown)
-                self.is_over = not may_be_queued  # tells `acquire` whether there is a queue to leave
-                may_retry = has_been_answered and isinstance(error, Refused)
-                if not may_retry or time.monotonic() >= deadline:
+                # If the only request has certainly failed, the caller has no place that `acquire` would have to leave.
+                self.is_over = is_first_request and not isinstance(error, OutcomeUnknown)
+                if is_first_request or not isinstance(error, Refused) or time.monotonic() >= deadline:
                     raise
                 await self._style.sleep(RETRY_S)
                 continue
-            has_been_answered = True
+            is_first_request = False
 
             if token != _QUEUED:
                 self._hold(token, lease_from)
@@ -390,20 +391,20 @@ class Holder:
             renew_at = asked_at + ttl_s / RENEWALS
             if await released.wait(renew_at - self.now()):
                 return
-            if not self.is_held:
+            if not self.is_held:  # it is too late to ask
                 break
             asked_at = self.now()
             try:
                 renewal = self._shared.lock_take(self.name, self.owner, self._ttl_ms, _NO_LEASE)
                 state: LockState = await self._style.result(renewal)
-            except RaftError:
+            except RaftError:  # the lease outlasts a few failed renewals
                 continue
             self.was_replaced = (state.owner, state.token) != (self.owner, self.token)
             if self.was_replaced:
                 # Leave even a second time. If the renewal was applied after the release, it may have taken the free lock.
                 self.leave_later()
                 return
-            if not self.is_held:
+            if not self.is_held:  # the answer is too late: the caller may have seen the loss, so it stays a loss
                 break
             self.held_until = asked_at + ttl_s
         if not self.is_over:  # the lease has run out, and the holder is not leaving yet
@@ -499,7 +500,7 @@ def _must_report_loss(
     if not is_block:
         return True
     # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
-    return shared.raft_codec.has_exact_calls is not False
+    return not shared.raft_codec.is_known_to_keep_plain_calls
 
 
 class SharedLock(Recipe[Owner_co]):
@@ -630,18 +631,18 @@ class SharedLock(Recipe[Owner_co]):
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
-            if not was_held:
-                holder.leave_later()
-                was_taken_away = holder.was_replaced
-            elif leaving_with in _INTERRUPTS:
+            if was_held and leaving_with in _INTERRUPTS:
                 await withdraw(holder)
                 return
-            else:
+            if was_held:  # only the cluster's answer can still reveal a loss
                 was_taken_away = not await holder.release()
-                if not was_taken_away:
-                    return
+            else:  # the loss is known, so the caller need not wait for the cluster
+                holder.leave_later()
+                was_taken_away = holder.was_replaced
 
-        # The lock was lost before its release.
+        was_lost = was_taken_away or not was_held
+        if not was_lost:
+            return
         if not _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
             return
         if was_taken_away:

@@ -403,8 +403,10 @@ class Replicated(ServedMachine):
             result = self.raft_reading(run) if keeps_plain_calls else self._raft_in_context(self.raft_reading, run)
             return Reply(self._raft_encoded(result, call))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
+            if failure := self._raft_detached_failure(error):
+                return failure
             # A query changes nothing, so even a fault of this node goes to the caller instead of stopping the node.
-            return self._raft_detached_failure(error) or Failure(cast("Exception", error))
+            return Failure(cast("Exception", error))
         finally:
             leases.ignores_clock = False
 
@@ -541,14 +543,21 @@ class Replicated(ServedMachine):
         # Decode the call. An error in this step is not caught. A member that cannot carry out the call must stop,
         # or its state would differ from that of the others.
         method = self._raft_command(call)
-        # The tracker hides from the command the values of the attributes that some member lacks.
-        hidden_attributes = self._raft_replay.check_entry(call, index) if isinstance(call, ExactCall) else ()
-        typed = self.raft_codec.arguments(call) if isinstance(call, ExactCall) else _plain_arguments(method, call)
+        hidden_attributes: Collection[str]  # those that some member lacks; the tracker hides their values
+        if isinstance(call, ExactCall):
+            hidden_attributes = self._raft_replay.check_entry(call, index)
+            typed = self.raft_codec.arguments(call)
+            wants_plain = call.wants_plain
+        else:
+            hidden_attributes = ()
+            typed = _plain_arguments(method, call)
+            wants_plain = True
 
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
 
-        # The effect of the command may depend on this node's version of the class, which matters for snapshots.
+        # The effect of a command may depend on this node's code. Note two such cases: the first calls for a
+        # snapshot (`State.wants_snapshot`), and the second speaks against one (`_raft_why_log_is_safer`).
         if not state.is_recorded:
             self._raft_ran_before_programs = True
         own_source_hash = state.code
@@ -579,11 +588,9 @@ class Replicated(ServedMachine):
                 state.after_command()
 
         # Encode or copy the result now, before the next command can change the objects in it.
-        if not isinstance(call, ExactCall) or (call.wants_plain and state.keeps_plain_calls):
-            return detached(result, self)  # the entry is plain, or both the caller and the cluster use plain calls
-        with contextlib.suppress(TypeError, OverflowError, UnicodeError, RecursionError):
-            return Reply(encode_in_order(result) if call.wants_plain else self.raft_codec.encode_result(result))
-        return detached(result, self)  # the result cannot be encoded
+        # In a cluster that keeps plain calls, an exact entry that a member has made from a plain call counts as plain.
+        counts_as_plain = isinstance(call, Call) or (wants_plain and state.keeps_plain_calls)
+        return detached(result, self) if counts_as_plain else _reply_or_copy(self, result, wants_plain=wants_plain)
 
     def _raft_detached_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that
@@ -649,6 +656,14 @@ async def _raise(error: Exception) -> None:
     raise error
 
 
+def _reply_or_copy(machine: Replicated, result: object, *, wants_plain: bool) -> object:
+    """Return a command's result in a `Reply`, or as a copy if it cannot be encoded."""
+    try:
+        return Reply(encode_in_order(result) if wants_plain else machine.raft_codec.encode_result(result))
+    except (TypeError, OverflowError, UnicodeError, RecursionError):
+        return detached(result, machine)
+
+
 def _remember_failure(failures: dict[tuple[int, int], Failure], session: int, serial: int, failure: Failure) -> None:
     """Add the failure of a write to `failures`, and forget the oldest one if there are too many."""
     failures[session, serial] = failure
@@ -671,10 +686,14 @@ def _plain_arguments(method: Command[..., Any], call: Call) -> dict[str, Any]:
         return method.typed(call.arguments)
     except Exception as error:
         with contextlib.suppress(Exception):
-            types = {name: method.types.get(name, Any) for name in call.arguments}
-            typed = {name: convert(value, types[name]) for name, value in call.arguments.items()}
-            return {name: conformed(value, types[name], Role.ARGUMENT) for name, value in typed.items()}
+            return _converted_without_validators(method, call.arguments)
         raise UnknownCall(f"{error}; {OTHER_VERSION}") from error
+
+
+def _converted_without_validators(method: Command[..., Any], arguments: dict[str, Any]) -> dict[str, Any]:
+    types = {name: method.types.get(name, Any) for name in arguments}
+    typed = {name: convert(value, types[name]) for name, value in arguments.items()}
+    return {name: conformed(value, types[name], Role.ARGUMENT) for name, value in typed.items()}
 
 
 def _stored_form(result: object, *, is_exact_call: bool) -> bytes | str | None:
