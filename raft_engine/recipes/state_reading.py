@@ -145,34 +145,53 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
 def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Decoded:
     """Decode the frames of a snapshot or an announcement. Return this class's values, and the foreign attributes.
 
-    Data of version 3 records no program, so a renamed class is recognised only in an attribute whose annotation
-    leads to it. Earlier attributes may hold that class too, so `chunks` are then read again, with more `renames`.
-
     Args:
         programs: The programs that may have written the data, unless the data records them
             itself.
         renames: For data of version 3, the new class for each old name that is known so far. None
             for data of any later version.
     """
-    is_version_3 = renames is not None
-    known_renames = renames or {}
-    source = _AttributeReader(state, chunks, programs, known_renames, is_version_3=is_version_3)
+    if renames is not None:
+        return _read_version_3(state, chunks, programs, renames)
+    source = _AttributeReader(state, chunks, programs, renames={}, is_version_3=False)
     decoded = _Decoded(values={}, foreign={})
     while (attribute := source.next_attribute()) is not None:
-        name = attribute.name
-        if name == PROGRAMS:
-            source.programs = msgspec.msgpack.decode(attribute.value, type=Programs)
-            decoded.values[name] = source.programs
-        elif not _belongs_to_class(state, attribute, source.programs):
-            if name not in state.machine.raft_local:
-                decoded.foreign[name] = attribute.described, attribute.value
-        elif is_version_3:
-            if new_renames := source.new_renames(attribute.unbuilt):
-                return read_values(state, chunks, source.programs, known_renames | new_renames)
-            decoded.values[name] = _adapted_from_version_3(state, attribute)
+        if _needs_adapting(state, attribute, source.programs):
+            decoded.values[attribute.name] = _adapted(state, attribute)
         else:
-            decoded.values[name] = _adapted(state, attribute)
+            _keep_unchanged(state, attribute, decoded)
     return decoded
+
+
+def _read_version_3(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any]) -> _Decoded:
+    """Decode data of version 3, and start over whenever an attribute reveals a further renamed class.
+
+    Such data records no program, so a rename is recognised only in an attribute whose annotation leads to the new
+    class. If `Booking` has become `Reservation`, `history: list` does not show that, but `open: list[Reservation]` does.
+    The second pass can then build the objects in both.
+    """
+    source = _AttributeReader(state, chunks, programs, renames, is_version_3=True)
+    decoded = _Decoded(values={}, foreign={})
+    while (attribute := source.next_attribute()) is not None:
+        if not _needs_adapting(state, attribute, source.programs):
+            _keep_unchanged(state, attribute, decoded)
+            continue
+        if new_renames := source.new_renames(attribute.unbuilt):
+            return _read_version_3(state, chunks, source.programs, renames | new_renames)
+        decoded.values[attribute.name] = _adapted_from_version_3(state, attribute)
+    return decoded
+
+
+def _needs_adapting(state: State, attribute: _Attribute, programs: Programs) -> bool:
+    return attribute.name != PROGRAMS and _belongs_to_class(state, attribute, programs)
+
+
+def _keep_unchanged(state: State, attribute: _Attribute, decoded: _Decoded) -> None:
+    """Add the programs or a foreign attribute to `decoded`. An attribute that is local in this version is dropped."""
+    if attribute.name == PROGRAMS:
+        decoded.values[PROGRAMS] = attribute.value
+    elif attribute.name not in state.machine.raft_local:
+        decoded.foreign[attribute.name] = attribute.described, attribute.value
 
 
 class _AttributeReader:
@@ -202,6 +221,9 @@ class _AttributeReader:
             return None
         self._described = next(self._items)
         value = next(self._items)
+        if self._name == PROGRAMS:  # they explain the classes in the attributes that follow
+            self.programs = msgspec.msgpack.decode(value, type=Programs)
+            value = self.programs
         return _Attribute(self._name, self._described, value, unbuilt=[*self._reader.foreign])
 
     def new_renames(self, unbuilt: _Unbuilt) -> dict[str, Any]:
@@ -252,17 +274,17 @@ def _belongs_to_class(state: State, attribute: _Attribute, programs: Programs) -
 def _adapted_from_version_3(state: State, attribute: _Attribute) -> Any:
     """Like `_adapted`, except that the objects of removed classes may be converted to other classes."""
     name, described, value, unbuilt = attribute
-    if _has_class_to_convert_to(state, name) and _lacks_removed_classes(unbuilt):
+    if _has_class_to_convert_to(state, name) and _is_due_to_removed_classes(unbuilt):
         converted = _without_removed_classes(state, name, value, unbuilt)
         return _fitted_to_annotation(state, name, described, converted)
     return _adapted(state, attribute)
 
 
-def _lacks_removed_classes(unbuilt: _Unbuilt) -> bool:
-    """Return whether more than functions are unbuilt, and only because this version no longer has their classes."""
-    if all(_is_function(stand_in) for stand_in, _ in unbuilt):
-        return False
-    return all(getattr(stand_in.shape, "cls", None) is None for stand_in, _ in unbuilt)
+def _is_due_to_removed_classes(unbuilt: _Unbuilt) -> bool:
+    """Return whether some objects are unbuilt, and this version has a class for none of them."""
+    objects = [stand_in for stand_in, _ in unbuilt if not _is_function(stand_in)]
+    has_class = [isinstance(stand_in.shape, Shape) and stand_in.shape.cls is not None for stand_in in objects]
+    return bool(objects) and not any(has_class)
 
 
 def _without_removed_classes(state: State, name: str, value: Any, unbuilt: _Unbuilt) -> Any:
@@ -295,7 +317,8 @@ def _adapted(state: State, attribute: _Attribute) -> Any:
     # Only functions can be unbuilt from here on, typically the factories of `defaultdict`s.
     if _lacks_only_its_factory(value, unbuilt):
         value.default_factory = getattr(state.tracker.first_value(name), "default_factory", None)
-    elif unbuilt and name in state.types:
+        return _fitted_to_annotation(state, name, described, value)
+    if unbuilt and name in state.types:
         return _converted_through_plain_data(state, name, value)  # plain data has no factories, so new ones are chosen
     return _fitted_to_annotation(state, name, described, value)
 
