@@ -105,7 +105,13 @@ class Tracker:
         each with its encoded value at that moment. A comparison afterwards shows whether it changed.
         """
 
-        # Before any command has run, only the annotations and the bytecode show which attributes are state.
+        # Before any command has run, only the annotations and the bytecode show which attributes are state:
+        #
+        #     in `__init__`      in a command         `_mutable`  `_assigned`  `used`
+        #     self.count = 0     self.count += 1      no          yes          yes
+        #     self.limit = 9     if n > self.limit    no          no           no
+        #     self.log = []      self.log.append(n)   yes         no           yes
+        #     self.cache = {}    (not named)          yes         no           no, but its reads are watched
         uses = used_by_commands(machine.__class__)
         all_names = {*dir(machine), *uses.assigned, *uses.loaded}
         undeclared = {name for name in all_names if self.may_be_state(name)}
@@ -370,10 +376,11 @@ class Tracker:
                     self._filled.add(name)
                     self._not_yet_filled.remove(name)
 
+            # Find the changes that `note_assignment` cannot see: `vars(self)["x"] = 1` and `self.x.append(1)`.
             unused = self._vars.keys() - self._ignored_vars - self.used
-            assigned_through_vars = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
-            # If another thread has made one of these assignments just now, it has added the name to `_ignored_vars`.
-            assigned_through_vars -= self._ignored_vars
+            replaced = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
+            # Another thread may have assigned one since `unused` was computed. It adds the name to `_ignored_vars` first.
+            assigned_through_vars = replaced - self._ignored_vars
             changed_in_place = {
                 name
                 for name, encoding in self._encodings_at_read.items()

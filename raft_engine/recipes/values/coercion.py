@@ -217,13 +217,14 @@ class _Walk:
             new_keys = [*value] if keeps_its_keys else self._visit_keys(value, key_type)
             new_items = self._visit_items(value.values(), item_type)
 
-        target: Any = cls if cls in MAPPINGS else dict
-        has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
+        annotated: Any = cls if cls in MAPPINGS else dict
+        has_right_type = type(value) is annotated or (self._keeps_stored_types and isinstance(value, annotated))
         if has_right_type and all(map(is_, value, new_keys)) and all(map(is_, value.values(), new_items)):
             return value
         pairs = dict(zip(new_keys, new_items, strict=True))
-        if self._keeps_stored_types and type(value) in MAPPINGS and isinstance(value, target):
-            target = type(value)  # for example, a stored `Counter` stays one although it is annotated as a dict
+        # For example, a stored `Counter` stays one although it is annotated as a dict.
+        keeps_its_class = has_right_type and type(value) in MAPPINGS
+        target: Any = type(value) if keeps_its_class else annotated
         if target is defaultdict:
             return defaultdict(getattr(value, "default_factory", None), pairs)
         return target(pairs)
@@ -300,7 +301,10 @@ class _ColumnCheck:
         annotation = bare(annotation)
         cls = get_origin(annotation) or annotation
         arguments = get_args(annotation)
-        options = arguments if cls in (Union, UnionType) else [cls]
+        is_union = cls in (Union, UnionType)
+
+        # Two cases can be decided for values of mixed types. Otherwise the values are split by their type.
+        options = arguments if is_union else [cls]
         if types <= _LEAVES.intersection(options):  # each value has an annotated type, and no contents to check
             return True
         if cls in (Any, object):
@@ -308,15 +312,17 @@ class _ColumnCheck:
         if len(types) > 1:
             groups = ([value for value in values if type(value) is group_type] for group_type in types)
             return all(self.all_fit(group, annotation, outer) for group in groups)
+
         # From here on, all values have the same type, so the first value stands for all of them.
-        if cls in (Union, UnionType):
+        if is_union:
             matching_options = (option for option in arguments if _is_instance(values[0], bare(option)))
             return any(self.all_fit(values, option, outer) for option in matching_options)
         if cls is Literal:
             return all(_is_instance(value, annotation) for value in {*values})
         if not isinstance(cls, type):  # `_Walk` leaves these values unchanged
             return True
-        if annotation in outer or not _is_instance(values[0], cls):
+        may_form_cycle = annotation in outer
+        if may_form_cycle or not _is_instance(values[0], cls):
             return False
         return self._all_contents_fit(values, annotation, outer)
 
@@ -377,12 +383,15 @@ def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Ite
         ValueError: The values have to be visited one by one.
     """
     value_type: Any = type(values[0])
-    if is_typeddict(cls) and value_type is dict:
+    if is_typeddict(cls):
+        if value_type is not dict:
+            raise ValueError("the container itself may be converted")
         hints = hints_of(cls)
         all_keys_are_declared = hints.keys() >= {*chain.from_iterable(values)}
-        if all_keys_are_declared:
-            return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
-    if is_typeddict(cls) or (is_abstract_collection(cls) and value_type not in (list, dict)):
+        if not all_keys_are_declared:
+            raise ValueError("an undeclared key has no column")
+        return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
+    if is_abstract_collection(cls) and value_type not in (list, dict):
         raise ValueError("the container itself may be converted")
     if value_type in MAPPINGS:
         key_type, item_type = (*arguments, Any, Any)[:2]
@@ -428,9 +437,10 @@ def _validated(value: dict[Any, Any], model: Any) -> Any:
 
 def _via_msgspec(value: object, annotation: Any) -> Any:
     """Reduce a value to plain data, and let msgspec convert that to the annotation."""
-    base = next((base for base in (str, int, float) if isinstance(value, base)), None)
+    base = next((scalar for scalar in (str, int, float) if isinstance(value, scalar)), None)
     if base is not None and type(value) not in SCALARS and not isinstance(value, enum.Enum):
-        (value,) = KINDS[base].parts(value)  # msgspec cannot encode a subclass of a scalar
+        # msgspec cannot encode a subclass of a scalar, such as `class Name(str)`. Its only part is the bare scalar.
+        (value,) = KINDS[base].parts(value)
     plain = msgspec.msgpack.decode(encode_in_order(value))
     try:
         return msgspec.convert(plain, annotation)

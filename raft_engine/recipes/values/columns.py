@@ -257,15 +257,20 @@ class ColumnReader(Reader):
         if form == PICKED:
             joined = [*chain.from_iterable(columns)]
             return [*map(joined.__getitem__, items)]
-        if form == RAGGED and [*map(len, columns)] == [sum(lengths)] and min(lengths) >= 0:
-            return self._from_ragged(items, columns[0], lengths)
-        if form == TABLE and all(len(column) == len(items) for column in columns):
-            return self._from_table(items, columns)
+        if form == RAGGED:
+            has_one_column_with_all_parts = [*map(len, columns)] == [sum(lengths)]
+            if has_one_column_with_all_parts and min(lengths) >= 0:
+                return self._from_ragged(shape_numbers=items, parts=columns[0], lengths=lengths)
+        if form == TABLE:
+            has_value_for_each_object = all(len(column) == len(items) for column in columns)
+            if has_value_for_each_object:
+                return self._from_table(shape_numbers=items, columns=columns)
         raise ValueError("a column has an unknown form or a wrong length")
 
     def _from_ragged(self, shape_numbers: list[int], parts: list[Any], lengths: Iterable[int]) -> list[Any]:
         """Return the objects whose parts follow each other in one column."""
-        rows = (parts[start:end] for start, end in pairwise(accumulate(lengths, initial=0)))
+        borders = accumulate(lengths, initial=0)  # the lengths 1 and 2 give 0, 1, 3
+        rows = (parts[start:end] for start, end in pairwise(borders))
         return self._from_rows(shape_numbers, rows)
 
     def _from_table(self, shape_numbers: list[int], columns: list[list[Any]]) -> list[Any]:
@@ -279,9 +284,11 @@ class ColumnReader(Reader):
 
     def _from_rows(self, shape_numbers: list[int], rows: Iterable[list[Any]]) -> list[Any]:
         """Build objects one by one. A row has the fields of one object, followed by its parts."""
-        return [
-            self._complete_value(*self._begin_value(number), row) for number, row in zip(shape_numbers, rows, strict=True)
-        ]
+        objects = []
+        for shape_number, row in zip(shape_numbers, rows, strict=True):
+            shape, empty, object_number = self._begin_value(shape_number)
+            objects.append(self._complete_value(shape, empty, object_number, row))
+        return objects
 
 
 def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:

@@ -234,7 +234,6 @@ class Writer:
             self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
             return
         # This is a depth-first walk. Each iterator has the remaining items of one open object, the innermost last.
-        # `break` descends into an item. The outer iterator keeps its position, and continues when that item is complete.
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
             for item in stack[-1]:
@@ -245,8 +244,8 @@ class Writer:
                     self._frame_weight += ITEM_WEIGHT + length_hint(item)
                 elif (inner_items := self._begin(item)) is not None:
                     stack.append(inner_items)
-                    break
-            else:  # the innermost object is complete
+                    break  # descend; the present iterator keeps its position until `item` is complete
+            else:  # no item is left, so the innermost object is complete
                 stack.pop()
                 if stack:  # the bottom iterator only wraps `value`, and has no `BEGIN` to match
                     self._tokens.append((END,))
@@ -421,8 +420,8 @@ def frame_of(tokens: list[Any]) -> bytes:
 
 def scalars_in(data: bytes) -> list[Any] | None:
     """Decode a small frame of scalars without a `Reader`. Return None for any other data."""
-    # After the length and the head of the frame's array comes the first token. Most other frames have
-    # a short msgpack array there, and need not be decoded to find that out.
+    # In a frame of few tokens, bytes 0 to 3 are the length, byte 4 begins their array, and byte 5 the first token.
+    # A token other than a scalar is a short array (0x90 to 0x9f in msgpack), so most other frames need no decoding.
     begins_with_array = b"\x90" <= data[5:6] <= b"\x9f"
     if len(data) > FRAME_WEIGHT or begins_with_array:
         return None
@@ -591,7 +590,8 @@ class Reader:
         if not is_built_in:
             shape.dropped, shape.is_simple = _match_fields(cls, kind, shape)
         lost_fields = _dropped_with_data(shape) if shape.dropped else []
-        if lost_fields and not self._is_lenient:  # a lenient reader drops the data silently
+        minds_loss = not self._is_lenient
+        if lost_fields and minds_loss:  # the second row of the class's table
             shape.problem = f"{cls.__name__} no longer has the field {lost_fields[0]}, which holds data"
             if not self._is_old:
                 return  # without a class, its objects become `Foreign`
@@ -665,12 +665,14 @@ def _match_fields(cls: Any, kind: Kind, shape: Shape) -> tuple[tuple[str, ...], 
     declared = declared_fields(cls)
     slots = slots_of(cls)
     # Version 3 stores no marks, so none of its fields is known to have its default.
-    marks = dict(zip(shape.fields, shape.marks or EXTRA * len(shape.fields), strict=True))
+    letters = shape.marks or EXTRA * len(shape.fields)
+    marks = dict(zip(shape.fields, letters, strict=True))
     unknown = [name for name in shape.fields if name not in declared and name not in slots]
     has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
     dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
     has_only_dict = kind is OBJECT and has_dict and not slots
-    is_simple = has_only_dict and not dropped and declared.keys() <= marks.keys()  # a missing field needs its default
+    # A simple object needs no field removed, and no default for a declared field that is not stored.
+    is_simple = has_only_dict and not dropped and declared.keys() <= marks.keys()
     return dropped, is_simple
 
 
