@@ -294,11 +294,14 @@ class Scrub:
         The pause that began before the restart continues. Even an overdue round waits a little after the start.
         """
         rest_of_pause_s = self._draw_pause_s() - age_s
-        earliest_s = min(PAUSE_MIN_S, self._draw_pause_s()) * min(SHARE_OF_PAUSE)
+        shortest_pause_s = min(PAUSE_MIN_S, self._draw_pause_s())  # a short `interval_s` shortens this wait too
+        earliest_s = shortest_pause_s * min(SHARE_OF_PAUSE)
         return max(rest_of_pause_s, earliest_s)
 
     def _draw_pause_s(self) -> float:
         """Return a randomised pause before the next round, or infinity if no round is wanted."""
+        if not self._compares_with_voters and not self._has_finding:
+            return math.inf  # regular rounds are switched off, and there is no alarm to clear
         pause_s = self._usual_pause_s()
         if self._is_unverified_copy:
             # A copy serves no requests until a round succeeds, so it retries early, and backs off after each failure.
@@ -306,8 +309,6 @@ class Scrub:
             pause_s = min(pause_s, backoff_s)
         if self._compares_with_voters:
             pause_s = min(pause_s, self._interval_s)
-        elif not self._has_finding:
-            return math.inf  # regular rounds are switched off, and there is no alarm to clear
         return pause_s * random.SystemRandom().uniform(*SHARE_OF_PAUSE)
 
     def _usual_pause_s(self) -> float:
@@ -489,13 +490,12 @@ class Scrub:
             voters = self._raft.voter_ids if self._compares_with_voters else [self._raft.node_id]
             comparison = compare(index, self._raft.node_id, own_answer, answers, voters, time.time())
             expects_more_digests = any(answer is not None and answer.is_coming for answer in answers.values())
-            if not expects_more_digests or self._loop.time() >= deadline:
+            is_final = not expects_more_digests or self._loop.time() >= deadline
+            if is_final or comparison.has_majority:
                 self._record_verdict(comparison, digest, answers)
+            gives_up_on_slow_voters = comparison.has_majority and wait_s >= _SLOW_VOTER_WAIT_S
+            if is_final or gives_up_on_slow_voters:
                 return answers
-            if comparison.has_majority:
-                self._record_verdict(comparison, digest, answers)
-                if wait_s >= _SLOW_VOTER_WAIT_S:
-                    return answers
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, _POLL_WAIT_MAX_S)
 
