@@ -411,19 +411,20 @@ class _Inspection:
         """Return a segment. If it is damaged, add the problem and return its readable start, or None if it has none."""
         data = self._files.read_whole(path)
         end_of_previous = None if previous is None else previous.scan.last
-        damage: StorageError | None = None
         try:
             header, scan = load_segment(data, path, end_of_previous, marks, is_newest=is_newest)
         except StorageError as error:
-            damage = error
             self._add_problem(error, Part.LOG)
-        self._progress(len(data), path.name)
-        if damage is not None:
-            if damage.record is None:  # the segment as a whole is wrong, for example in its header
+            self._progress(len(data), path.name)
+            if error.record is None:  # the segment as a whole is wrong, for example in its header
                 return None
             header, scan = salvaged(data, path)
+            is_sound = False
+        else:
+            self._progress(len(data), path.name)
+            is_sound = True
         content_crc = crc32(memoryview(data)[: scan.end])
-        return _LoadedSegment(path, header, scan, len(data), content_crc, is_sound=damage is None)
+        return _LoadedSegment(path, header, scan, len(data), content_crc, is_sound)
 
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check that the vote and the log belong together.
