@@ -247,6 +247,12 @@ def test_a_restart_of_all_takes_the_leader_last(cluster, raftctl, book):
     assert [2, 2, 2] == cluster.starts()
 
 
+def test_two_steps_restart_the_same_node_twice(cluster, raftctl, book):
+    path = book('[[steps]]\ndo = "restart"\nnodes = [2]\n' * 2)
+    raftctl(f"runbook run {path} --yes")
+    assert [1, 3, 1] == cluster.starts()
+
+
 def test_a_dry_run_only_reads(cluster, raftctl, book):
     path = book('[[steps]]\ndo = "drain"\nnodes = "leader"\n[[steps]]\ndo = "elect"\nnodes = [2]')
     assert "drain on node 1" in raftctl(f"runbook run {path} --dry-run").out

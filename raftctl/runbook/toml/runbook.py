@@ -72,11 +72,13 @@ class FileState(RestartState, kw_only=True):
         file: The name, the path and the digest of the file.
         nodes: The nodes of each step of the file.
         drained: The nodes that were drained before the run. The rollback of a drain leaves them drained.
+        restart_steps: For each node, the number of the step to which its entry in `engine_runs` belongs.
     """
 
     file: dict[str, str] = msgspec.field(default={})
     nodes: list[list[int]] = msgspec.field(default=[])
     drained: list[int] = msgspec.field(default=[])
+    restart_steps: dict[int, int] = msgspec.field(default={}, name="restart_step_")
 
 
 class FileRunbook(Runbook):
@@ -269,7 +271,7 @@ class FileRunbook(Runbook):
             case "manual":
                 return self._manual(run, file_step, node)
             case "restart":
-                return self._restart(run, file_step, node)
+                return self._restart(run, file_step, node, number)
             case "drain":
                 return drain(run, node).summary
             case "undrain":
@@ -330,7 +332,11 @@ class FileRunbook(Runbook):
         run.wait(is_seen, limit_s, f"this was not done within {limit}: {instruction}", guarded=file_step.until == "down")
         return goal
 
-    def _restart(self, run: Run, file_step: FileStep, node: int) -> str:
+    def _restart(self, run: Run, file_step: FileStep, node: int, number: int) -> str:
+        was_restarted_by_other_step = self.state.restart_steps.get(node, number) != number
+        if was_restarted_by_other_step:  # that restart must not count as this one
+            self.state.engine_runs.pop(node, None)
+        self.state.restart_steps[node] = number
         step = self._restart_step(file_step, node)
         step.precheck(run)
         return str(step.do(run))
