@@ -26,6 +26,7 @@ OF_OTHERS = {
     "raft_engine/common/text.py": "tomli",
     "raft_engine/kv/extension.py": "SQLite",
     "raft_engine/testing/sim/failure.py": "any failed assertion in a simulation, which users write too",
+    "raft_engine/testing/sim/node.py": "any failed start in a simulation, to judge those that name the state machine",
 }
 """The files that search messages, and whose messages these are."""
 

@@ -522,7 +522,7 @@ class SimNode:
         node `broken`, for the simulated operator to repair.
         """
         may_have_store_on_disk = self.simulation.faults.durable_share > 0
-        # The errors of `FileStore` name what it was doing, such as "opening the state machine".
+        # The errors of `FileStore` and of `consistency_check` share no field, but all of them name the state machine.
         has_store_failed = may_have_store_on_disk and "the state machine" in str(error)
         if has_store_failed and not self.is_rotten:
             self.simulation.violated(f"durability: {self.me} does not start: {error}")
