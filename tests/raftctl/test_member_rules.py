@@ -185,6 +185,10 @@ def test_other_blank_members_may_be_allowed_to_wait(other, verdict):
     assert no_other_recovering(observed, 3, may_be_blank=True).verdict == verdict
 
 
+def test_the_target_may_be_recovering_while_others_may_be_blank():
+    assert no_other_recovering(poll(own={3: RECOVERING}), 3, may_be_blank=True).verdict == "ok"
+
+
 def test_the_member_that_lacks_data_is_named():
     assert "node 2" in no_other_recovering(poll(own={2: RECOVERING}), 3).measured
 

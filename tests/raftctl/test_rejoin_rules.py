@@ -295,6 +295,11 @@ def test_a_blank_node_with_data_elsewhere_is_refused_unless_the_operator_calls_i
     assert (found.verdict, found.measured) == (verdict, alarm["detail"])
 
 
+def test_the_older_copy_of_a_learner_gets_no_advice_for_a_voter():
+    found = blank_target(poll(2, learners=1, own={3: OLDER_COPY}), retires=False)
+    assert (found.verdict, commands(found)) == ("fail", [])
+
+
 def test_an_earlier_incarnation_is_refused_while_the_present_one_runs():
     found = blank_target(poll(own={3: EARLIER_INCARNATION}))
     assert found.verdict == "fail"

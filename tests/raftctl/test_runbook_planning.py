@@ -186,11 +186,14 @@ def test_a_failed_plan_advises_to_finish_a_stopped_run_of_another_command(
 
 
 @pytest.mark.parametrize(("number", "has_stopped", "warns"), [(6, True, True), (6, False, False), (5, True, False)])
-def test_a_new_run_warns_that_it_replaces_a_stopped_run_of_another_command(toy, cluster, number, has_stopped, warns):
+@pytest.mark.parametrize("dry_run", [True, False])
+def test_a_new_run_warns_that_it_replaces_a_stopped_run_of_another_command(
+    toy, cluster, number, has_stopped, warns, dry_run
+):
     dead_run(toy, number=number, elsewhere=True)
     if has_stopped:
         expire(cluster)
-    warnings = start(dry_run=True, override=["no-lock"]).output.warnings
+    warnings = start(dry_run=dry_run, override=["no-lock"]).output.warnings
     assert any("replaces" in one for one in warnings) is warns
 
 

@@ -250,6 +250,17 @@ def test_a_new_leader_is_awaited_only_if_the_lost_campaign_has_deposed_one(leade
     assert ("too few votes" in message, "now leads" in message) == (True, waits)
 
 
+def test_forcing_the_election_of_the_leader_has_no_work_and_no_pre_vote():
+    action = force(poll(leader=2))
+    assert (action.has_work, action.requested.pre_vote) == (False, False)
+
+
+def test_a_campaign_that_is_lost_after_a_failed_handover_is_not_advised_again(monkeypatch):
+    lost = CtlError("election_lost", "")
+    monkeypatch.setattr(election, "force_election", mock.Mock(side_effect=lost))
+    assert defeat(poll(), poll(leader=3), lost, is_forced=True).hint.commands == [Command("doctor")]
+
+
 def test_a_forced_election_that_is_lost_is_not_advised_again():
     error = defeat(poll(leader=None), poll(leader=3), CtlError("election_lost", ""), is_forced=True)
     assert error.hint.commands == [Command("doctor")]
@@ -668,6 +679,10 @@ def test_only_the_start_of_a_stopped_engine_needs_confirmation(status, tier, wor
 @pytest.mark.parametrize("drained", [2, 3])
 def test_a_start_says_if_it_ends_a_drain(drained):
     assert ("ends the drain" in steps(start(poll({3: STOPPED} | {drained: STOPPED | DRAINED})))) is (drained == 3)
+
+
+def test_a_start_accepts_the_override_even_if_no_run_is_in_its_way():
+    assert rule(start(poll({3: STOPPED})), "no-lock").overridable
 
 
 def test_an_engine_that_a_run_has_stopped_starts_only_with_an_override():

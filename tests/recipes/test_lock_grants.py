@@ -76,6 +76,14 @@ async def test_a_place_whose_release_failed_does_not_hold_up_the_next_waiter(fai
 
 
 @in_virtual_time
+async def test_a_refused_watch_is_repeated_without_an_entry():
+    job = occupied(until=4 * STEP)
+    job.client.plan("watch", Fate(no_quorum(), request_s=STEP))
+    await visit(job)
+    assert 1 == requests(job).count("_lock_wait")
+
+
+@in_virtual_time
 async def test_a_caller_that_does_not_wait_sends_no_long_poll():
     job, polls = occupied(until=1), []
     watch = job.client.watch

@@ -55,6 +55,17 @@ def test_a_waiting_take_passes_over_none(shared):
     assert ("a", 0) == (jobs.take(wait_s=1), jobs.size())
 
 
+def test_a_wait_outlasts_a_long_poll_that_ends_without_an_item(shared, monkeypatch):
+    jobs, long_poll = shared.queue("jobs"), waiting.Watch.next
+
+    async def end_just_before_a_put(_watch, _deadline):
+        monkeypatch.setattr(waiting.Watch, "next", long_poll)
+        jobs.put("late")
+
+    monkeypatch.setattr(waiting.Watch, "next", end_just_before_a_put)
+    assert "late" == jobs.take(wait_s=600)
+
+
 def test_a_command_cannot_wait_for_an_item(shared):
     with pytest.raises(RuntimeError, match="wait_s"):
         shared.take_job(1)

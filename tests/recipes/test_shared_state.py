@@ -67,6 +67,23 @@ def test_the_data_of_an_application_is_not_taken_for_a_lease(name, value):
     assert [] == [*shared.raft_leases()]
 
 
+def test_a_claim_has_its_lease_beside_an_older_dict(shared):
+    shared.dict("prices").set("apples", 3)
+    jobs = shared.queue("jobs")
+    jobs.put("a")
+    claim = jobs.claim(ttl_s=TTL_MS / 1000)
+    assert [(claim.token, TTL_MS)] == [*shared.raft_leases()]
+
+
+def test_a_swap_accepts_an_equal_value_of_another_type(shared):
+    shared.dict("prices").set("apples", 3)
+    assert shared.dict_swap("prices", "apples", 3.0, 4)
+
+
+def test_a_waiter_is_told_to_ask_for_a_free_lock(shared):
+    assert Turn(must_ask=True) == shared._lock_turn("job", "waiter.1")
+
+
 def test_commands_need_no_thread():
     assert not Shared().may_take_long()
 
