@@ -76,10 +76,10 @@ async def test_a_place_whose_release_failed_does_not_hold_up_the_next_waiter(fai
 
 
 @in_virtual_time
-async def test_a_refused_watch_is_repeated_without_an_entry():
-    job = occupied(until=4 * STEP)
-    job.client.plan("watch", Fate(no_quorum(), request_s=STEP))
-    await visit(job)
+async def test_a_refused_watch_is_repeated_without_asking_again():
+    job = occupied(until=5)
+    job.client.plan("watch", Fate(no_quorum(), request_s=2.5))  # beyond the first renewal
+    assert not await job.lock(wait_s=3).acquire()
     assert 1 == requests(job).count("_lock_wait")
 
 
