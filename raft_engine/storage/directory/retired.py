@@ -15,7 +15,6 @@ A directory that an operator has renamed or replaced by a link is left alone.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,7 +23,7 @@ from raft_engine.storage.directory.replacement import INCOMING_NAME, is_replaced
 from raft_engine.storage.directory.wipe_plans import RETIRED_PATTERN, age_of, read_note
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
-from raft_engine.storage.identity import load_identity
+from raft_engine.storage.identity import Identity, load_identity
 from raft_engine.storage.log_reading import last_log_id
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
@@ -60,31 +59,16 @@ _PRESENT_CLUSTER: Final = _Cluster(is_present=True)
 _UNKNOWN_CLUSTER: Final = _Cluster(is_present=False)
 
 
-class _Verdict(NamedTuple):
-    """What a replaced directory shows about itself and about the older directories.
-
-    Attributes:
-        may_be_only_copy: Whether the directory may hold writes that the present cluster lacks.
-        cluster_of_older_wipes: The cluster to which the wipes just before this directory belong.
-    """
-
-    may_be_only_copy: bool
-    cluster_of_older_wipes: _Cluster
-
-
 def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> list[Retired]:
     """Return the retired data in a data directory, oldest first.
 
     A directory is either *replaced*, which means that it is a whole former data directory, or holds the
-    data of a wipe. The data of a wipe is taken to belong to the same cluster as the next newer replaced
-    directory, or to the present cluster if there is none. So the directories are judged newest first.
-
-    For example, the node has moved from cluster A to its present cluster B:
+    data of a wipe. For example, the node has moved from cluster A to its present cluster B:
 
         directory           cluster   is kept
-        a wipe (newest)     B         no
-        replaced            A         if its log goes beyond what B took over, or if the wipe below is kept
         a wipe (oldest)     A         if its barrier is beyond what B took over
+        replaced            A         if its log goes beyond what B took over, or if the wipe above is kept
+        a wipe (newest)     B         no
 
     Args:
         taken_over_by_cluster: The last entry that the node's cluster has taken over from each earlier
@@ -93,42 +77,38 @@ def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: 
     Raises:
         StorageFailed: The disk failed.
     """
+    listed: list[Retired] = []
+    keeps_older_wipe = False
     with disk_errors("listing retired data", path):
-        listed: list[Retired] = []
-        cluster_of_wipes = _PRESENT_CLUSTER
-        for directory in _newest_first(path, files):
-            reason = why_replaced(directory, files) or ""
+        for directory, cluster in _directories_with_clusters(path, taken_over_by_cluster, files):
             if is_replaced(directory, files):
-                verdict = _judge_replaced(directory, path, taken_over_by_cluster, cluster_of_wipes, files)
-                cluster_of_wipes = verdict.cluster_of_older_wipes
-                why_kept = _ONLY_COPY if verdict.may_be_only_copy else None
-            elif (wipe := read_note(directory, files)) is None:
-                why_kept = _NO_NOTE
+                # Without this directory, an older wipe would seem to belong to the present cluster, and look removable.
+                is_kept = keeps_older_wipe or _may_be_only_copy(directory, cluster, path, files)
+                reason = why_replaced(directory, files) or ""
+                retired = Retired(directory.name, _size_bytes(directory), reason, _ONLY_COPY if is_kept else None)
             else:
-                reason = wipe.recovery.reason
-                barrier = wipe.recovery.until  # the leader wrote it after the node had stopped for the wipe
-                if cluster_of_wipes.is_present or barrier <= cluster_of_wipes.taken_over:
-                    why_kept = None
-                else:
-                    why_kept = _ONLY_COPY
-                    listed = _with_replaced_kept(path, listed, files)
-            listed.append(Retired(directory.name, _size_bytes(directory), reason, why_kept))
-    return listed[::-1]
+                retired = _describe_wipe(directory, cluster, files)
+                if retired.kept == _ONLY_COPY:
+                    keeps_older_wipe = True
+            listed.append(retired)
+    return listed
 
 
-def _with_replaced_kept(data_dir: Path, newer: list[Retired], files: Files) -> list[Retired]:
-    """Return `newer` with every replaced directory marked as kept, for the sake of an older wipe that is kept.
+def _directories_with_clusters(
+    data_dir: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files
+) -> list[tuple[Path, _Cluster]]:
+    """Return each retired directory with the cluster to which it is taken to belong, oldest first.
 
-    Those directories are the only evidence that the wipe belongs to an earlier cluster. Without them, it
-    would look removable.
+    The data of a wipe names no cluster. So this goes back in time from the present cluster, and changes the
+    cluster at each replaced directory that is not just an earlier incarnation of the node.
     """
-    return [
-        retired._replace(kept=_ONLY_COPY) if is_replaced(data_dir / retired.name, files) else retired for retired in newer
-    ]
-
-
-def _size_bytes(directory: Path) -> int:
-    return sum(file.lstat().st_size for file in directory.rglob("*"))
+    found = []
+    cluster = _PRESENT_CLUSTER
+    for directory in _newest_first(data_dir, files):
+        if is_replaced(directory, files) and not _is_earlier_incarnation(directory, data_dir, files):
+            cluster = _earlier_cluster(directory, taken_over_by_cluster, files)
+        found.append((directory, cluster))
+    return found[::-1]
 
 
 def _newest_first(data_dir: Path, files: Files) -> Iterator[Path]:
@@ -140,32 +120,33 @@ def _newest_first(data_dir: Path, files: Files) -> Iterator[Path]:
             yield directory
 
 
-def _judge_replaced(
-    directory: Path, data_dir: Path, taken_over_by_cluster: Mapping[str, LogId], newer_cluster: _Cluster, files: Files
-) -> _Verdict:
-    """Judge a replaced directory. `newer_cluster` is the cluster of the data that was retired after it."""
-    if not _is_earlier_incarnation(directory, data_dir, files):
-        return _judge_earlier_cluster(directory, taken_over_by_cluster, files)
-    # The present cluster holds the writes of an earlier incarnation, unless the node was in another cluster since.
-    # The same doubt then applies to the older wipes, so they inherit `newer_cluster`.
-    may_have_left_cluster = not newer_cluster.is_present
-    return _Verdict(may_be_only_copy=may_have_left_cluster, cluster_of_older_wipes=newer_cluster)
-
-
-def _judge_earlier_cluster(directory: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> _Verdict:
-    """Judge a replaced directory by whether its log goes beyond what was taken over from its cluster.
-
-    A directory whose identity or log cannot be read may be the only copy.
-    """
-    try:
-        identity = load_identity(directory, files)
-    except (StorageError, FileNotFoundError):
-        identity = None
+def _earlier_cluster(directory: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> _Cluster:
+    identity = _readable_identity(directory, files)
     if identity is None:
-        return _Verdict(may_be_only_copy=True, cluster_of_older_wipes=_UNKNOWN_CLUSTER)
-    cluster = _Cluster(is_present=False, taken_over=taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG))
-    has_later_entries = identity.log_created and _may_have_entries_after(directory, cluster.taken_over, files)
-    return _Verdict(may_be_only_copy=has_later_entries, cluster_of_older_wipes=cluster)
+        return _UNKNOWN_CLUSTER
+    return _Cluster(is_present=False, taken_over=taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG))
+
+
+def _describe_wipe(directory: Path, cluster: _Cluster, files: Files) -> Retired:
+    size_bytes = _size_bytes(directory)
+    wipe = read_note(directory, files)
+    if wipe is None:
+        return Retired(directory.name, size_bytes, why_replaced(directory, files) or "", _NO_NOTE)
+    barrier = wipe.recovery.until  # the leader wrote it after the node had stopped for the wipe
+    is_removable = cluster.is_present or barrier <= cluster.taken_over
+    return Retired(directory.name, size_bytes, wipe.recovery.reason, None if is_removable else _ONLY_COPY)
+
+
+def _may_be_only_copy(replaced: Path, cluster: _Cluster, data_dir: Path, files: Files) -> bool:
+    """Return whether a replaced directory may hold writes that the present cluster lacks."""
+    if cluster.is_present:
+        return False
+    if _is_earlier_incarnation(replaced, data_dir, files):
+        return True  # the node may have been in another cluster since
+    identity = _readable_identity(replaced, files)
+    if identity is None:
+        return True
+    return identity.log_created and _may_have_entries_after(replaced, cluster.taken_over, files)
 
 
 def _may_have_entries_after(directory: Path, after: LogId, files: Files) -> bool:
@@ -177,13 +158,23 @@ def _may_have_entries_after(directory: Path, after: LogId, files: Files) -> bool
 
 def _is_earlier_incarnation(directory: Path, data_dir: Path, files: Files) -> bool:
     """Return whether a replaced directory is an earlier incarnation of the node in the same cluster."""
-    with suppress(StorageError, FileNotFoundError):
-        old = load_identity(directory, files)
-        present = load_identity(data_dir, files)
-        if old is not None and present is not None:
-            is_same_cluster = old.cluster_id != "" and old.cluster_id == present.cluster_id
-            return is_same_cluster and old.incarnation != present.incarnation
-    return False
+    old = _readable_identity(directory, files)
+    present = _readable_identity(data_dir, files)
+    if old is None or present is None:
+        return False
+    is_same_cluster = old.cluster_id != "" and old.cluster_id == present.cluster_id
+    return is_same_cluster and old.incarnation != present.incarnation
+
+
+def _readable_identity(directory: Path, files: Files) -> Identity | None:
+    try:
+        return load_identity(directory, files)
+    except (StorageError, FileNotFoundError):
+        return None
+
+
+def _size_bytes(directory: Path) -> int:
+    return sum(file.lstat().st_size for file in directory.rglob("*"))
 
 
 def remove_retired(path: Path, name: str, files: Files) -> None:
