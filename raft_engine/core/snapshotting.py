@@ -99,25 +99,23 @@ def for_small_cluster(state: RaftState, now: Millis, out: Outbox) -> None:
 
     `ticking` calls this only while the newest snapshot is a point.
     """
-    has_applied_membership = state.applied.index >= state.effective.log_id.index
-    if state.membership.allows_rejoin or not has_applied_membership or _waits_for_pause(state, now):
+    if state.membership.allows_rejoin:
         return
-    is_policy_on = state.config.snapshot_logs_since_last > 0
-    has_applied_since_last_attempt = state.applied.index > state.snapshot_attempt_index
-    if is_policy_on and has_applied_since_last_attempt:
-        _build(state, now, out)
+    if state.config.snapshot_logs_since_last == 0:
+        return  # the policy is off
+    if state.applied.index < state.effective.log_id.index:
+        return  # the configuration that makes the cluster small is not applied yet
+    if state.applied.index <= state.snapshot_attempt_index:
+        return  # nothing has been applied since the last build began
+    is_paused = now < state.snapshot_pause_until
+    if is_paused and (_last_build_failed(state) or _may_grow(state, now)):
+        return
+    _build(state, now, out)
 
 
-def _waits_for_pause(state: RaftState, now: Millis) -> bool:
-    """Return whether the pause of rule 4 holds back the full snapshot of a small cluster.
-
-    It does so only after a failed build, or while the cluster may grow.
-    """
-    if now >= state.snapshot_pause_until:
-        return False
-    # A successful build leaves a snapshot that reaches the index at which the build began.
-    last_build_failed = state.snapshot_attempt_index > state.snapshot.last_log_id.index
-    return last_build_failed or _may_grow(state, now)
+def _last_build_failed(state: RaftState) -> bool:
+    """Return whether the newest snapshot falls short of the index at which the last build began."""
+    return state.snapshot.last_log_id.index < state.snapshot_attempt_index
 
 
 def _may_grow(state: RaftState, now: Millis) -> bool:
