@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
@@ -30,7 +29,7 @@ from raftctl.cluster.models import Address, NewClusterReply, NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.signs_of_life import SignsOfLife
 from raftctl.config.endpoint_url import ENDPOINT_HINT, endpoint_url, host_and_port
-from raftctl.config.file import read_config
+from raftctl.config.file import find_context
 from raftctl.config.known_clusters import known_members, last_reached
 from raftctl.errors import IS_IT_THERE, CtlError, ExitCode, usage
 from raftctl.output.prompt import Tier
@@ -250,13 +249,14 @@ def init_rule(session: Session, members: Mapping[int, Address]) -> Finding:
 
 def replaced_clusters(session: Session, members: Mapping[int, Address]) -> list[Finding]:
     """Return a warning if a context knows a cluster that an empty cluster of these members would replace."""
-    with suppress(CtlError):  # --endpoint needs no readable configuration file
-        for name, entry in read_config().contexts.items():
-            if _knows_earlier_cluster(session, name, members, has_cluster_id=bool(entry.cluster_id)):
-                measured = f"context {printable(name)} knows an earlier cluster here, and the new cluster will be empty"
-                required = "start the nodes on their earlier data directories, or restore a backup"
-                return [warning("first-cluster", measured, required)]
-    return []
+    context = find_context(
+        lambda name, entry: _knows_earlier_cluster(session, name, members, has_cluster_id=bool(entry.cluster_id))
+    )
+    if context is None:
+        return []
+    measured = f"context {printable(context)} knows an earlier cluster here, and the new cluster will be empty"
+    required = "start the nodes on their earlier data directories, or restore a backup"
+    return [warning("first-cluster", measured, required)]
 
 
 def _knows_earlier_cluster(session: Session, context: str, members: Mapping[int, Address], *, has_cluster_id: bool) -> bool:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 
 import msgspec
 
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.file import ContextEntry, find_context, read_config
 from raftctl.config.settings import Settings, urls_in
-from raftctl.errors import CtlError
 
 
 def addresses_in(observed: Observation) -> dict[str, str]:
@@ -37,13 +35,14 @@ def context_with_credentials(settings: Settings) -> str | None:
     flags = settings.flags
     if not flags.endpoint or flags.context or flags.cert or flags.token_file:
         return None
-    with suppress(CtlError):
-        given_addresses = _addresses(settings.endpoints)
-        for name, entry in read_config().contexts.items():
-            has_credentials = entry.cert or entry.token_file
-            if has_credentials and given_addresses & _addresses(urls_in(" ".join(entry.endpoints))):
-                return name
-    return None
+
+    def has_credentials_for_endpoint(_name: str, entry: ContextEntry) -> bool:
+        if not entry.cert and not entry.token_file:
+            return False
+        in_context = _addresses(urls_in(" ".join(entry.endpoints)))
+        return not in_context.isdisjoint(_addresses(settings.endpoints))
+
+    return find_context(has_credentials_for_endpoint)
 
 
 def _with_new_addresses(entry: ContextEntry, old: Mapping[str, str], new: Mapping[str, str]) -> ContextEntry:

@@ -13,7 +13,7 @@ import msgspec
 from raftctl.config.editing import add_context
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
-from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.file import ContextEntry, find_context, read_config
 from raftctl.config.settings import Settings
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.folder_choice import choose_folder, has_authority_of
@@ -87,11 +87,12 @@ def _context_trusting_authority(settings: Settings, folder: CertificateFolder) -
     """Return the current context if it trusts the directory's CA, or else one that does and names one of its machines."""
     if settings.context_name and has_authority_of(folder, settings):
         return settings.context_name
-    for name in read_config().contexts:
+
+    def trusts_and_shares_machine(name: str, _entry: ContextEntry) -> bool:
         other = Settings(settings.flags.but(context=name))
-        if has_authority_of(folder, other) and _shares_machine(other, folder):
-            return name
-    return None
+        return bool(has_authority_of(folder, other)) and _shares_machine(other, folder)
+
+    return find_context(trusts_and_shares_machine)
 
 
 def _current_context_fits(settings: Settings, folder: CertificateFolder) -> bool:

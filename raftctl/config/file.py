@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import difflib
 import re
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -111,6 +113,22 @@ def read_config() -> ConfigFile:
     """
     path = config_path()
     return parse(text_of(path), path)
+
+
+def find_context(fits: Callable[[str, ContextEntry], bool]) -> str | None:
+    """Return the name of the first context that fits, or None if none does or the file is unusable.
+
+    A context for which `fits` raises a `CtlError`, such as one with an invalid endpoint, is skipped.
+    """
+    try:
+        contexts = read_config().contexts
+    except CtlError:
+        return None
+    for name, entry in contexts.items():
+        with suppress(CtlError):
+            if fits(name, entry):
+                return name
+    return None
 
 
 def text_of(path: Path | str) -> str:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import variable
-from raftctl.config.file import read_config
+from raftctl.config.file import ContextEntry, find_context
 from raftctl.config.known_clusters import last_reached
 from raftctl.config.paths import config_path, path_of
 from raftctl.config.settings import Engine, Flags, Settings
@@ -132,17 +132,13 @@ def _owning_context_elsewhere(folder: CertificateFolder, endpoints: set[object])
 
     Each endpoint is a host and a port. A context that shares one may be just another name for the same cluster.
     """
-    try:
-        contexts = read_config().contexts
-    except CtlError:
-        return None
-    for name in contexts:
-        with suppress(CtlError):  # a context with an invalid endpoint must not hide the later ones
-            other = Settings(Flags(context=name))
-            owns_folder = _owner_of(folder, other) is _Owner.THIS_CLUSTER
-            if owns_folder and endpoints.isdisjoint(map(host_and_port, other.endpoints)):
-                return name
-    return None
+
+    def is_owner_elsewhere(name: str, _entry: ContextEntry) -> bool:
+        other = Settings(Flags(context=name))
+        owns_folder = _owner_of(folder, other) is _Owner.THIS_CLUSTER
+        return owns_folder and endpoints.isdisjoint(map(host_and_port, other.endpoints))
+
+    return find_context(is_owner_elsewhere)
 
 
 def cluster_of(folder: CertificateFolder, settings: Settings) -> str:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftctl.config.endpoint_url import MANAGEMENT_PORT, host_and_port
-from raftctl.config.file import ContextEntry, read_config
+from raftctl.config.file import ContextEntry, find_context, read_config
 from raftctl.config.known_clusters import last_reached
 from raftctl.config.paths import config_path, path_of
 from raftctl.credentials.certificate_folder import CertificateFolder
@@ -36,16 +36,16 @@ def context_names(folder: CertificateFolder) -> list[str]:
 
 def context_of(folder: CertificateFolder) -> tuple[str, ContextEntry] | None:
     """Return the context that `cluster new` or `cluster apply` made for this copy of a certificate folder."""
-    with suppress(CtlError):
-        names = context_names(folder)
-        authority = folder.certificate("ca").resolve()
-        for name, entry in read_config().contexts.items():
-            if name.lower() not in names:
-                continue
-            trusted = path_of(entry.cacert or "", "cacert", config_path().parent)
-            if trusted.resolve() == authority:
-                return name, entry
-    return None
+    names = context_names(folder)
+
+    def is_of_folder(name: str, entry: ContextEntry) -> bool:
+        if name.lower() not in names or not entry.cacert:
+            return False
+        trusted = path_of(entry.cacert, "cacert", config_path().parent)
+        return trusted.resolve() == folder.certificate("ca").resolve()
+
+    found = find_context(is_of_folder)
+    return None if found is None else (found, read_config().contexts[found])
 
 
 def machines_of(folder: CertificateFolder) -> dict[int, Machine]:

@@ -13,6 +13,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from raftctl.client.discovery import Discovery
 from raftctl.commands import doctor
 from raftctl.config.file import read_config
+from raftctl.credentials.certificate_folder import CertificateFolder
+from raftctl.credentials.machines import context_of
 from raftctl.errors import CtlError
 from raftctl.runbook.apply import runbook
 from tests.commands.installed_host import append
@@ -125,3 +127,31 @@ def test_a_removed_node_gives_its_host_away_but_not_its_id(raftctl, sent):
     raftctl("cluster new orders 127.0.0.3")
     raftctl("cluster apply", code=5)
     assert [*sent] == [1, 3]
+
+
+def test_a_context_of_the_same_name_without_a_ca_does_not_hide_that_of_the_directory(raftctl):
+    raftctl.config.write_text('[contexts.orders]\nendpoints = ["127.0.0.9"]\n')
+    raftctl("cluster apply --confirm orders", code=5)
+    _theirs, ours = read_config().contexts.items()
+    assert context_of(CertificateFolder(Path("certs"))) == ours
+
+
+@pytest.fixture
+def imported_after_mistyped(raftctl):
+    entry = read_config().contexts["orders"]
+    credentials = f'cacert = "{entry.cacert}"\ncert = "{entry.cert}"\n'
+    raftctl.config.write_text(
+        f'[contexts.mistyped]\nendpoints = ["127.0.0.2:91010"]\n{credentials}'
+        f'[contexts.imported]\nendpoints = ["https://127.0.0.2:9101"]\n{credentials}'
+    )
+
+
+@pytest.mark.usefixtures("imported_after_mistyped")
+def test_an_invalid_context_does_not_hide_one_that_trusts_the_ca(raftctl, sent):
+    raftctl("cluster apply --confirm orders", code=5)
+    assert ([*sent], [*read_config().contexts]) == ([1, 2], ["mistyped", "imported"])
+
+
+@pytest.mark.usefixtures("imported_after_mistyped")
+def test_an_invalid_context_does_not_hide_one_with_credentials_for_the_endpoint(raftctl):
+    assert "-c imported" in raftctl("status -e https://127.0.0.2:9101", code=4).err
