@@ -14,6 +14,7 @@ from raftctl.client.http import Http
 from raftctl.client.http_types import Reply
 from raftctl.client.replies import code_of
 from raftctl.client.transport import StatusError
+from raftctl.config.warning import warn
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 
@@ -76,7 +77,8 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
         try:
             yield from http.pieces(url, headers=named, silent_s=silent_s)
         except CtlError as error:
-            is_refused_by_other_node = isinstance(error.__cause__, StatusError) and error.__cause__.status == 409
+            cause = error.__cause__
+            is_refused_by_other_node = isinstance(cause, StatusError) and cause.status == 409 and cause.node != str(node)
             if not is_refused_by_other_node:
                 raise
         else:
@@ -87,7 +89,8 @@ def stream_from_node(http: Http, node: int, url: str, headers: Mapping[str, str]
 def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None:
     """Check that a change may be sent to an address that is not the node's own address.
 
-    The check is for clusters with nodes before 0.3, which carry out requests that name another node.
+    The check is for clusters with nodes before 0.3, which carry out requests that name another node. It warns
+    if no node answers, because nothing is then known about the address.
 
     Raises:
         CtlError: `other_node` if the address leads to several nodes.
@@ -96,6 +99,12 @@ def check_is_safe(http: Http, node: int, url: str, *, is_balancer: bool) -> None
     if search.finds_second_node():
         message = f"{url} leads to several nodes, and a node older than 0.3 might carry out the change that is meant for node {node}"
         raise CtlError("other_node", message, unchanged=True, hint=_HINT)
+    if not search.has_met_node:
+        warn(
+            f"raftctl could not check that {url} leads only to node {node}, "
+            "and another node that is older than 0.3 might carry out the change",
+            _HINT,
+        )
 
 
 class Search:
@@ -110,6 +119,7 @@ class Search:
     def __init__(self, http: Http, url: str, nodes: int, *, first_node: int, is_balancer: bool) -> None:
         self.is_balancer = is_balancer
         self.tries = 0
+        self.has_met_node = False
         self._http = http
         self._url = url
         self._expected_nodes = nodes
@@ -134,6 +144,7 @@ class Search:
         except CtlError as error:
             return error
         if (answering := reply.headers.get("x-raft-node")) is not None:
+            self.has_met_node = True
             self._ids_met.add(answering)
         if len(self._ids_met) > 1:
             self.is_balancer = True

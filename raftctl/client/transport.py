@@ -62,11 +62,12 @@ class NoReplyError(Exception):
 
 
 class StatusError(NoReplyError):
-    """The request for a stream was answered with a status other than 200."""
+    """The request for a stream was answered with a status other than 200, by `node` if the reply names one."""
 
-    def __init__(self, status: int) -> None:
+    def __init__(self, status: int, node: str | None = None) -> None:
         super().__init__(f"status {status}")
         self.status = status
+        self.node = node
 
 
 def load_httpx() -> None:
@@ -143,7 +144,7 @@ class Transport:
         response = exchange.run(lambda: exchange.request("GET", headers, b""))
         with contextlib.closing(response), exchange.translating():
             if response.status_code != 200:
-                raise StatusError(response.status_code)
+                raise StatusError(response.status_code, response.headers.get("x-raft-node"))
             yield from response.iter_raw()
 
     def certificate_of(self, url: str, tls: ssl.SSLContext, timeout_s: float) -> bytes:

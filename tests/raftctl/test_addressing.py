@@ -9,8 +9,11 @@ from contextlib import closing
 import httpx
 import pytest
 
+from raftctl.client.addressing import check_is_safe, stream_from_node
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
+from raftctl.config.warning import warnings_to
+from raftctl.errors import CtlError
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import node_of, problem, url
 
@@ -143,3 +146,24 @@ def test_no_change_goes_through_a_balancer_to_nodes_before_0_3(cluster, raftctl,
     error = raftctl("snapshot --node 2 -o json", code=5).error
     assert (error["code"], mentions(error["message"], "0.3", "node 2")) == ("other_node", True)
     assert cluster.mutations == []
+
+
+@pytest.mark.parametrize("is_silent", [True, False])
+def test_an_address_that_cannot_be_checked_for_a_balancer_gets_a_warning(cluster, behind, is_silent):
+    behind[:] = [2]
+    if is_silent:
+        cluster.down[2] = httpx.ConnectError("refused")
+    warnings = []
+    with closing(Http(request_timeout_s=60.0)) as http, warnings_to(lambda *lines: warnings.append(lines)):
+        check_is_safe(http, 2, url(BALANCER), is_balancer=False)
+    assert bool(warnings) == is_silent
+
+
+def test_a_stream_is_requested_again_only_if_another_node_has_refused_it(cluster):
+    for node, code in [("3", "other_node"), ("2", "other_cluster")]:
+        refusal = problem(409, code)
+        refusal.headers["x-raft-node"] = node
+        cluster.answers("/v1/events", refusal, method="GET")
+    with closing(Http(request_timeout_s=60.0)) as http, pytest.raises(CtlError, match="status 409"):
+        next(stream_from_node(http, 2, f"{url(2)}/v1/events", {}, 60.0))
+    assert len(cluster.requests) == 2
