@@ -51,6 +51,7 @@ _LAST_TRY_S: Final = 2.0
 """A busy node is not asked again with less time left than this, because a timeout would then hide that it is busy."""
 _QUORUM_WITHIN_S: Final = 30.0
 _SAME_NODE_TRIES: Final = 3
+_RETRY_PAUSE_S: Final = 0.5
 _RECORD_TRIES: Final = 20
 _UNUSABLE_OUTPUT: Final = "the output is not a usable backup"
 _NO_QUORUM: Final = frozenset({"no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"})
@@ -280,15 +281,17 @@ class Saver:
         """Finish a download. If it fails and the caller should start over, remove the file and return None.
 
         Raises:
-            CtlError: Any other failure. The file is left for a later command to resume.
+            CtlError: Any other failure. Unless the file is damaged, it is left for a later command to resume.
         """
         try:
             return self._finish(file, source, is_resumed=is_resumed)
         except CtlError as error:
-            if error.code == "damaged" and is_resumed:
-                self._session.output.note(f"{printable(error.message)}; starting over")
+            if error.code == "damaged":
                 self._free_on_node(source)
                 file.remove()
+                if not is_resumed:
+                    raise
+                self._session.output.note(f"{printable(error.message)}; starting over")
                 return None
             if error.code in _NODE_FAILED:
                 self._skip_node_or_raise(source.node, error)
@@ -316,7 +319,11 @@ class Saver:
         for path in target.parts(observed.cluster):
             about = described(path)
             file = UnfinishedFile(path)
-            source = self._resumable_source(about, file.size, observed)
+            try:
+                source = self._resumable_source(about, file.size, observed)
+            except CtlError:
+                file.close()
+                raise
             if source is not None:
                 self._session.output.note(f"resuming {printable(str(path))}")
                 return file, source
@@ -333,12 +340,28 @@ class Saver:
         is_of_cluster = observed.view is not None and observed.view.cluster_id == about.cluster_id
         if not is_of_cluster or observed.status(about.node_id) is None:
             return None
-        # Asking again for the last downloaded byte shows whether the node still has the backup.
-        try:
-            last_byte = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
-        except CtlError:
-            return None
-        return Source(about.node_id, about.id, about, last_byte.size_bytes, last_byte.sha256)
+        return self._source_if_kept(about, size)
+
+    def _source_if_kept(self, about: BackupDescription, size: int) -> Source | None:
+        """Ask again for the last of `size` downloaded bytes, and return the source if the node still has that byte.
+
+        An unreachable node gets as many tries as during the download.
+
+        Raises:
+            CtlError: The time ran out, so it is unknown whether the download can be resumed.
+        """
+        for failures in range(_SAME_NODE_TRIES):
+            time.sleep(_RETRY_PAUSE_S * failures)
+            try:
+                last_byte = self._session.engine.backup_part(about.node_id, about.id, size - 1, 1, wait_s=0.0)
+            except CtlError as error:
+                if self._session.deadline.is_over:
+                    raise
+                if error.code != "unreachable":
+                    return None
+            else:
+                return Source(about.node_id, about.id, about, last_byte.size_bytes, last_byte.sha256)
+        return None
 
     def _is_as_asked(self, about: BackupDescription) -> bool:
         """Return whether the options of this command allow a backup that an earlier command began."""
@@ -597,7 +620,7 @@ class Saver:
                 if error.code != "unreachable" or failures_in_a_row == _SAME_NODE_TRIES:
                     raise
                 part_bytes = FIRST_BYTES
-                time.sleep(0.5 * failures_in_a_row)
+                time.sleep(_RETRY_PAUSE_S * failures_in_a_row)
                 continue
             failures_in_a_row = 0
             latest_report = part

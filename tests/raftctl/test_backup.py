@@ -5,10 +5,12 @@ from __future__ import annotations
 import datetime as dt
 import errno
 import gzip
+import hashlib
 import os
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -486,3 +488,44 @@ def test_anything_in_the_key_of_the_record_is_a_record_or_none(data):
 
 def test_an_option_of_snapshot_before_its_subcommand_is_named_as_typed(raftctl, tmp_path):
     assert "--all is not an option of save" in raftctl(f"snapshot --all save {tmp_path / 'x'}", code=2).err
+
+
+@pytest.fixture
+def served(cluster, clock, monkeypatch):
+    """A backup on node 1. The first requests for it fail with the codes in `failures`, each after ten seconds."""
+    data = backup_of(KEYS, id="7", node_id=1, cluster_id=cluster.nodes[1]["cluster_id"])
+    backup = SimpleNamespace(data=data, failures=[], freed=[])
+
+    def send_part(_client, _node, _backup_id, begin, count, **_options):
+        if backup.failures:
+            clock.sleep(10)
+            raise CtlError(backup.failures.pop(0), "the request has failed")
+        return BackupPart(backup.data[begin : begin + count], len(data), hashlib.sha256(data).hexdigest())
+
+    monkeypatch.setattr(HttpClusterClient, "begin_backup", lambda *_arguments, **_options: BackupReply("7"))
+    monkeypatch.setattr(HttpClusterClient, "backup_part", send_part)
+    monkeypatch.setattr(HttpClusterClient, "drop_backup", lambda _client, _node, backup_id: backup.freed.append(backup_id))
+    return backup
+
+
+@pytest.mark.parametrize(
+    ("failures", "is_resumed"), [(["unreachable"] * 2, True), (["unreachable"] * 3, False), (["backup_not_found"], False)]
+)
+def test_a_download_is_resumed_unless_the_node_or_its_backup_is_gone(raftctl, served, tmp_path, failures, is_resumed):
+    (tmp_path / "x.part").write_bytes(served.data[:-100])
+    served.failures += failures
+    assert raftctl(f"backup save {tmp_path}/x -o json").data["resumed"] == is_resumed
+    assert (tmp_path / "x").read_bytes() == served.data
+
+
+def test_a_timeout_while_resuming_keeps_the_download(raftctl, served, tmp_path):
+    (tmp_path / "x.part").write_bytes(served.data[:-100])
+    served.failures += ["unreachable"] * 2
+    raftctl(f"backup save {tmp_path}/x --timeout 9s", code=4)
+    assert raftctl(f"backup save {tmp_path}/x -o json").data["resumed"]
+
+
+def test_a_damaged_download_is_removed_and_freed_on_the_node(raftctl, served, tmp_path):
+    served.data = served.data[:-100] + bytes(100)
+    raftctl(f"backup save {tmp_path}/x", code=14)
+    assert (list(tmp_path.glob("x*")), served.freed) == ([], ["7"])
