@@ -1,4 +1,9 @@
-"""Finds out by repeated polls whether the members store the leader's entries."""
+"""Finds out by repeated polls whether the members store the leader's entries.
+
+`await_last_entry` waits until they have stored one entry. `ProgressSampler` measures how long entries wait for each
+member. A member's *position* is the index up to which it has stored the log, and a *sample* records the positions at
+one poll.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,8 @@ from raftctl.cluster.observation import Observation
 from raftctl.deadline import Deadline
 
 _POLL_EVERY_S: Final = 0.05
+_LONGEST_WAIT_S: Final = 2 * STALL_TIMEOUT_MS / 1000
+"""Within this time, a member that stores nothing is found to be stalled."""
 _LEAST_WAIT_S: Final = 1.0
 """A shorter wait cannot tell a stalled member from a busy one."""
 
@@ -21,7 +28,7 @@ _LEAST_WAIT_S: Final = 1.0
 def await_last_entry(observed: Observation, observe: Callable[[], Observation], limit_s: float = 30.0) -> Observation:
     """Poll until every member that is up has stored the last entry of `observed`, and return the last poll.
 
-    A member that is reported as stalled is no longer awaited. A member that still lacks the entry after `limit_s`
+    A member that is reported as stalled does not count as up. A member that still lacks the entry after `limit_s`
     is added to the stalled members of the result.
 
     A new leader may have replaced the entry. So in each term, the awaited entry is the leader's last one at the
@@ -34,8 +41,7 @@ def await_last_entry(observed: Observation, observe: Callable[[], Observation], 
         leader = observed.leader
         if leader is not None:  # during an election, `lacking` stays as it was at the last poll with a leader
             awaited = awaited_by_term.setdefault(leader.term, index_of(leader.last_log))
-            behind = [node for node, index in leader.positions.items() if index < awaited]
-            lacking = [node for node in behind if observed.is_up(node)]  # a stalled member does not count as up
+            lacking = [node for node, position in leader.positions.items() if position < awaited and observed.is_up(node)]
         has_or_can_elect_leader = leader is not None or observed.quorum.reached
         if not lacking or not has_or_can_elect_leader:
             break
@@ -60,24 +66,25 @@ class ProgressSampler:
     def __init__(self, deadline: Deadline) -> None:
         self._deadline = deadline
         self._waits: defaultdict[tuple[str, int], EntryWaits] = defaultdict(EntryWaits)
-        """The waits by cluster id and term."""
+        """The samples so far, by cluster id and term."""
 
     def observe(self, poll: Callable[[], Observation]) -> Observation:
-        """Poll, and fill in both fields if the leader does not report them.
+        """Poll, and fill in both fields if the leader does not report them."""
+        if self._waits:  # earlier samples exist, so one more poll shows the progress since then
+            return self._poll_and_sample(poll)
+        first = self._poll_and_sample(poll)
+        if not self._waits:  # no sample was needed
+            return first
+        return self._sample_until_stored(first, poll)
 
-        A single poll cannot show progress. So after the first sample, polling goes on while a member lacks the last entry.
-        """
-        has_earlier_samples = bool(self._waits)
-        observed = self._sample(poll)
-        is_first_sample = bool(self._waits) and not has_earlier_samples
-        if not is_first_sample:
-            return observed
-        limit_s = self._deadline.server_wait_s(2 * STALL_TIMEOUT_MS / 1000)
+    def _sample_until_stored(self, first: Observation, poll: Callable[[], Observation]) -> Observation:
+        """Go on polling while a member lacks the last entry, because the first sample alone cannot show progress."""
+        limit_s = self._deadline.server_wait_s(_LONGEST_WAIT_S)  # leaves time for the rest of the command
         if limit_s < _LEAST_WAIT_S:
-            return observed
-        return await_last_entry(observed, lambda: self._sample(poll), limit_s)
+            return first
+        return await_last_entry(first, lambda: self._poll_and_sample(poll), limit_s)
 
-    def _sample(self, poll: Callable[[], Observation]) -> Observation:
+    def _poll_and_sample(self, poll: Callable[[], Observation]) -> Observation:
         """Poll once. If there is a leader that does not report the two fields, record a sample and fill them in."""
         begun_ms = time.monotonic() * 1000
         observed = poll()
