@@ -1,7 +1,8 @@
 """Finds the declared fields of a class, with their types and defaults.
 
 Dataclasses, msgspec structs, attrs classes and Pydantic models declare fields. Two versions of a
-class are compared by their fields.
+class are compared by their fields. An object that an earlier version stored lacks the *new* fields,
+and `completed` adds them. Each node does that by itself, so a new field needs a constant default.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ EXTRA = "x"
 """The marks of an object's attributes: a field with data, a field at its default, and not a field."""
 NO_DEFAULT: Final = object()
 _PRIVATE: Final = "__pydantic_private__"
+_RISK: Final = "or else its value may be missing or differ between the nodes"
 _Declaration = tuple[str, Any, Any]
 """The name of a field, its default or `NO_DEFAULT`, and its factory or None."""
 
@@ -33,12 +35,15 @@ _Declaration = tuple[str, Any, Any]
 class Field(NamedTuple):
     """A declared field.
 
+    | Its default                      | `default`    | `make`                |
+    |----------------------------------|--------------|-----------------------|
+    | is constant, like 3 or `list()`  | the constant | returns the constant  |
+    | varies, like a new UUID          | `NO_DEFAULT` | returns a new default |
+    | is missing, or its factory fails | `NO_DEFAULT` | None                  |
+
     Attributes:
         annotation: `...` if the type is unknown, or if the class validates its own fields, as
             Pydantic does.
-        default: `NO_DEFAULT` if the field has no default, or if the default differs from call to
-            call, like a new UUID.
-        make: Returns the default, also one that varies. None if the field has no default.
     """
 
     annotation: Any
@@ -157,9 +162,7 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
     """Return `fields`, with copies of the defaults for the fields that were added to the class later.
 
     Args:
-        is_old: Whether the data has a form of 0.3.0 or earlier, and must open as it did there. A new
-            field without a constant default then gets the result of its factory, with a warning. If it
-            has no factory either, a dataclass or a struct is refused, and any other object lacks the field.
+        is_old: Whether the data has a form of 0.3.0 or earlier, and must open as it did there.
 
     Raises:
         ValueError: A new field has no default that is the same on every node.
@@ -176,21 +179,34 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
     for name, field in declared.items():
         if name in fields:
             in_declared_order[name] = fields[name]
-            continue
-        if field.default is NO_DEFAULT:
-            _refuse_or_warn_of_missing_default(cls, name, field, is_old=is_old)
-        if field.make is not None:
+        elif field.make is None:
+            _check_may_be_left_out(cls, name, is_old=is_old)
+        else:
+            _check_default(cls, name, field, is_old=is_old)
             in_declared_order[name] = copied(field.make())
     return in_declared_order | fields  # attributes that the class does not declare come last
 
 
-def _refuse_or_warn_of_missing_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
-    """Raise `ValueError` for a new field without a constant default, or only warn if old data can open without one."""
-    problem = f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
-    is_required = field.make is None and (dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct))
-    if is_required or not is_old:
-        raise ValueError(problem)
-    warn_once(cls, f"{problem}, or else its value may be missing or differ between the nodes")
+def _check_may_be_left_out(cls: type, name: str, *, is_old: bool) -> None:
+    """Refuse a new field that has no default at all, or warn if an old object may lack the field."""
+    needs_every_field = dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct)
+    if needs_every_field or not is_old:
+        raise ValueError(_needs_constant(cls, name))
+    warn_once(cls, f"{_needs_constant(cls, name)}, {_RISK}")
+
+
+def _check_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
+    """Refuse a new field whose default varies, or warn if the data is old."""
+    is_constant = field.default is not NO_DEFAULT
+    if is_constant:
+        return
+    if not is_old:
+        raise ValueError(_needs_constant(cls, name))
+    warn_once(cls, f"{_needs_constant(cls, name)}, {_RISK}")
+
+
+def _needs_constant(cls: type, name: str) -> str:
+    return f"the field {name} of {cls.__name__} is new, so it needs a constant as its default, such as `= 3`"
 
 
 def copied(default: Any) -> Any:
