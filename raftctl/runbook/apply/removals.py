@@ -1,8 +1,12 @@
 """What `cluster apply` does about removed nodes: it disables their machines, and revokes the tokens of their timers.
 
-The *timers* are the systemd timers for backups and repairs. `record` notes where they run, on members too, so that
-their tokens can be found after a removal. These *notes* are comments in the tokens file of the certificate directory.
-They also say which removed nodes are *decommissioned*, which means that their machine is disabled or gone.
+1. `examine` makes a dry run on these machines, for the plan.
+2. The step from `disabling` carries out the planned changes.
+3. `record` writes the outcome into the *notes*, which are comments in the tokens file of the certificate directory.
+
+The notes say which removed nodes are *decommissioned*: their machine is disabled or gone, so later runs skip it. They
+also say where the *timers* run, which are the systemd timers for backups and repairs. So the token of a timer can be
+revoked even if its machine is gone.
 
 The machine of a removed node may be gone or hang, so it has short time limits, and its failure never ends the
 run.
@@ -38,11 +42,20 @@ _DISABLE_S: Final = 150.0
 class Removals(msgspec.Struct, kw_only=True):
     """The part of a run's state that concerns removed nodes.
 
+    `changes` and `failed` together say what has become of a node's machine:
+
+    | In `changes` | In `failed` | The machine                                    |
+    |--------------|-------------|------------------------------------------------|
+    | no           | no          | has nothing left to disable                    |
+    | yes          | no          | is disabled by this run                        |
+    | yes          | yes         | was to be disabled, but the step failed there  |
+    | no           | yes         | has no plan, for example because it is offline |
+
     Attributes:
-        urls: The removed nodes whose machines may still run something.
-        changes: The planned changes of each machine.
-        failed: Why a machine is not disabled. `examine` fills this field, and the step `disable` adds to it.
-        serving: The removed nodes that still answer.
+        urls: The address of each machine that `examine` has asked.
+        changes: What disabling a machine changes there, as lines of the plan.
+        failed: Why a machine is not disabled.
+        serving: The removed nodes that still answer, whatever their machines report.
     """
 
     urls: dict[int, str] = msgspec.field(default={})
@@ -53,6 +66,11 @@ class Removals(msgspec.Struct, kw_only=True):
     @property
     def disabled(self) -> list[int]:
         return [node for node in self.changes if node not in self.failed]
+
+    @property
+    def decommissioned(self) -> set[int]:
+        """The nodes whose machines are disabled by this run, or had nothing left to disable."""
+        return {node for node in self.urls if node not in self.failed}
 
     @property
     def is_incomplete(self) -> bool:
@@ -100,26 +118,35 @@ def examine(
         is_busy: Whether another run is unfinished. That run may add a removed node again.
     """
     notes = notes_of(folder)
-    decommissioned = notes.decommissioned - inventory.answering  # a node that still answers is examined again
-    urls = {node: url for node, url in inventory.removed.items() if node not in decommissioned}
     serving = sorted(inventory.answering)
+    urls = {node: url for node, url in inventory.removed.items() if node in serving or node not in notes.decommissioned}
     doubt = "another run is unfinished" if is_busy else _why_unsure(observed)
     if doubt:
         return Removals(failed=dict.fromkeys(urls, doubt), serving=serving), LostTokens()
 
     requests = {node: replace(_request(folder, observed, node), dry_run=True) for node in urls}
     reports, errors = deliver(urls, requests, limit_s=_EXAMINE_S) if urls else ({}, {})
-    changes = {node: report.changes for node, report in reports.items() if report.changes}
-    failed = _reasons(errors)
-    for node in reports:
-        has_nothing_to_disable = node not in changes
-        if node in serving and has_nothing_to_disable:
-            failed[node] = "it answers, but not from its machine's service"
-    removals = Removals(urls=urls, changes=changes, failed=failed, serving=serving)
+    return _planned(urls, serving, reports, errors), _lost_tokens(notes.timers, inventory.removed, reports.values())
 
-    reported_hashes = {digest for report in reports.values() for digest in report.timers.values()}
-    noted_ids = {timer.token_id for timer in notes.timers if timer.node in inventory.removed}
-    return removals, LostTokens(reported_hashes | noted_ids)
+
+def _planned(
+    urls: dict[int, str], serving: list[int], reports: Mapping[int, Report], errors: Mapping[int, CtlError]
+) -> Removals:
+    """Return the plan that follows from a dry run, in which each machine gave either a report or an error."""
+    removals = Removals(urls=urls, serving=serving, failed=_reasons(errors))
+    for node, report in reports.items():
+        if report.changes:
+            removals.changes[node] = report.changes
+        elif node in serving:
+            removals.failed[node] = "it answers, but not from its machine's service"
+    return removals
+
+
+def _lost_tokens(noted_timers: Iterable[TimerNote], removed: Collection[int], reports: Iterable[Report]) -> LostTokens:
+    """Return the tokens of the timers that the notes place on removed nodes, or that the machines of those nodes report."""
+    noted_ids = {timer.token_id for timer in noted_timers if timer.node in removed}
+    reported_hashes = {digest for report in reports for digest in report.timers.values()}
+    return LostTokens(noted_ids | reported_hashes)
 
 
 def disabling(folder: CertificateFolder, removals: Removals, again: Hint) -> Step:
@@ -168,7 +195,7 @@ def record(
         kept_timers = {timer for timer in notes.timers if timer.name not in superseded_names}
         notes.timers = working | kept_timers
         notes.removed |= removals.urls
-        notes.decommissioned |= removals.urls.keys() - removals.failed.keys()
+        notes.decommissioned |= removals.decommissioned
         are_members_certain = not _why_unsure(observed)
         if are_members_certain:
             notes.readmit(observed.membership.members)  # forgets the removal of a node that was added again
