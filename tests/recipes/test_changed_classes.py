@@ -114,3 +114,27 @@ def test_a_model_gets_its_new_private_attributes(restored, before):
 def test_a_new_field_that_its_release_refused_is_refused(restored, field, version):
     with pytest.raises(Damaged, match="is new"):
         restored(DATA, f"{DATA}; {field}", version)
+
+
+STAMPED = f"""
+from datetime import date
+@dataclass
+class Stamp: day: int = field(default_factory=lambda: date.today().year)
+@dataclass
+class Limits: tries: int = 3
+{DATA}"""
+
+
+@pytest.mark.parametrize(
+    ("default", "warnings"),
+    [
+        ("field(default_factory=lambda: {'days': [date(date.today().year, 1, 1)]})", 1),
+        ("field(default_factory=Stamp)", 1),
+        ("field(default_factory=Limits)", 0),
+        ("field(default_factory=lambda: [1, 'a'])", 0),
+        ("(date(2030, 1, 1),)", 0),
+    ],
+)
+def test_a_new_default_with_a_clock_inside_opens_with_a_warning(restored, caplog, default, warnings):
+    assert all(job.extra for job in restored(DATA, f"{STAMPED}; extra: object = {default}", 4))
+    assert warnings == caplog.text.count("differ between the nodes")

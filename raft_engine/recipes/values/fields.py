@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raft_engine.recipes.values.annotations import TWIN, hints_of, model_fields
-from raft_engine.recipes.values.kinds import SCALARS, kind_of, rank
+from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
 
 NEEDED = "-"
 DEFAULT = "d"
@@ -199,10 +199,35 @@ def _check_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
     """Refuse a new field whose default varies, or warn if the data is old."""
     is_constant = field.default is not NO_DEFAULT
     if is_constant:
+        _warn_if_default_may_vary_inside(cls, name)
         return
     if not is_old:
         raise ValueError(_needs_constant(cls, name))
     warn_once(cls, f"{_needs_constant(cls, name)}, {_RISK}")
+
+
+@functools.lru_cache(maxsize=1024)
+def _warn_if_default_may_vary_inside(cls: type, name: str) -> None:
+    """Warn once of a factory such as `lambda: [date.today()]`.
+
+    Its default must still count as constant, because stored marks and the members' programs rely on that.
+    """
+    factories = {field_name: factory for field_name, _, factory in _declarations(cls)}
+    if factories[name] is not None and _may_vary_inside(declared_fields(cls)[name].default):
+        warn_once(cls, f"{_needs_constant(cls, name)}, {_RISK}")
+
+
+def _may_vary_inside(value: Any) -> bool:
+    """Return whether a value holds, at any depth, a date, a time or an object with a default that varies."""
+    cls: type = type(value)
+    kind = kind_of(cls)
+    if cls in SCALARS or kind is None:
+        return False
+    if isinstance(value, date | time):
+        return True
+    if any(field.default is NO_DEFAULT and field.make is not None for field in declared_fields(cls).values()):
+        return True
+    return any(map(_may_vary_inside, [*fields_of(value).values(), *kind.parts(value)]))
 
 
 def _needs_constant(cls: type, name: str) -> str:
