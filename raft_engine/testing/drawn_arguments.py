@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import random
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -70,7 +71,7 @@ def draw(annotation: Any, chance: random.Random, examples: Mapping[str, Sequence
     # Only collections use this number. Drawing it later would change the values that a seed gives.
     item_count = chance.randrange(4) if depth > 0 else 0
     if cls in _SAMPLES:
-        return chance.choice(_SAMPLES[cls])
+        return copy.copy(chance.choice(_SAMPLES[cls]))  # a constructor may change its argument
     if cls is Literal:
         return chance.choice(type_arguments)
     if cls in (Union, UnionType):

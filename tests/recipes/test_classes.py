@@ -23,6 +23,7 @@ from raft_engine.errors import Damaged
 from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, query
 from raft_engine.recipes.admission import entry_for
 from raft_engine.recipes.values.exact import NESTING_MAX
+from raft_engine.testing.drawn_arguments import draw
 from raft_engine.testing.replicated import check_replicated
 from tests.recipes.nodes import Node
 from tests.service.services import Services
@@ -150,6 +151,19 @@ def keeps_a_generator(self):
 def test_the_check_finds_what_would_split_the_nodes(member, message):
     with pytest.raises(AssertionError, match=message):
         check_replicated(type("Broken", (Faulty,), {member.name: member}), examples={"name": range_of_words(40)})
+
+
+@dataclasses.dataclass
+class Line:
+    text: bytearray
+
+    def __post_init__(self):
+        self.text += b";"
+
+
+def test_a_seed_draws_the_same_value_after_a_constructor_has_changed_its_argument():
+    first = repr(draw(Line, random.Random(1), {}))
+    assert first == repr(draw(Line, random.Random(1), {}))
 
 
 def range_of_words(count):
