@@ -17,6 +17,7 @@ schedule:
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import textwrap
 from collections.abc import Callable, Iterable
@@ -189,7 +190,7 @@ def parse_numbers(text: str) -> frozenset[int]:
 
 def code_version() -> str:
     """Return the commit of a checkout, or else the version of the package."""
-    if (ROOT / ".git").exists():
+    if (ROOT / ".git").exists() and shutil.which("git"):
         command = ["git", "-C", str(ROOT), "describe", "--always", "--dirty", "--abbrev=12"]
         done = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 (our own words)
         if done.returncode == 0:

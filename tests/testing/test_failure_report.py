@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.testing.failure_report import explain, numbers, parse_numbers
+from raft_engine.testing.failure_report import code_version, explain, numbers, parse_numbers
 from raft_engine.testing.minimising import Schedule
 from raft_engine.testing.sim.failure import PROMISES, SimulationFailed
 from raft_engine.testing.simulate import main
@@ -112,6 +112,13 @@ def test_without_a_budget_the_very_schedule_is_explained():
     report = explain(run, Schedule(1, 20.0), failed.value, budget_s=0)
     assert "no shorter one was looked for" in str(report)
     assert failed.value.at_ms == report.minimised.failure.at_ms
+
+
+def test_a_checkout_on_a_machine_without_git_names_its_release(tmp_path, monkeypatch):
+    (tmp_path / ".git").mkdir()
+    monkeypatch.setattr("raft_engine.testing.failure_report.ROOT", tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert code_version().startswith("raftctl ")
 
 
 def test_serials_are_written_as_ranges():
