@@ -56,6 +56,8 @@ if TYPE_CHECKING:
 
 _READ_S: Final = 600.0
 """The time for a node to read its log or its data, which is the longest wait that a node accepts."""
+_FAILED_READS: Final = frozenset({"storage_failed", "fatal", "internal"})
+"""The errors with which a node reports that it has tried to read its log or its data, and has failed."""
 _ENDPOINT_ONLY: Final = "http"
 """The driver that reaches a node only through its endpoint, and so cannot stop or start its process."""
 
@@ -187,12 +189,16 @@ def _examine_earlier_rebuild(session: Session, observed: Observation, params: Re
 
 
 def _read_log_and_data(session: Session, params: RejoinParams) -> str:
-    """Make the node read its whole log and all its data. Return what is wrong with them, or an empty string."""
+    """Make the node read its whole log and all its data. Return what is wrong with them, or an empty string.
+
+    Raises:
+        CtlError: The node could not be checked.
+    """
     node = params.node
     try:
         problems = session.engine.check_log(node, wait_s=_READ_S)
     except CtlError as error:
-        problems = [error.message]
+        problems = [_reported_fault(node, error)]
     if problems:
         return f"its log fails a check: {problems[0]}"
     is_log_unchecked = problems is None
@@ -200,7 +206,19 @@ def _read_log_and_data(session: Session, params: RejoinParams) -> str:
     if is_log_unchecked and not params.blank:
         return "its version cannot check its log"
     digest = session.client.digests([node], None, wait_s=_READ_S)[node]
-    return f"its data fails a check: {digest.message}" if isinstance(digest, CtlError) else ""
+    return f"its data fails a check: {_reported_fault(node, digest)}" if isinstance(digest, CtlError) else ""
+
+
+def _reported_fault(node: int, error: CtlError) -> str:
+    """Return the message of an error with which the node has failed a check.
+
+    Raises:
+        CtlError: `error` itself if it says nothing about the node's data, as after a timeout.
+    """
+    if error.code in _FAILED_READS:
+        return error.message
+    error.add_hint(f"node {node} may already be rebuilt, but could not be checked; repeat the command", first=True)
+    raise error
 
 
 def _is_down(observed: Observation, node: int) -> bool:

@@ -160,6 +160,19 @@ def test_an_old_run_does_not_answer_for_a_node_that_fails_a_check(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("path", [CHECK_LOG, "/v1/digest"])
+@pytest.mark.parametrize(("answer", "code"), [(REFUSED, 4), (lambda _request: problem(504, "timed_out"), 7)])
+def test_a_rebuilt_node_that_cannot_be_checked_is_not_wiped_again(cluster, raftctl, killer, path, answer, code):
+    assert killer.kills(LINE, "after node/start-raft")
+    killer.again()
+    catch_up(cluster)
+    cluster.answers(path, answer, method="GET", node=3)
+    raftctl(LINE, code=code)
+    raftctl(LINE)
+    assert (cluster.state_of(3), cluster.wipes, unfinished()) == (WELL, 1, [])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["catch-up", "prove", "disarm"])
 @pytest.mark.parametrize(("fault", "code"), [("log", 14), ("older node", 0)])
 def test_a_resume_checks_the_log_wherever_the_run_was_killed(cluster, raftctl, killer, step, fault, code):
