@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import httpx
 import pytest
 
 from raftctl.runbook.journal import read_runs
@@ -251,6 +252,16 @@ def test_two_steps_restart_the_same_node_twice(cluster, raftctl, book):
     path = book('[[steps]]\ndo = "restart"\nnodes = [2]\n' * 2)
     raftctl(f"runbook run {path} --yes")
     assert [1, 3, 1] == cluster.starts()
+
+
+def test_a_resume_can_override_a_rule_of_a_trigger(cluster, raftctl, killer, book):
+    path = book('[[steps]]\ndo = "transfer-leader"\nnodes = [2]\ntime-limit = "1s"')
+    assert killer.kills(f"runbook run {path} --yes", "before trigger/transfer-leader")
+    killer.again()
+    cluster.down[2] = httpx.ReadTimeout("paused")
+    (run,) = read_runs()
+    resumed = raftctl(f"runs resume {run.run_id} --override all-healthy --override target-reachable", code=None)
+    assert "/v1/trigger/transfer-leader" in cluster.paths, resumed.err
 
 
 def test_a_dry_run_only_reads(cluster, raftctl, book):

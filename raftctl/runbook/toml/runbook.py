@@ -284,7 +284,7 @@ class FileRunbook(Runbook):
 
         def send() -> Action:
             action = self._plan_trigger(run, file_step, node, number)
-            enforce(action.findings, action.what)
+            enforce(run.overridden(action.findings), action.what)
             action.send()
             return action
 
