@@ -97,53 +97,59 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     Raises:
         CtlError: The operator has interrupted a fix.
     """
+    fixes: list[Fix] = []
+
+    def diagnose(*, polls_twice: bool = True) -> _Round:
+        session.deadline.restart()  # each diagnosis gets the whole `--timeout`
+        facts = gather(polls_twice)
+        report = examine(facts)
+        due, why_not_fixed = _due(session, facts.now, report, fixes)
+        return _Round(facts, report, due, why_not_fixed)
+
     if session.flags.dry_run:
-        only_round = _diagnose(session, gather, [], polls_twice=True)
+        only_round = diagnose()
         return _healing(only_round, only_round.due)
 
-    fixes: list[Fix] = []
-    first = _diagnose(session, gather, fixes, polls_twice=False)
     # One poll is enough to begin fixing. Any other diagnosis may become the result, and so needs both polls.
-    latest = first if first.due else _diagnose(session, gather, fixes, polls_twice=True)
+    first = diagnose(polls_twice=False)
+    latest = first if first.due else diagnose()
 
-    time_to_settle = Deadline(_SETTLE_S) if _may_be_due_to_restart(latest) else None
-    while True:
-        if latest.due:
-            fix = _carry_out(session, latest.due[0])
-            fixes.append(fix)
-            time_to_settle = Deadline(_SETTLE_S) if fix.exit_code == ExitCode.DONE else None
-        elif time_to_settle is not None and _may_go_away(latest, first, fixes):
-            has_time_left = time_to_settle.again()  # pauses before the next diagnosis
-            if not has_time_left:
-                break
-        else:
-            break
-        latest = _diagnose(session, gather, fixes, polls_twice=True)
+    def settled(current: _Round, limit: Deadline) -> _Round:
+        """Pause and diagnose again, for as long as waiting may help. Return the last diagnosis."""
+        while _is_worth_waiting(current, first, fixes) and limit.again():
+            current = diagnose()
+        return current
+
+    if _may_be_due_to_restart(latest):
+        latest = settled(latest, Deadline(_SETTLE_S))
+    while latest.due:
+        fix = _carry_out(session, latest.due[0])
+        fixes.append(fix)
+        time_to_settle = Deadline(_SETTLE_S)
+        latest = diagnose()
+        if fix.exit_code == ExitCode.DONE:
+            latest = settled(latest, time_to_settle)
     return _healing(latest, fixes)
 
 
-def _diagnose(session: Session, gather: Callable[[bool], DoctorInput], done: list[Fix], *, polls_twice: bool) -> _Round:
-    """Examine the cluster, with the whole `--timeout` again, and choose what to fix after the fixes that are `done`."""
-    session.deadline.restart()
-    facts = gather(polls_twice)
-    report = examine(facts)
-    due, why_not_fixed = _due(session, facts.now, report, done)
-    return _Round(facts, report, due, why_not_fixed)
+def _healing(last_round: _Round, fixes: list[Fix]) -> Healing:
+    distinct_reasons = list(dict.fromkeys(last_round.why_not_fixed))
+    return Healing(last_round.facts, last_round.report, fixes, distinct_reasons)
 
 
-def _may_go_away(latest: _Round, first: _Round, fixes: list[Fix]) -> bool:
-    """Return whether a problem of the latest diagnosis may end by itself, so that it is worth waiting."""
+# -- whether to wait ---------------------------------------------------------------------------------
+
+
+def _is_worth_waiting(latest: _Round, first: _Round, fixes: list[Fix]) -> bool:
+    """Return whether no fix is due, and a problem of the latest diagnosis may end by itself."""
+    if latest.due:
+        return False
     return _may_be_due_to_restart(latest) or _may_be_after_effect(latest.report, first.report, fixes)
 
 
 def _may_be_due_to_restart(latest: _Round) -> bool:
     """Return whether a diagnosis has found problems while a node may have been restarting."""
     return _is_changing(latest.facts) and exit_code(latest.facts, latest.report) is not ExitCode.DONE
-
-
-def _healing(last_round: _Round, fixes: list[Fix]) -> Healing:
-    distinct_reasons = list(dict.fromkeys(last_round.why_not_fixed))
-    return Healing(last_round.facts, last_round.report, fixes, distinct_reasons)
 
 
 def _may_be_after_effect(report: Report, first_report: Report, fixes: list[Fix]) -> bool:
@@ -170,6 +176,9 @@ def _is_changing(facts: DoctorInput) -> bool:
     leaders_before = {(one.node_id, one.leader) for one in facts.before.statuses}
     leaders_now = {(one.node_id, one.leader) for one in facts.now.statuses}
     return leaders_before != leaders_now or bool(facts.broken_links)
+
+
+# -- what to fix -------------------------------------------------------------------------------------
 
 
 def _due(session: Session, observed: Observation, report: Report, done: list[Fix]) -> tuple[list[Fix], list[str]]:
@@ -279,6 +288,9 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
     except CtlError:
         return False  # the plan of the rebuild reports the same error
     return located.needs_person
+
+
+# -- running and showing a fix -----------------------------------------------------------------------
 
 
 def _carry_out(session: Session, fix: Fix) -> Fix:
