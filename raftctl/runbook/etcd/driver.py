@@ -4,13 +4,16 @@ static pod of this machine, or by asking a person.
 The driver's *verbs* are `check`, `stop`, `wipe`, `load`, `restore` and `start`. A *report* is what the commands of
 `check` and `stop` print about the member's machine (`machine_report.py`).
 
-`_do_verb` carries a verb out in one of these ways. The first two are those of `Machine.needs_person`.
+A verb is carried out in one of three ways:
 
-    the member                           recognised by                 raftctl
-    has the driver `manual`              `Machine.driver`              asks a person in words
-    is a static pod on another machine   `Machine.has_typed_commands`  prints a command, which a person types
-    is a process of this machine         `MemberDriver._local`         acts on that process
-    any other                                                          runs a command
+- By a person (`Machine.needs_person`). raftctl asks in words, and prints the command if it knows one. This applies to
+  the driver `manual`, and to a static pod on another machine. For such a pod, the person types a printed command for
+  every verb, even `check` (`Machine.has_typed_commands`).
+- On a process of this machine, for the driver `local`.
+- By a command that raftctl runs, for every other member.
+
+Stopping and starting take the same steps in all three ways: `_ask_person`, which is silent if no person is needed;
+`_do_verb`, which chooses the way; and `_until`, which waits for the effect.
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a *stranger*, which is a member that answers with the wrong identity, is
@@ -101,6 +104,9 @@ class MemberDriver:
 
     Attributes:
         has_stopped: Whether this process has seen the member stopped.
+
+    Raises:
+        CtlError: As for `member_driver`, because the context may have changed since the run was planned.
     """
 
     def __init__(self, run: Run, state: DrivenState, machine: Machine, limit_s: float, needs: Needs) -> None:
@@ -116,6 +122,8 @@ class MemberDriver:
         """The latest report of the machine. Reports are not saved for a later process, as the manifest may
         change meanwhile.
         """
+
+    # -- reports -------------------------------------------------------------------------------------
 
     def try_typed(self) -> None:
         """If a person types this member's commands, ask that person to run `check`, and judge the report.
@@ -160,6 +168,8 @@ class MemberDriver:
         if self._report is not None and DRIVERS_WORK not in self._run.overrides:
             self.machine.judge(self._report, self._needs)
 
+    # -- stopping ------------------------------------------------------------------------------------
+
     def stop(self, *, is_first: bool = False) -> None:
         """Check the rules of the step, stop the member, and return when it is stopped.
 
@@ -181,21 +191,6 @@ class MemberDriver:
         else:
             self._stop(request, guarded=machine.needs_person)
 
-    def _undo_wrong_stop(self, members: Mapping[int, Member], node: int) -> None:
-        """Run the command `start` of `node`, to bring back a member that was stopped by mistake.
-
-        Say the `stop` of node 1 names the machine of node 2. `sparing_others` then tries the `start` of node 2. If
-        that does not help, it tries the `start` of node 1, which probably names the same wrong machine.
-        """
-        values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
-        if node != self.machine.node:
-            other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
-            self._run_command(other, "start", values)
-            return
-        stop_reached_right_machine = self._report is not None and self._report.name == self.machine.place.name
-        if not stop_reached_right_machine:
-            self._run_command(self.machine, "start", values)
-
     def _stop(self, request: str, check_others: Callable[[], None] = lambda: None, *, guarded: bool) -> None:
         """Stop the member, and wait until it neither answers nor accepts connections.
 
@@ -214,6 +209,23 @@ class MemberDriver:
         check_others()
         self._until(is_stopped, request, polls=POLLS_UNTIL_DOWN, guarded=guarded)
         self.has_stopped = True
+
+    def _undo_wrong_stop(self, members: Mapping[int, Member], node: int) -> None:
+        """Run the command `start` of `node`, to bring back a member that was stopped by mistake.
+
+        Say the `stop` of node 1 names the machine of node 2. `sparing_others` then tries the `start` of node 2. If
+        that does not help, it tries the `start` of node 1, which probably names the same wrong machine.
+        """
+        values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
+        if node != self.machine.node:
+            other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
+            self._run_command(other, "start", values)
+            return
+        stop_reached_right_machine = self._report is not None and self._report.name == self.machine.place.name
+        if not stop_reached_right_machine:
+            self._run_command(self.machine, "start", values)
+
+    # -- strangers -----------------------------------------------------------------------------------
 
     def answers(self, member_id: str) -> bool:
         """Return whether the member answers under this id. Stop the member if it answers with the wrong identity.
@@ -266,6 +278,8 @@ class MemberDriver:
         hint = "check its data directory, and its options --initial-cluster and --initial-cluster-state"
         raise CtlError("needs_attention", printable(message), hint=hint)
 
+    # -- starting ------------------------------------------------------------------------------------
+
     def start(self) -> None:
         """Start the member with its data, unless it runs, and wait until it answers; see `answers`."""
         if not self.answers(self.machine.place.old_id):
@@ -310,23 +324,17 @@ class MemberDriver:
         request = f"start node {machine.node} with an empty data directory"
 
         def wait_for_answer() -> None:
+            # Typed commands include the wipe, which the person may run at any moment of this wait.
             self._until(lambda: self.answers(new_id), request, guarded=machine.has_typed_commands)
 
+        is_pod_of_this_machine = machine.pod is not None and not machine.has_typed_commands
         if machine.driver == "manual":
             self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
-            if not self._can_print("start"):
-                while_progressing(self._run, new_id, limit, wait_for_answer)
-                return
-
-        self._refresh_manifest_of_local_pod(values)
+        elif is_pod_of_this_machine:  # the manifest of any other pod was reported to `try_typed`
+            self._keep_report(self._do_verb("check", values))
         with self._joining_manifest(initial_cluster) as stdin:
             self._do_verb("start", values, stdin)
             while_progressing(self._run, new_id, limit, wait_for_answer)
-
-    def _refresh_manifest_of_local_pod(self, values: Mapping[str, str]) -> None:
-        """Get a new report of a pod whose commands raftctl runs. For typed commands, `try_typed` has got the report."""
-        if self.machine.pod is not None and not self.machine.needs_person:
-            self._keep_report(self._do_verb("check", values))
 
     @contextlib.contextmanager
     def _joining_manifest(self, initial_cluster: str) -> Iterator[Path | None]:
@@ -342,25 +350,7 @@ class MemberDriver:
             file.write(b"%s\n%s" % (hashlib.sha256(manifest).hexdigest().encode(), manifest))
             yield Path(file.name)
 
-    def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
-        """Carry out `verbs`, which are separated by spaces, or ask a person to carry them out.
-
-        The rules of the step are checked first, unless `start` is the only verb.
-
-        Args:
-            request: What a person is asked to do.
-            retired: The name that the old data gets.
-            archive: The file that `load` reads.
-
-        Raises:
-            CtlError: `command_failed` if a command fails; `refused` if a rule of the step does not hold.
-        """
-        only_starts = verbs == "start"
-        if not only_starts:
-            self._run.guard()
-        self._ask_person(request)
-        for verb in verbs.split():
-            self._do_verb(verb, {"retired": retired}, archive if verb == "load" else None)
+    # -- waiting for an effect -----------------------------------------------------------------------
 
     def check_still_running(self) -> None:
         """Check that a process which this driver has started is still running.
@@ -389,6 +379,28 @@ class MemberDriver:
         hint = Advice(_BY_HAND, log) if self.machine.driver == "manual" else log
         return CtlError("not_observed", message, hint=hint)
 
+    # -- carrying out verbs --------------------------------------------------------------------------
+
+    def act(self, verbs: str, request: str, *, retired: str = "", archive: Path | None = None) -> None:
+        """Carry out `verbs`, which are separated by spaces, or ask a person to carry them out.
+
+        The rules of the step are checked first, unless `start` is the only verb.
+
+        Args:
+            request: What a person is asked to do.
+            retired: The name that the old data gets.
+            archive: The file that `load` reads.
+
+        Raises:
+            CtlError: `command_failed` if a command fails; `refused` if a rule of the step does not hold.
+        """
+        only_starts = verbs == "start"
+        if not only_starts:
+            self._run.guard()
+        self._ask_person(request)
+        for verb in verbs.split():
+            self._do_verb(verb, {"retired": retired}, archive if verb == "load" else None)
+
     def _do_verb(self, verb: str, values: Mapping[str, str], stdin: Path | None = None) -> str:
         """Carry out one verb: print its command for a person, act on a local process, or run its command.
 
@@ -399,9 +411,8 @@ class MemberDriver:
         """
         values = {"cluster": self._state.cluster, "initial_cluster": self._state.initial_cluster, **values}
         if self.machine.needs_person:
-            if self._can_print(verb):
-                redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
-                self._print_command(verb, values, redirection)
+            redirection = "" if stdin is None else f" < {for_shell(str(stdin))}"
+            self._print_command(verb, values, redirection)
             return ""
         if self._local is not None and verb not in _DATA_SCRIPT_VERBS:
             self._act_on_process(self._local, verb, values["initial_cluster"])
@@ -430,19 +441,17 @@ class MemberDriver:
             limit_s = min(limit_s, self._limit_s)
         return machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
 
-    def _can_print(self, verb: str) -> bool:
-        """Return whether raftctl knows a command that a person could type for a verb.
-
-        It knows all commands of a pod, even with the driver `manual` if the run has taken over one with `kubeadm`.
-        """
-        return self.machine.pod is not None or verb in _DATA_SCRIPT_VERBS
-
     def _print_command(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
-        """Print the command of a verb, after the command that copies a pod's scripts if they may be missing."""
+        """Print the command that a person can type for a verb.
+
+        raftctl knows every command of a pod. Of any other member, it knows only how to load and restore the data.
+        """
         pod = self.machine.pod
+        if pod is None and verb not in _DATA_SCRIPT_VERBS:
+            return
         say = self._run.output.say
-        may_be_first_command = verb in {"check", "stop"} and self._report is None
-        if pod is not None and may_be_first_command:
+        may_lack_scripts = verb in {"check", "stop"} and self._report is None  # a report shows that they have run
+        if pod is not None and may_lack_scripts:
             say(printable(f"  $ {pod.copy_command}"))
         words = self.machine.words(self._run.session, verb, values, self._report)
         command = pod.over_ssh(words) if pod else shlex.join(words)
