@@ -100,6 +100,8 @@ async def _connect_with_tls(
 
     def admit(layer: TlsLayer) -> Connection:
         """Check the other side's certificate. The layer passes a refusal on to `on_handshake_failed`."""
+        if not tls.trusts(loaded.peers_out):  # no `DistrustError`, since the next attempt may accept the certificate
+            raise TransportError(f"a CA was removed during the handshake with {address}")
         certificate = layer.certificate
         if why := _why_refused(tls, certificate, address, node_id):
             tls.cannot_connect(node_id, why)

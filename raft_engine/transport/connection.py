@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import ssl
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, cast
@@ -75,6 +76,8 @@ class Connection(asyncio.Protocol):
         """The connection was closed because of invalid data."""
         self.certificate: Certificate | None = None
         """The other side's certificate. None if the connection is not open yet, or is in plaintext."""
+        self.tls_context: ssl.SSLContext | None = None
+        """The context that has verified `certificate`."""
 
     def frames_from_now_on(self, on_frame: Callable[[bytes], None], frame_bytes_max: int) -> None:
         """Finish the handshake: later frames go to `on_frame`."""
@@ -162,6 +165,7 @@ class Connection(asyncio.Protocol):
             return
         tls = transport.get_extra_info("tls")
         self.certificate = tls.certificate if tls is not None else None
+        self.tls_context = transport.get_extra_info("sslcontext")
         peer_address = transport.get_extra_info("peername")
         self.host = str(peer_address[0]) if peer_address else "unknown"
         self.is_open = True

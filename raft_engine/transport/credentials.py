@@ -105,15 +105,6 @@ def _check_names_node(certificate: Certificate, node_id: NodeId, settings: TlsSe
         )
 
 
-def _removes_authority(before: LoadedTls, after: LoadedTls) -> bool:
-    """Return whether `after` lacks a CA that `before` trusts."""
-    return not _authorities(before).issubset(_authorities(after))
-
-
-def _authorities(loaded: LoadedTls) -> set[str]:
-    return {authority.fingerprint for authority in loaded.own.authorities}
-
-
 def _trial_handshake_error(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLError | None:
     """Perform a handshake between two contexts in memory. Return why it fails, or None."""
     to_server = ssl.MemoryBIO()
@@ -137,8 +128,8 @@ class NodeTls:
     """The settings that a node uses now, and what its handshakes have shown.
 
     The settings can change while connections are open, but OpenSSL checks the CA only in a handshake. So this
-    class remembers what was verified since a CA was last removed: the certificates of peers, and the contexts that
-    clients connected with. `why_distrusted` and `accepts_client` use that to decide which connections may stay.
+    class remembers what was verified since a CA was last removed: the certificates of peers, and the contexts of
+    the handshakes. `why_distrusted` and `accepts_client` use that to decide which connections may stay.
     """
 
     def __init__(self, loaded: LoadedTls | None = None) -> None:
@@ -164,28 +155,41 @@ class NodeTls:
         """Returns, for each connected member, whether the connection uses TLS."""
         self._trusted_fingerprints: set[str] = set()
         """The fingerprints of certificates that were verified against CAs which are all still trusted."""
-        self._trusted_contexts = WeakSet([] if loaded is None else [loaded.clients_in])
-        """The contexts for clients whose CAs are all still trusted."""
+        self._trusted_contexts = WeakSet[ssl.SSLContext]()
+        """The contexts whose CAs are all still trusted."""
+        self._trusted_authorities: set[str] = set()
+        """The fingerprints of the latest CAs. They are kept while TLS is off, because connections stay open too."""
+        if loaded is not None:
+            self._trust(loaded)
 
     def use(self, loaded: LoadedTls | None) -> None:
         """Use other settings for new connections."""
-        before = self.loaded
         self.loaded = loaded
-        if before is not None and loaded is not None and _removes_authority(before, loaded):
+        if loaded is not None:
+            self._trust(loaded)
+        self.on_change()
+        self.on_change_for_clients()
+
+    def _trust(self, loaded: LoadedTls) -> None:
+        """Trust the CAs of `loaded`, and no others."""
+        authorities = {authority.fingerprint for authority in loaded.own.authorities}
+        if not self._trusted_authorities.issubset(authorities):
             # Any earlier verification may have relied on the removed CA.
             self._trusted_fingerprints.clear()
             self._trusted_contexts.clear()
-        if loaded is not None:
-            self._trusted_contexts.add(loaded.clients_in)
-        self.on_change()
-        self.on_change_for_clients()
+        self._trusted_authorities = authorities
+        self._trusted_contexts.update((loaded.peers_in, loaded.peers_out, loaded.clients_in))
+
+    def trusts(self, context: ssl.SSLContext) -> bool:
+        """Return whether a handshake with `context` counts. A CA may have been removed since the handshake began."""
+        return context in self._trusted_contexts
 
     def has_name(self, host: str) -> bool:
         """Return whether this node's certificate is valid for a host."""
         return self.loaded is not None and self.loaded.own.chain[0].covers(host)
 
     def met(self, certificate: Certificate, node_id: NodeId | None) -> None:
-        """Record the certificate of a process that has just connected."""
+        """Record the certificate of a process that has just connected with a context that this node `trusts`."""
         self._trusted_fingerprints.add(certificate.fingerprint)
         if node_id is not None:
             self.peers[node_id] = certificate
@@ -211,7 +215,7 @@ class NodeTls:
             return self._allows_plaintext
         if self.loaded is None or not has_certificate:
             return True  # there are no CAs to check against, or there is no certificate to check
-        return context in self._trusted_contexts
+        return self.trusts(context)
 
     def of_peers(self) -> PortTls | None:
         """Return the TLS settings of the port for other nodes."""

@@ -215,6 +215,9 @@ class Listener:
         if self.status_only and not isinstance(hello, StatusHello):
             connection.abort("the engine of this node is stopped")
             return
+        if connection.tls_context is not None and not self.identity.tls.trusts(connection.tls_context):
+            connection.abort("a CA was removed during the handshake")
+            return
         node_id = hello.node_id if isinstance(hello, PeerHello | StatusHello) else None
         if why := self.identity.tls.why_no_peer(connection.certificate, node_id):
             claimed = "a process" if node_id is None else f"node {node_id}"

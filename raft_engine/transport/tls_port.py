@@ -71,6 +71,7 @@ class TlsPort:
             loop's clock, from which that protocol's time limit for the first message counts.
         refusal: Returns the reply to a client that does not use TLS although it must.
         failed: Called with the error of a handshake and the address of the client.
+        trusts: Returns whether a client's certificate still counts if this context has verified it.
     """
 
     tls: Callable[[], PortTls | None]
@@ -79,6 +80,7 @@ class TlsPort:
     failed: Callable[[Exception, str], None]
     arrivals_max: int = ARRIVALS_MAX
     opening_s: float = OPENING_S
+    trusts: Callable[[ssl.SSLContext], bool] = lambda _context: True
 
     def __post_init__(self) -> None:
         self._arrivals: dict[_Arrival, None] = {}
@@ -242,7 +244,8 @@ class _Arrival(asyncio.Protocol):
             self._take_plaintext()
 
     def _take_plaintext(self) -> None:
-        if self._tls.allows_plaintext:
+        present = self._port.tls()  # the settings may have changed since the connection arrived
+        if present is None or present.allows_plaintext:
             protocol = self._hand_over()
             self.socket.set_protocol(protocol)
             protocol.connection_made(self.socket)
@@ -278,7 +281,7 @@ class _Arrival(asyncio.Protocol):
     def _install_layer(self) -> TlsLayer:
         layer = TlsLayer(
             self._tls.context,
-            make=lambda _layer: self._hand_over(),
+            make=self._admit,
             failed=functools.partial(self._port.fail, self),
             is_server=True,
             ready=self._wait_for_turn,
@@ -288,6 +291,12 @@ class _Arrival(asyncio.Protocol):
         layer.connection_made(self.socket)
         layer.received_before(self._first_bytes)
         return layer
+
+    def _admit(self, layer: TlsLayer) -> asyncio.Protocol:
+        """Hand the connection over after its handshake, unless its certificate may be from a removed CA."""
+        if not self._port.trusts(self._tls.context) and layer.certificate is not None:
+            raise ConnectionAbortedError("a CA was removed during the handshake")
+        return self._hand_over()
 
     def _hand_over(self) -> asyncio.Protocol:
         """Leave the port, and return the protocol that serves this connection from here on.

@@ -11,6 +11,7 @@ import socket
 import ssl
 import time
 import weakref
+from contextlib import closing
 from types import SimpleNamespace
 
 import msgspec
@@ -132,6 +133,41 @@ async def test_connections_end_when_their_authority_is_removed_or_tls_is_require
     assert await ask(anonymous, GET) == 401
     for _, writer in (plain, certified, anonymous):
         writer.close()
+
+
+def change_on_arrival(endpoint, settings, monkeypatch) -> None:
+    """Switch to `settings` when a connection has been accepted, before its first byte is read."""
+    port = endpoint.server._port
+    arrived = port.arrived
+
+    def arrive_and_change(arrival):
+        arrived(arrival)
+        endpoint.node.tls.use(load_tls(settings, 1))
+
+    monkeypatch.setattr(port, "arrived", arrive_and_change)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "reply"), [("writer", b""), (None, b"HTTP/1.1 401")])
+async def test_an_authority_that_is_removed_during_a_handshake_admits_no_certificate(
+    endpoint, tmp_path, monkeypatch, name, reply
+):
+    other = Authority(tmp_path)
+    other.node(1)
+    change_on_arrival(endpoint, settings_of(other), monkeypatch)
+    reader, writer = await endpoint.connect(name)
+    with closing(writer):
+        writer.write(GET)
+        assert await reader.read(len(b"HTTP/1.1 401")) == reply
+
+
+@pytest.mark.slow
+async def test_plaintext_is_refused_if_tls_is_required_before_the_first_byte(endpoint, authority, monkeypatch):
+    endpoint.node.tls.use(load_tls(settings_of(authority, mode="allow"), 1))
+    change_on_arrival(endpoint, settings_of(authority), monkeypatch)
+    reader, writer = await asyncio.open_connection("127.0.0.1", endpoint.port)
+    with closing(writer):
+        assert await ask((reader, writer), GET) == 400
 
 
 @pytest.mark.parametrize("is_tls", [True, False])

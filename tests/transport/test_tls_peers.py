@@ -15,7 +15,9 @@ from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import bootstrap_call
 from raft_engine.transport.credentials import NodeTls, TlsSettings, load_tls
 from raft_engine.transport.forwarding import ForwardingConnection
+from raft_engine.transport.listener import Listener
 from raft_engine.transport.tcp import TcpTransport
+from raft_engine.transport.tls import TlsLayer
 from raft_engine.types.bootstrap import BootstrapQuery, BootstrapReply, BootstrapState
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import WriteOutcome
@@ -287,6 +289,41 @@ async def test_a_removed_authority_ends_the_connections_of_its_certificates(star
     alice.tls.use(load_tls(settings_of(authority, 1), 1))
     assert "not known here" in (await alice.events.losses.get())[1]
     await bob.events.losses.get()
+
+
+@pytest.mark.parametrize("side", ["dialer", "listener"])
+async def test_an_authority_that_is_removed_during_a_handshake_admits_no_peer(start, authority, tmp_path, monkeypatch, side):
+    other = Authority(tmp_path, "other")
+    other.node(1)
+    replacement = tls_of(other, 1).loaded
+    alice = await start(ALICE, tls_of(authority, 1))
+    bob = await start(BOB, tls_of(authority, 2))
+    owner, method = (TlsLayer, "_start_protocol") if side == "dialer" else (Listener, "_on_hello")
+    proceed = getattr(owner, method)
+
+    def replace_and_proceed(*arguments):
+        alice.tls.use(replacement)
+        proceed(*arguments)
+
+    monkeypatch.setattr(owner, method, replace_and_proceed)
+    dialer, listener = (alice, bob) if side == "dialer" else (bob, alice)
+    with pytest.raises(TransportError):
+        await bootstrap_call(listener.transport.listening_on, CLUSTER, BootstrapQuery(CLUSTER), 20, dialer.tls)
+    assert "not accepted any more" in alice.tls.why_distrusted(bob.tls.loaded.own.chain[0], 2)
+
+
+@pytest.mark.parametrize("is_same", [True, False])
+def test_trust_outlasts_a_time_without_tls_only_with_the_same_authority(authority, tmp_path, is_same):
+    other = Authority(tmp_path, "other")
+    other.node(1)
+    tls = tls_of(authority, 1)
+    context = tls.loaded.clients_in
+    certificate = tls_of(authority, 2).loaded.own.chain[0]
+    tls.met(certificate, 2)
+    tls.use(None)
+    tls.use(tls_of(authority if is_same else other, 1).loaded)
+    assert tls.accepts_client(context, has_certificate=True) == is_same
+    assert (tls.why_distrusted(certificate, 2) == "") == is_same
 
 
 # --- loading ---

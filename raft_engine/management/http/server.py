@@ -63,6 +63,7 @@ class ManagementServer:
             self._on_failed_handshake,
             arrivals_max=connections_max(descriptors_max()) // 4,
             opening_s=OPENING_S,
+            trusts=node.tls.trusts,
         )
         self._acceptor = Acceptor(self._port.accept)
         node.tls.on_change_for_clients = self._close_distrusted
