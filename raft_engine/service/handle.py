@@ -161,13 +161,13 @@ class ServiceRaft(Raft):
 
     async def _hand_over(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
         """Write from an event loop other than the engine's."""
-        if not self._home.loop.is_running():
+        loop = asyncio.get_running_loop()
+        writes = self._writes_by_loop.get(loop) or self._connect_loop(loop)
+        if not self._home.loop.is_running():  # checked after connecting, so that a shutdown finds the queue
             raise self._stopped()
         self._check_data(data)
         if timeout_s is not None and type(timeout_s) is not int:  # the usual int skips the check, for speed
             timeout_s = number("timeout_s", timeout_s)
-        loop = asyncio.get_running_loop()
-        writes = self._writes_by_loop.get(loop) or self._connect_loop(loop)
         answer = writes.begin(data, timeout_s)
         try:
             outcome = await answer
@@ -309,6 +309,8 @@ class ServiceRaft(Raft):
             await self._home.run(lambda: self.shutdown(reason))
         if self.thread is not None:
             await in_daemon_thread(self.thread.stop, "raft-stop")
+            for writes in self._writes_by_loop.copy().values():
+                writes.refuse_unsubmitted()
 
     async def _shut_down_once(self) -> None:
         if self.before_shutdown is not None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from raft_engine.runtime.deadlines import Deadlines
 from raft_engine.runtime.tickets import WriteDone
-from raft_engine.types.outcomes import Refusal, WriteOutcome
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 
 class HandedOverWrites:
@@ -37,6 +37,15 @@ class HandedOverWrites:
 
     def end(self, answer: asyncio.Future[WriteOutcome | Refusal], timeout_s: float | None) -> None:
         self._deadlines.end(answer, timeout_s)
+
+    def refuse_unsubmitted(self) -> None:
+        """Refuse the writes that the engine's loop has left in the queue. Call this in any thread, after that loop has ended."""
+        with contextlib.suppress(RuntimeError):  # the caller's loop is closed
+            self._caller_loop.call_soon_threadsafe(self._refuse_all)  # there, it follows a `begin` that is in progress
+
+    def _refuse_all(self) -> None:
+        for write in self._begun.take():
+            write.done(Refusal(RefusalCode.SHUTTING_DOWN, "the engine is stopped"))
 
     def _submit_all(self) -> None:
         for write in self._begun.take():
@@ -88,7 +97,7 @@ class _Queue:
         self._writes.append(write)
         if not self._is_drain_scheduled:
             self._is_drain_scheduled = True
-            with contextlib.suppress(RuntimeError):  # the target loop is closed, so no caller waits there
+            with contextlib.suppress(RuntimeError):  # the receiving loop is closed; see `refuse_unsubmitted`
                 self._loop.call_soon_threadsafe(self._drain)
 
     def take(self) -> list[_Write]:

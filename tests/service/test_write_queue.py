@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 
+from raft_engine.errors import Stopped
 from raft_engine.service.write_queue import HandedOverWrites
 
 
@@ -95,3 +96,17 @@ async def test_answers_are_forgotten_and_late_or_unwanted_ones_ignored(way, writ
     assert await asyncio.gather(answers[0], answers[3], answers[4]) == [b"0", b"3", b"4"]
     assert not way._deadlines._waiting
     assert not way._deadlines._timers
+
+
+@pytest.mark.slow
+async def test_a_write_that_the_ending_loop_drops_is_refused(started):
+    raft = await (await started(1)).leader()
+    writes = raft._connect_loop(asyncio.get_running_loop())
+    loop = asyncio.get_running_loop()
+    dropped = asyncio.Event()
+    writes._begun._drain = lambda: loop.call_soon_threadsafe(dropped.set)  # as if scheduled in the last turn of the loop
+    answer = asyncio.create_task(raft.client_write(b"1", timeout_s=None))
+    await dropped.wait()
+    await raft.shutdown()
+    with pytest.raises(Stopped):
+        await asyncio.wait_for(answer, 20)
