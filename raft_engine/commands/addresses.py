@@ -7,7 +7,7 @@ import socket
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raft_engine.errors import ConfigError
 from raft_engine.transport.connection import split_address
@@ -35,8 +35,8 @@ def check_apart(file: Path, management: str, raft: str) -> None:
         ConfigError: The two addresses are the same address, possibly written differently.
     """
     try:
-        family, (host, port) = _resolved(management)
-        other_family, (other_host, other_port) = _resolved(raft)
+        family, (host, port, *_) = _resolved(management)
+        other_family, (other_host, other_port, *_) = _resolved(raft)
     except (socket.gaierror, UnicodeError):
         return
     is_same_port = family == other_family and port == other_port and port != 0
@@ -87,10 +87,10 @@ def why_other_family(listen: str, advertised: str) -> str | None:
     return None
 
 
-def _resolved(address: str) -> tuple[socket.AddressFamily, tuple[str, int]]:
+def _resolved(address: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
     """Return the address on which a start would listen, which is the first address that the name
-    resolves to.
+    resolves to. It has a host and a port, and for IPv6 also a flow label and a scope.
     """
     host, port = split_address(address)
     family, _, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-    return family, (str(place[0]), int(place[1]))
+    return family, place

@@ -46,7 +46,7 @@ class Acceptor:
         found = await in_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, _, _, _, address = found[0]
         try:
-            self._listener = socket.create_server((str(address[0]), int(address[1])), family=family, backlog=BACKLOG)
+            self._listener = socket.create_server(address, family=family, backlog=BACKLOG)
         except OSError as error:  # the text of this error repeats the address
             if error.errno is None:
                 raise

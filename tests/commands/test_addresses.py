@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import socket
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -94,3 +95,9 @@ def test_a_name_with_only_ipv6_addresses_is_not_reached_on_ipv4(monkeypatch, fam
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_options: [(family,) for family in families])
     assert (why_other_family("0.0.0.0:7101", "db1:7101") is not None) is warns
     assert why_other_family("[::]:7101", "db1:7101") is None
+
+
+def test_a_link_local_address_is_checked_with_its_scope():
+    with mock.patch("socket.socket") as make:
+        assert why_not("listen.raft", "[fe80::1%7]:7101") is None
+    make().__enter__().bind.assert_called_once_with(("fe80::1", 7101, 0, 7))

@@ -1,4 +1,4 @@
-"""Accepting connections without free file descriptors."""
+"""Listening, and accepting connections without free file descriptors."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import logging
 import os
 import socket
+from unittest import mock
 
 from raft_engine.transport.accept_loop import Acceptor
 from tests.descriptors import none_left
@@ -34,3 +35,14 @@ async def test_a_connection_without_a_descriptor_waits_for_one(caplog):
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
     assert "Too many open files" in caplog.text
     assert "ulimit -n" in caplog.text
+
+
+async def test_a_link_local_address_keeps_its_scope():
+    acceptor = Acceptor(asyncio.Protocol)
+    with (
+        socket.create_server(("127.0.0.1", 0)) as stand_in,
+        mock.patch("socket.create_server", return_value=stand_in) as create,
+    ):
+        await acceptor.start("fe80::1%7", 7101)
+        await acceptor.close()
+    assert create.call_args.args == (("fe80::1", 7101, 0, 7),)
