@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -346,3 +347,40 @@ def test_the_suite_finds_data_that_is_ahead_of_the_applied_index():
 
 def test_what_a_machine_returns_for_an_entry_without_data_is_its_own_business():
     assert run_suite(machine=MachineMaker(make=Counter, data=lambda index: b"%d" % index)) >= 18
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["log", "snapshots", "machine"])
+def test_the_suite_passes_on_what_a_store_raises_in_another_thread(kind):
+    caller = threading.current_thread()
+    calls = itertools.count()
+
+    def fail_once_elsewhere():
+        if threading.current_thread() is not caller and next(calls) == 0:
+            raise ZeroDivisionError
+
+    class Log(MemoryLog):
+        def read(self, *arguments):
+            fail_once_elsewhere()
+            return super().read(*arguments)
+
+    class Snapshots(MemorySnapshots):
+        def read_chunk(self, *arguments):
+            fail_once_elsewhere()
+            return super().read_chunk(*arguments)
+
+    class Machine(MemoryStore):
+        def snapshot(self):
+            return failing_at_the_end(super().snapshot())
+
+    def failing_at_the_end(chunks):
+        yield from chunks
+        fail_once_elsewhere()
+
+    arguments = {
+        "log": {"make_log": lambda: in_memory(Log())},
+        "snapshots": {"make_snapshots": lambda: in_memory(Snapshots())},
+        "machine": {"machine": MachineMaker(Machine, put)},
+    }
+    with pytest.raises(ZeroDivisionError):
+        run_suite(**arguments[kind])

@@ -10,7 +10,6 @@ from __future__ import annotations
 import random
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 
 from raft_engine.errors import StorageError
 from raft_engine.storage.interface import LogRun, LogState, LogStorage
@@ -547,13 +546,21 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
         assert read(log, model.purged.index + 1, state.last.index) == model.entries, step
 
 
+def _sync_and_purge_at_times(log: LogStorage, first: int) -> None:
+    """Sync after every third batch of five entries, and purge after every tenth. The batch begins at `first`."""
+    if first % 3 == 0:
+        log.sync()
+    if first in range(101, 600, 50):
+        log.purge(log_id(1, first - 60))
+
+
 @on_new_store
 def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) -> None:
     """Entries are appended and purged meanwhile. A read of purged entries may be refused."""
     write(log, blanks(1, 10))
     stop = threading.Event()
-    wrong = list[object]()
-    successful_reads = threading.Semaphore(0)
+    errors: list[Exception] = []
+    unrefused_reads = threading.Semaphore(0)
     appended_upto = 10  # this thread raises it while the readers run
 
     def keep_reading() -> None:
@@ -561,11 +568,15 @@ def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) ->
         while not stop.is_set():
             upto = appended_upto
             after = chance.randint(max(0, upto - 50), upto - 1)
-            with suppress(StorageError):
+            try:
                 entries = log.read(LogIndex(after), LogIndex(upto), 5000)
-                if entries != blanks(after + 1, after + len(entries)) or not entries:
-                    wrong.append(entries)
-                successful_reads.release()
+                assert entries
+                assert entries == blanks(after + 1, after + len(entries))
+            except StorageError:
+                continue
+            except Exception as error:  # noqa: BLE001 (raised in the caller's thread)
+                errors.append(error)
+            unrefused_reads.release()
 
     readers = [threading.Thread(target=keep_reading) for _ in range(2)]
     for reader in readers:
@@ -574,17 +585,15 @@ def check_readers_in_other_threads_see_right_entries_or_none(log: LogStorage) ->
         for first in range(11, 600, 5):
             log.append(blanks(first, first + 4))
             appended_upto = first + 4
-            if first % 3 == 0:  # every third batch
-                log.sync()
-            if first in range(101, 600, 50):  # every tenth batch
-                log.purge(log_id(1, first - 60))
+            _sync_and_purge_at_times(log, first)
         for _ in range(50):
-            assert successful_reads.acquire(timeout=60), "no read succeeds"
+            assert unrefused_reads.acquire(timeout=60), "no read succeeds"
     finally:  # the readers would keep the process alive after a failure
         stop.set()
         for reader in readers:
             reader.join()
-    assert wrong == []
+    if errors:
+        raise errors[0]
 
 
 LOG_CASES: list[Callable[[OpenLog], None]] = cases_in(globals())

@@ -6,8 +6,8 @@ The numbers in the cases read as `log_id(term, index)` and, for a membership, `s
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 
 from raft_engine.storage.interface import SnapshotStorage
@@ -235,15 +235,10 @@ def check_a_snapshot_is_shipped_by_one_thread_while_others_are_built(snapshots: 
     meta = snapshots.build(log_id(1, 10), stored(1, 1, 1), _CHUNKS)
     expected = snapshots.read_chunk(meta, 0, meta.size_bytes)
     snapshots.read_chunk(meta, 0, 1)  # begin a transfer, so that the store keeps the snapshot when it is replaced
-    shipped: list[bytes] = []
-
-    def ship() -> None:
-        shipped.extend(data for _, data in _shipped(snapshots, meta, 100))
-
-    shipper = threading.Thread(target=ship)
-    shipper.start()
-    snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
-    shipper.join()
+    with ThreadPoolExecutor(1) as shipper:
+        shipping = shipper.submit(lambda: [data for _, data in _shipped(snapshots, meta, 100)])
+        snapshots.build(log_id(1, 20), stored(1, 1, 1), [b"new"])
+    shipped = shipping.result()
     assert b"".join(shipped) == expected
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
 
 from raft_engine.storage.interface import StateMachine
@@ -103,12 +103,11 @@ def check_a_snapshot_shows_one_moment_while_entries_are_applied(maker: MachineMa
     machine = _applied(maker, 300)
     expected = list(_applied(maker, 300).snapshot())
     chunks = machine.snapshot()
-    found: list[bytes] = []
-    reader = threading.Thread(target=lambda: found.extend(chunks))
-    reader.start()
-    for index in range(301, 601):
-        machine.apply([entry(1, index, maker.data(index))])
-    reader.join()
+    with ThreadPoolExecutor(1) as reader:
+        reading = reader.submit(lambda: list(chunks))
+        for index in range(301, 601):
+            machine.apply([entry(1, index, maker.data(index))])
+    found = reading.result()
     assert found == expected
     assert list(machine.snapshot()) == list(_applied(maker, 600).snapshot())
 
