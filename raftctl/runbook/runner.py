@@ -33,7 +33,7 @@ from raftctl import __version__, signals
 from raftctl.actions.perform import warn_of
 from raftctl.actions.roles import check_role
 from raftctl.actions.settling import Settling, Starting
-from raftctl.advice import NO_ADVICE, Advice, Command, Hint, see
+from raftctl.advice import NO_ADVICE, Advice, Command, see
 from raftctl.checks.findings import TRANSIENT_RULES, Finding, enforce, finding, refusal
 from raftctl.checks.runs import command_of
 from raftctl.client.context_members import addresses_in
@@ -115,7 +115,7 @@ def decide(
     Args:
         dead: This machine's unfinished runs with the command's goal whose process is gone, the latest first.
         past: What the cluster remembers of runs, the oldest first.
-        holds: Whether the result of a finished run would still hold.
+        holds: Whether the cluster is still in the state that a finished run with this goal would have left.
         resumable: The dead runs that the command can continue in their own journals.
     """
     without_successor = []
@@ -164,7 +164,7 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
         dead = found or dead_runs(session, runbook)
         is_dry_run = session.flags.dry_run
         if not is_dry_run:
-            _close_taken_over(dead.files, dead.past)
+            _close_taken_over(dead)
         session.members_before_run = dead.files[0].began.addresses if dead.files else {}
 
         course, run_id, why = _decide_on_dead_runs(session, runbook, dead)
@@ -192,14 +192,14 @@ def _start_new_run(session: Session, runbook: Runbook, replaced: Sequence[RunFil
 
 def _decide_on_dead_runs(session: Session, runbook: Runbook, dead: DeadRuns) -> Decision:
     """Find out what `decide` needs to know, and return its decision."""
-    files, observed, past = dead
     resumable = []
-    if without_successor := not_taken_over(files, past):
+    if without_successor := not_taken_over(dead.files, dead.past):
         latest = without_successor[0]  # an older run is never resumed
-        if _can_be_resumed_by(session, runbook, observed, latest):
+        if _can_be_resumed_by(session, runbook, dead.observed, latest):
             resumable.append(latest.run_id)
-    holds = bool(past) and runbook.still_holds(observed)  # only a past run has a result that could hold
-    return decide(runbook, [file.run_id for file in files], past, holds=holds, resumable=resumable)
+    past_result_holds = bool(dead.past) and runbook.still_holds(dead.observed)
+    dead_ids = [file.run_id for file in dead.files]
+    return decide(runbook, dead_ids, dead.past, holds=past_result_holds, resumable=resumable)
 
 
 def dead_runs(session: Session, runbook: Runbook) -> DeadRuns:
@@ -234,10 +234,10 @@ def _belongs_by_id(file: RunFile, observed: Observation) -> bool:
     return (observed.cluster, observed.cluster_id) == (file.began.cluster, file.began.cluster_id)
 
 
-def _close_taken_over(dead: Sequence[RunFile], past: Sequence[PastRun]) -> None:
+def _close_taken_over(dead: DeadRuns) -> None:
     """End the journals of the dead runs that another run has taken over."""
-    for file in dead:
-        if (successor := successor_of(file.run_id, past)) is not None:
+    for file in dead.files:
+        if (successor := successor_of(file.run_id, dead.past)) is not None:
             _end_journal(file.run_id, _ending_by(successor, file.run_id))
 
 
@@ -390,6 +390,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
             facts["took_over"] = took_over
         if _is_repair(session, runbook, observed):
             facts["repairs"] = True
+
         earlier_holder = earlier.lock.holder if earlier else None
         lock_type = _lock_type(runbook, facts, observed)
         lock = lock_type(session.client, journal.run_id, runbook.name, predecessor=earlier_holder, dead=replaced_ids)
@@ -397,23 +398,27 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
         run.write("run_begun", **msgspec.structs.asdict(_first_record(run, planned)))
         if earlier is not None:
             _inherit(run, earlier)
-        try:
-            _try_tools(run)
-            _take_lock(session, lock, observed, resuming=earlier is not None)
-        except (CtlError, KeyboardInterrupt) as trouble:
-            # The lock may have been written without a reply. This call releases it by the run's id.
-            lock.release_for_dead_process()
-            ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted", unchanged=True)
-            raise run.ended(ended) from trouble
-        if not lock.is_held:
-            run.note(
-                "cannot lock the cluster, as it accepts no writes: make sure that no other operator changes its members"
-            )
+        _try_tools_and_take_lock(run, lock, observed, resuming=earlier is not None)
+
         _record_takeover(run)
         if run.progress.undoing:
             _finish_rollback(run, journal, lock, why="the interrupted run had already begun its rollback")
         else:
             _execute(run, journal, lock)
+
+
+def _try_tools_and_take_lock(run: Run, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
+    """Get a new run ready for its first step. A failure or Ctrl-C ends the run."""
+    try:
+        _try_tools(run)
+        _take_lock(run.session, lock, observed, resuming=resuming)
+    except (CtlError, KeyboardInterrupt) as trouble:
+        # The lock may have been written without a reply. This call releases it by the run's id.
+        lock.release_for_dead_process()
+        ended = trouble if isinstance(trouble, CtlError) else CtlError("interrupted", "interrupted", unchanged=True)
+        raise run.ended(ended) from trouble
+    if not lock.is_held:
+        run.note("cannot lock the cluster, as it accepts no writes: make sure that no other operator changes its members")
 
 
 def _take_lock(session: Session, lock: ClusterLock, observed: Observation, *, resuming: bool) -> None:
@@ -478,30 +483,42 @@ def _end_journal(run_id: str, ending: _Ending) -> None:
                 journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
 
 
+class _Poll(enum.Enum):
+    """How the nodes are polled for a plan. A full poll gives silent nodes the full timeout, and a quick one does not."""
+
+    QUICK = enum.auto()
+    FULL = enum.auto()
+    FULL_WITHOUT_PAUSE = enum.auto()
+
+
 def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned:
     """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`."""
     waits = _PlanningWaits(session, runbook)
-    observed = session.seen or _poll_for_plan(session, runbook, waits, previous=None, with_full_timeout=False)
+    observed = session.seen or _poll_for_plan(session, runbook, waits, _Poll.QUICK, previous=None)
     planned = _first_plan(session, runbook, observed, replaced)
-    # Polls are quick at first. Once one has given silent nodes the full timeout, all later polls do so too.
-    polls_quickly = True
+    poll = _Poll.QUICK
     while _failed_rules(planned.plan) and not session.deadline.is_over:
-        if _took_full_timeout(session, observed):
-            polls_quickly = False
-        may_have_missed_slow_node = polls_quickly and any(node.status is None for node in observed.nodes)
-        if may_have_missed_slow_node:
-            polls_quickly = False  # the next poll follows without a pause
-        else:
-            is_worth_retrying = waits.wait_for_rules(planned)
-            if not is_worth_retrying:
-                break
-
-        observed = _poll_for_plan(session, runbook, waits, previous=observed, with_full_timeout=not polls_quickly)
+        poll = _poll_after(session, poll, observed)
+        may_retry = poll is _Poll.FULL_WITHOUT_PAUSE or waits.wait_for_rules(planned)
+        if not may_retry:
+            break
+        observed = _poll_for_plan(session, runbook, waits, poll, previous=observed)
         next_plan = _next_plan(session, runbook, observed, planned, replaced)
         if next_plan is None:  # the time has run out
             break
         planned = next_plan
     return planned
+
+
+def _poll_after(session: Session, previous: _Poll, observed: Observation) -> _Poll:
+    """Return how to poll next, after the `previous` poll has returned `observed` and its plan was refused."""
+    if previous is not _Poll.QUICK:
+        return _Poll.FULL
+    if not observed.statuses and session.settings.engine is not Engine.ETCD:
+        return _Poll.FULL  # if no node of raft_engine answers, even a quick poll has taken the full timeout
+    if any(node.status is None for node in observed.nodes):
+        return _Poll.FULL_WITHOUT_PAUSE  # the quick poll may only have missed a slow node
+    return _Poll.QUICK
 
 
 def _failed_rules(plan: Plan) -> list[Finding]:
@@ -541,14 +558,14 @@ class _PlanningWaits:
 
 
 def _poll_for_plan(
-    session: Session, runbook: Runbook, waits: _PlanningWaits, *, previous: Observation | None, with_full_timeout: bool
+    session: Session, runbook: Runbook, waits: _PlanningWaits, poll: _Poll, *, previous: Observation | None
 ) -> Observation:
     """Poll all nodes. If the deadline cuts the new poll short, return the `previous` poll itself.
 
     Raises:
         CtlError: No node answers, and the runbook needs a node that answers.
     """
-    full_timeout_for = ALL_NODES if with_full_timeout else ()
+    full_timeout_for = () if poll is _Poll.QUICK else ALL_NODES
     while True:
         try:
             if runbook.needs_nodes:
@@ -557,11 +574,6 @@ def _poll_for_plan(
         except CtlError as error:
             if error.code != "unreachable" or not waits.wait_for_any_node():
                 raise
-
-
-def _took_full_timeout(session: Session, observed: Observation) -> bool:
-    """Return whether a poll took the full timeout unasked, as it does if no node of raft_engine answers."""
-    return not observed.statuses and session.settings.engine is not Engine.ETCD
 
 
 def _first_plan(session: Session, runbook: Runbook, observed: Observation, replaced: Sequence[RunFile]) -> Planned:
@@ -771,32 +783,36 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     run = Run(session, runbook, file.progress, _overrides(session, file), run_id=file.run_id)
     goes_back = undo or run.progress.undoing
     what = _what(runbook, file, undo=goes_back)
-    tier = _tier(file)
-
-    def plan_without_rules(steps: Sequence[Hint]) -> Plan:
-        return Plan(cluster=file.began.cluster, what=what, findings=[], steps=steps, tier=tier, node=runbook.node)
-
+    empty_plan = Plan(cluster=file.began.cluster, what=what, findings=[], steps=[], tier=_tier(file), node=runbook.node)
     if not file.next_commands:  # the run cannot be continued
-        _show_rehearsal(run, file, plan_without_rules([]))
+        _show_rehearsal(run, file, empty_plan)
         return
 
     # The journal alone tells the remaining steps, so they are shown even if the cluster does not answer.
-    steps_only = plan_without_rules(sentences(steps_left(run, undo=goes_back), undo=goes_back))
-    with _showing_if_unreachable(run, file, steps_only):
+    remaining = steps_left(run, undo=goes_back)
+    unchecked_plan = msgspec.structs.replace(empty_plan, steps=sentences(remaining, undo=goes_back))
+    with _showing_if_unreachable(run, file, unchecked_plan):
         observed = _poll_cluster_of_run(session, runbook, file)
         ending = _ending_elsewhere(run, observed)
     if ending is not None:
-        _show_rehearsal(run, file, plan_without_rules([f"close the run, because {ending.message}"]))
+        closing_plan = msgspec.structs.replace(empty_plan, steps=[f"close the run, because {ending.message}"])
+        _show_rehearsal(run, file, closing_plan)
         return
 
-    with _showing_if_unreachable(run, file, steps_only):
-        plan = rest_of(run, what, tier, undo=goes_back)
-    if not goes_back:
-        with _showing_if_unreachable(run, file, plan):
-            plan = _with_broken_tools(run, plan)
+    plan = _checked_plan(run, file, unchecked_plan, undo=goes_back)
     _show_rehearsal(run, file, plan)
     _check_role(session, runbook, observed, what)
     _check_rest(run, plan)
+
+
+def _checked_plan(run: Run, file: RunFile, unchecked: Plan, *, undo: bool) -> Plan:
+    """Return the plan of a rehearsal with the findings of its rules. Unless it is a rollback, try its tools too."""
+    with _showing_if_unreachable(run, file, unchecked):
+        with_rules = rest_of(run, unchecked.what, unchecked.tier, undo=undo)
+    if undo:
+        return with_rules
+    with _showing_if_unreachable(run, file, with_rules):
+        return _with_broken_tools(run, with_rules)
 
 
 @contextmanager
