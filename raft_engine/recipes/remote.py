@@ -16,7 +16,7 @@ import secrets
 import time
 import types
 import warnings
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from pathlib import Path
@@ -95,13 +95,11 @@ class RemoteClient:
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         """Run a query, and return its undecoded `Reply`. A member may wait for a result other than `unless`."""
-        if unless is not None:
-            return self.style.run(self._query_until_answered(request, self._timeout_s, unless, watch_s=min(wait_s, WATCH_S)))
-        # There is no result to compare with, so the member answers at once.
-        if wait_s <= 0:  # the caller does not wait, so this is an ordinary query
+        if unless is None and wait_s <= 0:  # the caller does not wait, so this is an ordinary query
             return self.style.run(self._gated_query(request, finish=lambda reply: reply))
-        # This is the first query of a long wait. Like the long polls that follow, it does not count against `CALLS_MAX`.
-        return self.style.run(self._query_until_answered(request, self._timeout_s, unless=None, watch_s=0))
+        # The queries of a wait do not count against `CALLS_MAX`. The first has no result to compare with yet.
+        watch_s = 0 if unless is None else min(wait_s, WATCH_S)
+        return self.style.run(self._query_until_answered(request, self._timeout_s, unless, watch_s))
 
     def read(self, function: Callable[[Any], Any]) -> Any:  # noqa: ARG002 (it cannot be sent)
         raise TypeError(
@@ -111,7 +109,9 @@ class RemoteClient:
     async def _call(self, request: Request) -> Any:
         """Carry out a command. The session numbers it, and calls `_send` for each attempt until a member answers."""
         deadline = self.style.now() + self._timeout_s
-        async with contextlib.nullcontext() if request.method.is_renewal else self._gate():
+        # The renewal of a lease must not wait behind other calls.
+        gate = contextlib.nullcontext() if request.method.is_renewal else self._gate()
+        async with gate:
             sending = _SENDING.set(request)
             try:
                 reply = await self._process.get().writer.write(self._open_session, request.data, deadline, self._timeout_s)
@@ -161,7 +161,7 @@ class RemoteClient:
         is_newer_than_plain_form = request.method.recipes_since > PLAIN_VERSION
         if is_newer_than_plain_form:
             endpoints.try_exact()  # even at a member that has just refused the exact form
-        to_leader = not request.method.is_renewal
+        to_leader = not request.method.is_renewal  # a short lease could expire during one attempt at a frozen leader
         plain = functools.partial(_plain_write, numbered, request)
         try:
             reply = await endpoints.post("/v1/commands", {"data": data}, limit_s, plain=plain, to_leader=to_leader)
@@ -185,41 +185,14 @@ class RemoteClient:
     async def _query_until_answered(self, request: Request, timeout_s: float, unless: bytes | None, watch_s: float) -> Reply:
         """Send a query until a member answers. The member may wait up to `watch_s` for a result other than `unless`.
 
-        The query is repeated at three levels, from the outside in:
-
-        1. `until_answered` calls `attempt` again if a member fails or is silent.
-        2. `_try_each_member` goes on to the next member if a member's version of the class lacks the query.
-        3. `Endpoints.post` asks the same member again while that member reports that the query is still running.
-
         Args:
             timeout_s: The time limit of all attempts together, to which `watch_s` is added.
             unless: The result that the caller already has, or the hash of that result if it is large.
         """
-        watch_until = time.monotonic() + watch_s  # an attempt before this time is a long poll
-        stay_until = time.monotonic() + PATIENCE * timeout_s  # until then, stay with a member that runs the query
+        watch_until = time.monotonic() + watch_s
+        stay_until = time.monotonic() + PATIENCE * timeout_s
+        attempt = functools.partial(self._send_query, request, unless, watch_until, stay_until)
         query_data = request.data if request.method.is_built_in else _with_ticket(request.data)
-
-        async def attempt(query_data: bytes, limit_s: float) -> Reply:
-            """Send the query once. `until_answered` passes the same `query_data` to each attempt."""
-            watch_left_s = max(0.0, watch_until - time.monotonic())
-            is_long_poll = watch_left_s > 0
-            # A long poll goes without the ticket, because a member never waits for a change if a query has one.
-            data = request.data if is_long_poll else query_data
-            watch_ms = int(watch_left_s * 1000 + 0.999)  # rounded up
-            body: dict[str, object] = {"data": data, "unless": unless, "watch_ms": watch_ms}
-            endpoints = self._process.get().endpoints
-            post = functools.partial(
-                endpoints.post,
-                "/v1/queries",
-                body,
-                limit_s,
-                watch_s=watch_left_s,
-                plain=request.plain,
-                stay_until=stay_until,
-                to_leader=request.method.is_built_in,
-            )
-            return await _try_each_member(endpoints, post)
-
         total_s = timeout_s + watch_s
         try:
             reply, _ = await until_answered(
@@ -228,10 +201,53 @@ class RemoteClient:
         except OutcomeUnknown as error:  # a query has no effect
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
-        is_unchanged_large_result = unless and reply.value != unless and fingerprint(reply.value) == unless
-        if is_unchanged_large_result:  # an old member has answered without waiting (see `REPEAT_S`)
+
+        if not unless or reply.value == unless:
+            return reply
+        if fingerprint(reply.value) == unless:  # an old member has not recognised the hash, and so has not waited
             await self.style.sleep(min(watch_s, REPEAT_S))
         return reply
+
+    async def _send_query(
+        self,
+        request: Request,
+        unless: bytes | None,
+        watch_until: float,
+        stay_until: float,
+        query_data: bytes,
+        limit_s: float,
+    ) -> Reply:
+        """Make one attempt to send a query. During a deploy some members may lack the query, and they are skipped.
+
+        Args:
+            watch_until: Before this time, the attempt is a long poll.
+            stay_until: Before this time, a member is asked again if it reports that the query is still running.
+            query_data: The query with its ticket, if it has one (`_with_ticket`).
+        """
+        watch_s = max(0.0, watch_until - time.monotonic())
+        watch_ms = int(watch_s * 1000 + 0.999)  # rounded up
+        # A long poll goes without the ticket, because a member never waits for a change if a query has one.
+        data = request.data if watch_s > 0 else query_data
+        body: dict[str, object] = {"data": data, "unless": unless, "watch_ms": watch_ms}
+
+        endpoints = self._process.get().endpoints
+        other_members = len(endpoints) - 1
+        while True:
+            try:
+                return await endpoints.post(
+                    "/v1/queries",
+                    body,
+                    limit_s,
+                    watch_s=watch_s,
+                    plain=request.plain,
+                    stay_until=stay_until,
+                    to_leader=request.method.is_built_in,
+                )
+            except NotYetSupported:
+                if other_members <= 0:
+                    raise
+                other_members -= 1
+                endpoints.move_on()
 
 
 def _with_ticket(query_data: bytes) -> bytes:
@@ -243,16 +259,6 @@ def _with_ticket(query_data: bytes) -> bytes:
     if not isinstance(call, ExactCall):
         return query_data
     return msgspec.structs.replace(call, now_ms=secrets.randbits(63)).encoded()
-
-
-async def _try_each_member(endpoints: Endpoints, post: Callable[[], Awaitable[Reply]]) -> Reply:
-    """Post a query to one member after the other, until a member has it. During a deploy, some may lack it."""
-    for _ in range(len(endpoints) - 1):
-        try:
-            return await post()
-        except NotYetSupported:
-            endpoints.move_on()
-    return await post()
 
 
 def _plain_write(numbered: tuple[int, int, int, bytes], request: Request) -> bytes:
