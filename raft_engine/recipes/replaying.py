@@ -59,10 +59,12 @@ class Replay:
         own_program = state.program
         is_applications_command = call.name in own_program.changes  # built-in commands are not listed there
         if is_applications_command and state.code:
-            other_codes = {*state.programs.code.values()} - {state.code}
+            codes_of_members = state.programs.code.values()
+            other_codes = {*codes_of_members} - {state.code}
             if other_codes:
                 self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(other_codes)}")
-        if call.program == own_program.id:
+
+        if call.program == own_program.id:  # the usual case: the writer has the same commands and attributes
             return call.without
 
         if problem := Neutral(call, state).problem(own_program, is_command=True):
@@ -85,17 +87,18 @@ class Replay:
         """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
 
         The writer's program lists what the command changes, both directly and in helper functions. These lists come
-        from the bytecode, and can miss a change. There is one sign of such an *unlisted* change: no command is known
-        to use an attribute (`writer.held`), and yet it is part of the replicated state (`state.foreign` has the
-        replicated attributes that this class lacks). Some command then uses it, and that may be this one.
+        from the bytecode, and can miss a change. So an attribute is suspect if it is replicated although no command
+        is known to use it: some command must use it, and that may be this one.
 
         Before version 5 of the state (`TRACKED`, see state.py), the node only warns.
         """
         state = self._state
         changed_directly = writer.changes[call.name]
         changed_in_helpers = [name for command, name in writer.indirect if command == call.name]
-        with_unlisted_changes = state.foreign.keys() & (writer.held or ())
-        lost = lacking & {*changed_directly, *changed_in_helpers, *with_unlisted_changes}
+        replicated_but_lacking_here = state.foreign.keys()
+        without_known_use = writer.held or ()
+        suspect = replicated_but_lacking_here & without_known_use
+        lost = lacking & {*changed_directly, *changed_in_helpers, *suspect}
         if lost and state.version >= TRACKED:
             raise MissingAttribute(
                 f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "

@@ -32,8 +32,8 @@ _CANNOT_WIN: Final = frozenset({"target_lagging", "target_unreachable", "target_
 def force_election(session: Session, observed: Observation, node: int) -> ActionReply:
     """Make `node` the leader. If `reply.observed` is false, the caller must watch for the effect.
 
-    Each attempt waits until the node has caught up, and then requests a handover. A failure either ends the election,
-    or is followed by a fresh poll, on which the next attempt or the campaign relies.
+    Wait until the node has caught up, and request a handover. If it fails for a reason that may pass, try again, up to
+    `HANDOVERS` times in all. The last resort is a campaign.
 
     Args:
         observed: The poll that the confirmed plan is based on.
@@ -54,12 +54,13 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
         except CtlError as error:
             failure = error
 
-        # If leadership moves after the first attempt, an earlier handover may be the cause, which the plan allows.
+        # The handover has failed. At the first attempt, a change of leader means that the confirmed plan is outdated.
+        # At a later attempt, this command's own handover may have caused the change.
         is_plan_outdated = attempt == 1 and _has_leadership_moved(failure)
         if failure.outcome_unknown or is_plan_outdated or session.deadline.is_over:
             raise failure
         session.output.note(f"the handover failed: {failure.message}")
-        may_retry = _pause_for_retry(session, failure)
+        may_retry = _pause_if_retry_may_help(session, failure)
 
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
@@ -73,7 +74,7 @@ def _has_leadership_moved(failure: CtlError) -> bool:
     return failure.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM}
 
 
-def _pause_for_retry(session: Session, failure: CtlError) -> bool:
+def _pause_if_retry_may_help(session: Session, failure: CtlError) -> bool:
     """Pause and return True, if another handover may succeed and there is time for it."""
     may_succeed = failure.code in _TRANSIENT or _has_leadership_moved(failure)
     return may_succeed and session.deadline.again(_PAUSE_S)

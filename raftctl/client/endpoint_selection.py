@@ -93,16 +93,16 @@ class EndpointSelector:
 
             # No endpoint can be chosen yet. The result of a probe makes one ready, or drops it from `_untried`.
             has_seen_trouble = bool(self.silent) or first in self._history.unanswered
-            if self._head_start_is_over or has_seen_trouble:
+            if self._head_start_is_over or has_seen_trouble:  # phase 2: probe all endpoints
                 self._head_start_is_over = True
                 self._start_probes(self._untried)
                 has_result = self._await_probe(within_s=None)
                 if not has_result:
                     return None  # no probe is left to wait for
-            else:
+            else:  # phase 1: probe only the first endpoint
                 self._start_probes([first])
-                has_result = self._await_probe(within_s=ALONE_S)
-                self._head_start_is_over = not has_result
+                is_first_slow = not self._await_probe(within_s=ALONE_S)
+                self._head_start_is_over = is_first_slow
         return None
 
     def reach(self, url: str) -> None:

@@ -101,26 +101,27 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, dead: Se
         plan = _fresh_plan(session, runbook, observed, blocker=None)
         return Planned(observed, plan, earlier=None, took_over=_replaced_ids(dead, replaced=None))
 
+    # The lock's holder has a `dead_journal` only if it has died on this machine.
     dead_journal = next((journal for journal in dead if journal.run_id == held.holder.run), None)
     blocker = _blocker(observed, held, dead_journal)
 
     # The new run may replace the run in the lock. If it does, it may also be able to keep that run's progress.
     replaced = _replaced_run(runbook, observed, held, dead_journal)
     replaced_ids = _replaced_ids(dead, replaced)
-    earlier = _with_inherited_progress(session, runbook, observed, replaced)
-    if earlier is None:
+    continuable = _with_inherited_progress(session, runbook, observed, replaced)
+    if continuable is None:
         plan = _fresh_plan(session, runbook, observed, blocker)
         return Planned(observed, plan, earlier=None, took_over=replaced_ids)
 
-    # Even so, a start from the first step is preferred if its rules hold.
+    # The run in the lock could be continued, but a start from the first step is preferred if its rules hold.
     fresh = _fresh_plan_if_possible(session, runbook, observed, blocker)
     if fresh is not None and _may_start_anew(session, runbook, fresh):
         return Planned(observed, fresh, earlier=None, took_over=replaced_ids)
 
     holder_may_be_alive = dead_journal is None and not observed.quorum.reached
     lock_finding = _lock_finding(observed, held, blocker, holder_may_be_alive=holder_may_be_alive)
-    plan = _finishing_plan(session, runbook, observed, earlier, fresh, lock_finding)
-    return Planned(observed, plan, earlier=earlier, took_over=replaced_ids)
+    plan = _finishing_plan(session, runbook, observed, continuable, fresh, lock_finding)
+    return Planned(observed, plan, earlier=continuable, took_over=replaced_ids)
 
 
 def _blocker(observed: Observation, held: StoredLock, dead_journal: RunFile | None) -> LockHolder | None:

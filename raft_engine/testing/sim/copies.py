@@ -229,7 +229,8 @@ class Copies:
             moment.end()
             return
         self._simulation.note("original_put_back", f"{node.me} although its copy participated")
-        self._put_in_place(node, original)  # the roles swap: the copy is now the directory that lacks nothing
+        # The original lacks what the node has stored on the copy, so it is put back like any old copy.
+        self._put_in_place(node, original)
         node.stale_original_disk = node.disk  # `node.is_outdated` is true while it runs on this disk
         self._simulation.boot(node)
         moment.strike()
