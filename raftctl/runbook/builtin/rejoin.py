@@ -99,20 +99,19 @@ class RejoinParams(msgspec.Struct, frozen=True, kw_only=True):
 class RejoinState(wipe.WipeState, kw_only=True):
     """What a rejoin remembers.
 
+    The base classes have the node's `incarnation` at the time of the plan, and whether it was `drained` at its stop.
+    They also have two facts that guide a rollback. While `wipe_order` is None, the node has its old data. Once
+    `ran_wiped` is true, the node may have run without that data.
+
     Attributes:
-        incarnation: The node's incarnation when the plan was made.
         reason: The operator's `--reason`, which is stored with the old data.
         transfers: Whether the node led when the plan was made.
-        ran: Whether the node's engine ran when the plan was made.
-        drained: Whether the node was drained when it was stopped.
+        ran: Whether the node's engine was found running, by the plan or before a stop.
         discarded: Whether the run has begun to delete the old data.
         stops_writes: Whether the plan says that writes stop while the node is away.
         leader: The node that wrote the barrier and granted the permission.
         term: The term in which it did both.
         barrier: The barrier, and the voters that hold it.
-        wipe_order: The instruction to wipe, once it may have been sent. While it is None, the node has its old data.
-        ran_wiped: Whether the node may have run since that instruction.
-        retired_before: The names of the retired data that the node had before this run; None if they are not known.
     """
 
     reason: str = ""
@@ -395,7 +394,9 @@ class Rejoin(Rebuild):
     def _rules_to_stop(self, _run: Run, observed: Observation) -> list[Finding]:
         """Return the rules for the stop. A running node is stopped only if a new run could stop it now."""
         node = self._target
-        rules = rejoin_rules(observed, node, None, discards=self.params.discards) if observed.runs(node) else []
+        rules: list[Finding] = []
+        if observed.runs(node):
+            rules = rejoin_rules(observed, node, lock_holder=None, discards=self.params.discards)
         stays = quorum_stays(observed, node, planned=self.state.stops_writes)
         return [stays, *(one for one in rules if one.rule != "no-lock")]  # the lock and the permission belong to this run
 
@@ -604,29 +605,33 @@ class Rejoin(Rebuild):
         others_lack_quorum = self.state.stops_writes or tolerance_left(observed, node) < 0
         if others_lack_quorum:
             # Only a leader can grant the permission, and none can be elected without the node's vote. The node
-            # cannot become the leader itself, because its old log lacks the barrier.
+            # cannot become the leader itself, because its old log lacks the barrier. `_start_again` repeats this
+            # start, which is harmless.
             self._start_node(run)
         grant_permission(run, node)
 
     def _start_again(self, run: Run) -> None:
-        """Undo the step `stop`, and then revoke the permission if `_undo_protect` has granted it again."""
+        """Undo the step `stop`. If the run found the engine stopped, it is enough that the process answers."""
+        was_found_running = self.state.ran
         if self.state.ran_wiped:
-            engine_runs = self._start_with_old_data(run)
-            if engine_runs:
-                self._await_replication(run)
-            disarm(run, self._target)
-            return
-        # If the run found the engine stopped, it is enough that the process answers.
-        is_as_found = not self.state.ran and status_if_answering(run.client, self._target) is not None
-        if not is_as_found:
-            self._start_with_old_data(run)
-
-    def _start_with_old_data(self, run: Run) -> bool:
-        """Start the node, and return whether its engine runs."""
-        if self.state.ran:
+            self._start_under_permission(run)
+        elif was_found_running:
             self._start_node(run)
-            return True
-        # The engine did not run before either, perhaps because its data is damaged. That does not fail the rollback.
+        elif status_if_answering(run.client, self._target) is None:
+            self._try_to_start(run)
+
+    def _start_under_permission(self, run: Run) -> None:
+        """Start the node, let the leader accept its old log, and revoke the permission that `_undo_protect` has granted."""
+        was_found_running = self.state.ran
+        if was_found_running:
+            self._start_node(run)
+            self._await_replication(run)
+        elif self._try_to_start(run):
+            self._await_replication(run)
+        disarm(run, self._target)
+
+    def _try_to_start(self, run: Run) -> bool:
+        """Start a node that was found stopped, and return whether its engine runs. Damaged data is not an error here."""
         return wipe.start_for_undo(run, self._target, lambda: self._start_node(run))
 
     def _await_replication(self, run: Run) -> None:
@@ -701,9 +706,12 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
         return [f"Node {data['node']} of cluster {data['cluster']} has rejoined.", no_proof(proof)]
     snapshot = f", snapshot of {human_bytes(catch_up['snapshot_bytes'])}" if catch_up["snapshot_bytes"] else ""
     compared_id = proof.get("compared_with") or proof["leader"]
-    is_leader = compared_id == proof["leader"]
-    whose = "the leader's" if is_leader else f"node {compared_id}'s"
-    compared = f"leader {compared_id}" if is_leader else f"node {compared_id}"
+    if compared_id == proof["leader"]:
+        whose = "the leader's"
+        compared = f"leader {compared_id}"
+    else:
+        whose = f"node {compared_id}'s"
+        compared = f"node {compared_id}"
     node = data["node"]
     return [
         f"Node {node} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
