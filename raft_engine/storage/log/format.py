@@ -200,27 +200,31 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     offset = SEGMENT_HEADER_BYTES
     index = int(header.first_index)
     offset_limit = scan.data_end
-    # The next three variables matter only in a reused file. The first decides which records are accepted.
-    proven_offset = offset  # the bytes before this offset have proof A or C
-    # The other two only describe an incomplete write: whether there is one, and how far it may reach.
-    awaits_batch = False  # True from a seal that announces a batch until the first record of that batch
-    announced_end = offset  # the offset at which the last announced batch ends
-    run_leader = (-1, -1)  # the term and the leader of the last record
-    previous_term: int = header.previous.term
     index_max = index + len(data) if upto is None else upto  # without `upto`, a limit that is never reached
     header_offset_max = len(data) - HEADER_BYTES  # a record's header does not fit after this offset
+    run_leader = (-1, -1)  # the term and the leader of the last record
+    previous_term: int = header.previous.term
+
+    # What the seals of a reused file have shown so far.
+    proven_end = offset  # the bytes before this offset have proof A or C
+    announced_end = offset  # writes may have reached this offset
+    is_batch_start = False  # whether a seal has announced a batch that begins at `offset`
+
     # These names are looked up once, outside the loop.
     view = memoryview(data)
     unpack = HEADER.unpack_from
     crc32 = zlib.crc32
     add_offset = scan.offsets.append
     seal_mark = seals.mark
+
     length = crc = version = kind = term = node_id = record_index = 0  # a record's header, valid if `has_header`
     reason = ""  # why the data at `offset` is invalid, if the loop ends for that
+
     while offset < offset_limit and index <= index_max:
         has_header = offset <= header_offset_max
         if has_header:
             length, crc, version, kind, _reserved, term, node_id, record_index = unpack(data, offset)
+
         # Step 1. A seal begins with its mark, at the place where a record has its length. It is shorter
         # than a record's header, so it may also be where no header fits.
         if not has_header or length == seal_mark:
@@ -229,24 +233,30 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 scan.durable = max(scan.durable, seal.durable)
                 offset += seals.size
                 announced_end = offset + seal.batch_bytes
-                awaits_batch = seal.batch_bytes > 0
-                if awaits_batch and seals.is_whole(data, offset, seal):
-                    proven_offset = announced_end  # proof A, for the whole batch
+                is_batch_start = seal.batch_bytes > 0
+                if is_batch_start and seals.is_whole(data, offset, seal):
+                    proven_end = announced_end  # proof A, for the whole batch
                 continue
-        # Step 2. Look for proof C, if the data has no proof yet.
-        # A record before `proven_offset` has proof A or C, and an entry up to `durable_upto` has proof B.
-        may_be_stale = is_reused and offset >= proven_offset and index > durable_upto
-        if may_be_stale:
+
+        # Step 2. A record that has no proof yet needs proof C.
+        lacks_proof = (
+            is_reused
+            and offset >= proven_end  # neither A nor C so far
+            and index > durable_upto  # nor B
+        )
+        if lacks_proof:
             later_seals = seals.after(data, offset)  # searches the whole rest of the file
             # If several batches were unsynced at a crash, the incomplete write reaches to the end of the last one.
             announced_end = max(announced_end, later_seals.written)
-            if later_seals.durable > offset:
-                proven_offset = later_seals.durable  # proof C, also for the records that follow up to there
-            elif awaits_batch:
+            has_proof_c = later_seals.durable > offset
+            if has_proof_c:
+                proven_end = later_seals.durable  # the records up to there need no further search
+            elif is_batch_start:
                 reason = "the batch was cut short"  # a seal has announced records that did not all arrive
                 break
             else:
                 break  # the regular end of the segment: the rest of the file is stale
+
         # Step 3. Check the record.
         if not has_header:
             reason = "the record is cut short"
@@ -275,16 +285,18 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
                 reason = f"the membership cannot be read: {error}"
                 break
             scan.memberships.append(StoredMembership(LogId(Term(term), NodeId(node_id), LogIndex(index)), membership))
+
         # Step 4. Add the record.
         if (term, node_id) != run_leader:
             run_leader = (term, node_id)
             previous_term = term
             scan.runs.append(LogRun(LogIndex(index), Term(term), NodeId(node_id)))
         add_offset(offset)
-        awaits_batch = False
+        is_batch_start = False
         offset += length
         index += 1
         scan.end = offset
+
     if scan.runs:
         scan.last = LogId(scan.runs[-1].term, scan.runs[-1].node_id, LogIndex(index - 1))
     if is_reused:
