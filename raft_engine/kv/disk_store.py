@@ -352,8 +352,8 @@ class DiskStore(KeyValueStore, SendsFile):
             is_in_file=checkpoint,
             files=self._state_files.files,
             for_digest=hashing_view,
-            mark=self._digests.mark,
-            check=self.digest_view,
+            mark=self._digests.mark,  # starts the digest of `hashing_view`
+            check=self.digest_view,  # searches this store for damage if the file is rejected
         )
         self._views.add_transfer_file(held)
         return held

@@ -38,6 +38,8 @@ def check_definition(cls: type, base: type) -> None:
     if "index" in annotations:
         warnings.warn(f"{cls.__name__}.index is set to {ENGINES_NUMBERS['index']} before each command", stacklevel=3)
     _check_recipes_names(cls, {*annotations, *vars(cls)})
+
+    # A class may define `check`, but only as the hook that the engine calls with the data of a write.
     own_check = vars(cls).get("check")
     # `__get__` binds the function, so that `takes_data` sees its parameters without `self`.
     if isinstance(own_check, FunctionType) and not takes_data(own_check.__get__(cls)):
@@ -121,13 +123,15 @@ def _without_final(annotation: Any) -> Any:
 def _may_be_kept(cls: Any) -> bool:
     """Return whether a snapshot may be able to store the values of an attribute that is annotated with this class."""
     is_general = cls in (object, type, UnionType) or cls.__module__ in ("typing", "numbers", "collections.abc")
-    if is_general:
+    if is_general:  # such as `Any` or `Sequence`, where the value decides, unless it is an iterator or an awaitable
         return not issubclass(cls, collections.abc.Iterator | collections.abc.Awaitable)
+    # A kind says how a snapshot stores the instances of a class.
     # Patterns and URLs have kinds for the sake of the fields of Pydantic models, and do not count here.
     has_kind = kind_of(cls) not in (None, PATTERN, URL)
     if has_kind or cls in SCALARS or is_typeddict(cls):
         return True
-    return any(cls in kept.__mro__ for kept in KINDS)  # a base class, such as `PurePath`
+    # A base of a storable class is accepted too, such as `PurePath`.
+    return any(cls in storable.__mro__ for storable in KINDS)
 
 
 def first_value(cls: type, name: str, annotation: Any) -> Any:

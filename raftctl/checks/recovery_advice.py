@@ -349,9 +349,11 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     down = [node for node in others if _is_known_down(observed, node)]
     silent = [node for node in down if observed.status(node) is None]
     leader_hears_all = bool(silent) and all(map(observed.answers_only_leader, silent))
-    if observed.doubt_of_lost_quorum or leader_hears_all:  # the voters may be up, and only hidden from raftctl
+    may_be_hidden_from_raftctl = observed.doubt_of_lost_quorum or leader_hears_all
+    if may_be_hidden_from_raftctl:
         start = f"if the nodes are down, {_start_with_old_data(silent)}" if silent else ""
-        return Advice(_CHECK_ENDPOINTS, start, _LOOK_AGAIN if observed.is_etcd else "")
+        look_again = _LOOK_AGAIN if observed.is_etcd else ""
+        return Advice(_CHECK_ENDPOINTS, start, look_again)
     if observed.is_etcd:
         start = f"start {node_list(silent)} with the old data directory"
         return Advice(start, "if a majority is destroyed", TO_RESTORE_ETCD)
@@ -371,8 +373,9 @@ def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: li
         silent: Those of `down` that do not answer.
     """
     without_data = [node for node in down if _answers_without_data(observed, node)]
-    with_data = [status for status in observed.statuses if status.node_id in down and status.node_id not in without_data]
-    reactivate = _to_reactivate_voters(observed, silent, with_data)
+    statuses_of_down = [status for status in observed.statuses if status.node_id in down]
+    statuses_with_data = [status for status in statuses_of_down if status.node_id not in without_data]
+    reactivate = _to_reactivate_voters(observed, silent, statuses_with_data)
     if observed.quorum.reached:
         # The caller needs more voters than are up, for example to take one away. The quorum can admit empty nodes.
         rejoins = [Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in without_data]

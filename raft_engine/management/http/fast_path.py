@@ -252,7 +252,7 @@ class FastPath:
             return None
 
         # 2. Find out what the headers allow.
-        # A stored head has the permissions of its token, so it is valid only while the access rules are the same.
+        # The block is parsed only if it is new, or if the access rules have changed since it was stored.
         block = data[line_end + _VERSION_BYTES : head_end + 2]
         are_rules_unchanged = self.context.node.security is self.security
         stored_head = self._heads.get(block) if are_rules_unchanged else None
@@ -381,10 +381,9 @@ class FastPath:
             applied = self.context.node.store.last_applied.index
             lines = b"%bx-raft-applied: %d\r\n%b" % (ok_prefix, applied, _lines(reply.headers))
         else:
-            lines = (
-                STATUS_LINE[reply.status] + _lines(self._default_headers()) + _lines(self.context.status_headers(fresh=True))
-            )
-            lines += _lines(reply.headers)
+            status_line = STATUS_LINE[reply.status]
+            prefix = status_line + _lines(self._default_headers()) + _lines(self.context.status_headers(fresh=True))
+            lines = prefix + _lines(reply.headers)
         return b"%bcontent-type: %b\r\ncontent-length: %d\r\n\r\n%b" % (
             lines,
             reply.content_type,
@@ -478,7 +477,7 @@ class Slot:
             node = context.node
             raft = node.raft or context.raft()  # without an engine, the call raises the reason
             self.raft = raft
-            value = request.value
+            value = request.value  # None for a read
 
             if value is None and request.consistency == _STALE:
                 context.raft()  # a failed engine must not serve reads

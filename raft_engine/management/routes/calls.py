@@ -152,12 +152,15 @@ async def batch(call: Call) -> Reply:
     can_share_one_read = isinstance(call.body, QueryBatch) and not any(body.watch_ms or body.expect for body in bodies)
     if can_share_one_read:
         # One read for all queries saves a task, a timer and a request to the engine for each of them.
-        # If a query may take long or is invalid, there are no results, and each query runs alone below.
         try:
-            if results := await application.short_queries([body.data for body in bodies], call.wait_s):
-                return json_reply(BatchReply([BatchItem(200, CallReply(*astuple(result))) for result in results]))
+            results = await application.short_queries([body.data for body in bodies], call.wait_s)
+            if results:  # there are none if a query may take long or is invalid
+                items = [BatchItem(200, CallReply(*astuple(result))) for result in results]
+                return json_reply(BatchReply(items))
         except RaftError as error:
             return json_reply(BatchReply([_failed(call, error)] * len(bodies)))
+
+    # No shared read has answered the calls, so each gets its own task.
     return json_reply(BatchReply(await asyncio.gather(*map(answer_alone, bodies))))
 
 
