@@ -8,7 +8,13 @@ of these holds:
 - Its value is mutable, and the bytecode of the class's commands names it (uses.py).
 - Its value is mutable and too large to compare, and a command has read it.
 
-So a cache that only queries fill stays out of snapshots, and so does a scalar that commands only read.
+So a cache that only queries fill stays out of snapshots, and so does a scalar that commands only read:
+
+    in `__init__`      in a command         used
+    self.count = 0     self.count += 1      yes
+    self.limit = 9     if n > self.limit    no
+    self.log = []      self.log.append(n)   yes
+    self.cache = {}    (not named)          no, but its reads are watched
 
 A command can change an unused attribute in three ways, and each is detected differently:
 
@@ -77,6 +83,35 @@ class Tracker:
         self._declared = declared
         self.names = names
         self._vars = vars(machine)
+        self._warned: set[str] = set()
+
+        # Which attributes are state. So far, only the annotations and the bytecode can tell.
+        uses = used_by_commands(machine.__class__)
+        all_names = {*dir(machine), *uses.assigned, *uses.loaded}
+        undeclared = {name for name in all_names if self.may_be_state(name)}
+        self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
+        self._assigned = undeclared & uses.assigned
+        mutable_and_read = self._mutable & uses.loaded
+        self.used = {*declared, *self._assigned, *mutable_and_read}
+        self._used_from_start = frozenset(self.used)
+        """Only a problem with one of these keeps the node from starting, because 0.4.0 tolerated the others."""
+        self._ignored_vars = self._vars.keys() - undeclared
+        """The names in `vars(self)` that are not compared: declared, never state, or assigned outside a command."""
+
+        # Evidence that a snapshot may lack data.
+        self._has_run_a_command = False
+        self._left_out: set[str] = set()
+        """The used attributes that the latest snapshot could not store."""
+        self._filled: set[str] = set()
+        """The undeclared and local collections that a command has made larger."""
+        self._not_yet_filled = {*self._mutable, *machine.raft_local}
+
+        # The running command. These are empty between two commands.
+        self._set_aside: Collection[str] = ()
+        self._real_values: dict[str, Any] = {}
+        """The values that the attributes in `_set_aside` get back after the command."""
+        self._encodings_at_read: dict[str, _Encoding] = {}
+        """The unused attributes that the command has read, each encoded as it was at the first read."""
 
         # The first values.
         self.first: dict[str, list[bytes]] = {}
@@ -84,72 +119,9 @@ class Tracker:
         self.unstorable: dict[str, Exception] = {}
         self._first_copies: dict[str, Any] = {}
         """Copies of the first values in `unstorable`, as far as they can be copied."""
-
-        # What commands and snapshots have shown so far.
-        self._left_out: set[str] = set()
-        """The used attributes that the latest snapshot could not store."""
-        self._filled: set[str] = set()
-        """The undeclared and local collections that a command has made larger. Growth shows that a collection
-        holds data of commands, even if it cannot be encoded for a comparison.
-        """
-        self._has_run_a_command = False
-        self._warned: set[str] = set()
-
-        # The running command. These are empty between two commands.
-        self._set_aside: Collection[str] = ()
-        """The attributes that are set aside for the current command (see `command`)."""
-        self._real_values: dict[str, Any] = {}
-        """The real values of the attributes that are set aside for the current command."""
-        self._encodings_at_read: dict[str, _Encoding] = {}
-        """The unused attributes that the current command has read, directly or through `vars(self)`,
-        each with its encoded value at that moment. A comparison afterwards shows whether it changed.
-        """
-
-        # Before any command has run, only the annotations and the bytecode show which attributes are state:
-        #
-        #     in `__init__`      in a command         `_mutable`  `_assigned`  `used`
-        #     self.count = 0     self.count += 1      no          yes          yes
-        #     self.limit = 9     if n > self.limit    no          no           no
-        #     self.log = []      self.log.append(n)   yes         no           yes
-        #     self.cache = {}    (not named)          yes         no           no, but its reads are watched
-        uses = used_by_commands(machine.__class__)
-        all_names = {*dir(machine), *uses.assigned, *uses.loaded}
-        undeclared = {name for name in all_names if self.may_be_state(name)}
-        self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
-        """The undeclared attributes whose first value is not a scalar, and so may be changed in place."""
-        self._assigned = undeclared & uses.assigned
-        """The undeclared attributes that commands assign."""
-        mutable_and_read = self._mutable & uses.loaded
-        self.used = {*declared, *self._assigned, *mutable_and_read}
-        self._used_from_start = frozenset(self.used)
-        """`used` as it is before any command has added to it. Only a problem with one of these attributes
-        keeps the node from starting, because 0.4.0 started despite problems with the others.
-        """
-        self._not_yet_filled = {*self._mutable, *machine.raft_local}
-        """The candidates for `_filled`, whose sizes are compared before and after each command."""
-        self._ignored_vars = self._vars.keys() - undeclared
-        """The attributes that `command` skips when it compares `vars(self)`.
-
-        At first these are the declared attributes, which are state anyway, and those that can never be state.
-        `note_assignment` adds those that are assigned outside a command. Another thread may do that while a
-        command runs, and the comparison would blame the command.
-        """
-
         self._record_first_values(undeclared)
+
         self._watch_unused_mutables()
-
-    def _record_first_values(self, undeclared: set[str]) -> None:
-        """Record the first values in a fixed order: the declared attributes, the other state, and then the rest."""
-        undeclared_state = sorted(undeclared & self.used)
-        unused = sorted(undeclared - self.used)
-        for name in (*self._declared, *undeclared_state, *unused):
-            self._record_first(name)
-
-    def _watch_unused_mutables(self) -> None:
-        """Have reads of unused mutable values reported. Only the read gives away that a command may change one in place."""
-        if mutable_and_unused := self._mutable - self.used:
-            watched_names = _watch_reads(self._machine.__class__)
-            watched_names.update(mutable_and_unused)
 
     def may_be_state(self, name: str) -> bool:
         """Return whether this name is undeclared, and commands may keep data under it."""
@@ -160,6 +132,21 @@ class Tracker:
             return False
         return self._value(name) is not machine.raft_versions  # an alias such as `versions` belongs to the engine
 
+    def _watch_unused_mutables(self) -> None:
+        """Have reads of unused mutable values reported. Only the read gives away that a command may change one in place."""
+        if mutable_and_unused := self._mutable - self.used:
+            watched_names = _watch_reads(self._machine.__class__)
+            watched_names.update(mutable_and_unused)
+
+    # -- first values ------------------------------------------------------------------------------
+
+    def _record_first_values(self, undeclared: set[str]) -> None:
+        """Record the first values in a fixed order: the declared attributes, the other state, and then the rest."""
+        undeclared_state = sorted(undeclared & self.used)
+        unused = sorted(undeclared - self.used)
+        for name in (*self._declared, *undeclared_state, *unused):
+            self._record_first(name)
+
     def _record_first(self, name: str) -> None:
         """Record the first value of an attribute in `first`, or in `unstorable` if it cannot be encoded."""
         value = self._value(name)
@@ -167,20 +154,20 @@ class Tracker:
             self.names.add_function(name, value.default_factory)
             self.factories[name] = value.default_factory
         encoding = self._encoded(name)
-        if isinstance(encoding, list):
+        if isinstance(encoding, Exception):
+            self._record_unstorable(name, value, error=encoding)
+        else:
             self.first[name] = encoding
-            return
-        error = encoding
-        if name in self._declared:
-            raise TypeError(f"{type(self._machine).__name__}.{name}: {error}; {attributes.LOCAL_HINT}")
-        self._record_unstorable(name, value, error)
 
     def _record_unstorable(self, name: str, value: Any, error: Exception) -> None:
-        """Record an undeclared attribute whose first value cannot be stored, with a copy for later comparisons.
+        """Record an attribute whose first value cannot be stored, with a copy for later comparisons.
 
         Raises:
+            TypeError: The attribute is declared, so it must be stored.
             CannotKeep: Commands are known to use the attribute, and its value changes with use.
         """
+        if name in self._declared:
+            raise TypeError(f"{type(self._machine).__name__}.{name}: {error}; {attributes.LOCAL_HINT}")
         self.unstorable[name] = error
         if (copy := copy_of(value)) is not None:
             self._first_copies[name] = copy
@@ -217,11 +204,15 @@ class Tracker:
         """Return a new copy of the first value of an attribute, or `ABSENT` if none is recorded."""
         if name in self._first_copies:
             return copy_of(self._first_copies[name])
-        return next(Reader(self.names).read(self.first.get(name, ())), ABSENT)
+        encoding = self.first.get(name, _ENCODED_ABSENT)
+        if encoding == _ENCODED_ABSENT:
+            return ABSENT
+        return next(Reader(self.names).read(encoding), ABSENT)
 
     def is_untouched(self, name: str) -> bool:
         """Return whether the attribute has a first value that can be stored, and still has that value."""
-        return bool(self.first.get(name)) and self._encoded(name) == self.first[name]
+        first = self.first.get(name, _ENCODED_ABSENT)
+        return first != _ENCODED_ABSENT and self._encoded(name) == first
 
     def is_hidden_by_setting_aside(self, name: str) -> bool:
         """Return whether a command would see another value if the attribute were set aside."""
@@ -240,6 +231,109 @@ class Tracker:
                 self._vars.pop(name, None)
             else:
                 setattr(self._machine, name, value)
+
+    # -- commands ----------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def command(self, aside: Collection[str]) -> Iterator[None]:
+        """Observe one command, and afterwards add the attributes that it has changed to `used`.
+
+        Args:
+            aside: The attributes that some member lacks. The command sees their first values, and
+                its changes to them are undone. Otherwise their values would depend on the moment
+                at which each node was upgraded.
+        """
+        self._has_run_a_command = True
+        self._set_aside = aside
+        # Swap in the first values. An unused attribute is swapped only once the command assigns or reads it.
+        for name in self.used.intersection(aside):
+            self._swap_in_first_value(name)
+        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._ignored_vars}
+        sizes_before = {name: self._size(name) for name in self._not_yet_filled}
+        try:
+            yield
+        finally:
+            # Note the collections that have grown, which `doubt` and `_holds_data` ask about.
+            for name, size in sizes_before.items():
+                if self._size(name) > size:
+                    self._filled.add(name)
+                    self._not_yet_filled.remove(name)
+
+            changed: set[str] = set()
+            # Find changes like `vars(self)["x"] = 1`.
+            for name in self._vars.keys() - self._ignored_vars - self.used:
+                is_replaced = self._vars.get(name) is not values_before.get(name, ABSENT)
+                by_another_thread = name in self._ignored_vars  # `note_assignment` may add it during this loop
+                if is_replaced and not by_another_thread:
+                    changed.add(name)
+
+            # Find changes like `self.x.append(1)`.
+            for name, at_read in self._encodings_at_read.items():
+                if not isinstance(at_read, Exception) and at_read != self._encoded(name):
+                    changed.add(name)
+
+            for name in filter(self.may_be_state, changed - self.used):
+                self._mark_used_after_change(name)
+
+            # Undo the changes to the attributes that were set aside.
+            self.assign(self._real_values)
+            self._set_aside = ()
+            self._real_values = {}
+            self._encodings_at_read = {}
+
+    def note_assignment(self, name: str) -> None:
+        """Note that any thread is about to assign an attribute that is not in `used`."""
+        if self._machine.applying_thread != get_ident():  # the assignment is not part of a command
+            self._ignored_vars.add(name)  # so that a command that runs meanwhile is not blamed
+        elif self.may_be_state(name):
+            self._assigned.add(name)
+            self._mark_used_before_change(name)
+
+    def note_read(self, name: str) -> None:
+        """Note that a command is about to read an attribute, and so may change its value in place.
+
+        An unused mutable value is encoded for a comparison after the command. It counts as used at once if it
+        is set aside, or cannot be compared. A read of `__dict__` exposes all such values to the comparison.
+        """
+        if name == "__dict__":
+            not_yet_read = self._mutable - self.used - self._encodings_at_read.keys()
+            self._encodings_at_read |= {other: self._encoded(other) for other in not_yet_read}
+            return
+        if name not in self._mutable or name in self.used:
+            return
+        encoding = self._encodings_at_read.get(name, _ENCODED_ABSENT)
+        if encoding == _ENCODED_ABSENT:  # this is the command's first read of a value
+            encoding = self._encoded(name)
+            self._encodings_at_read[name] = encoding
+        can_be_compared = not isinstance(encoding, Exception) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
+        if name in self._set_aside or not can_be_compared:
+            self._mark_used_before_change(name)
+
+    def _size(self, name: str) -> int:
+        value = self._vars.get(name)
+        return len(value) if issubclass(type(value), _COLLECTIONS) else 0
+
+    def _mark_used_before_change(self, name: str) -> None:
+        """Count an attribute as state, because the running command may be about to change it."""
+        self.used.add(name)
+        if name in self._set_aside:
+            self._swap_in_first_value(name)
+
+    def _mark_used_after_change(self, name: str) -> None:
+        """Count an attribute as state, because the running command turns out to have changed it."""
+        self.used.add(name)
+        if name in self._set_aside:
+            # It is too late to save the real value. But no earlier command has changed it, so it is the first value.
+            self._real_values[name] = self.first_value(name)
+
+    def _swap_in_first_value(self, name: str) -> None:
+        """Save the real value of an attribute that is set aside, and let the running command see the first value."""
+        if name in self.unstorable:
+            return
+        if name not in self._used_from_start:
+            self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
+        self._real_values[name] = self._value(name)
+        self.assign({name: self.first_value(name)})
 
     # -- snapshots ---------------------------------------------------------------------------------
 
@@ -345,108 +439,9 @@ class Tracker:
         may hold data.
         """
         encoding = self._encoded_for_snapshot(name)
-        if isinstance(encoding, list):
-            return encoding != self.first.get(name)
-        return self._holds_data(name)
-
-    # -- commands ----------------------------------------------------------------------------------
-
-    @contextlib.contextmanager
-    def command(self, aside: Collection[str]) -> Iterator[None]:
-        """Observe one command, and afterwards add the attributes that it has changed to `used`.
-
-        Args:
-            aside: The attributes that some member lacks. The command sees their first values, and
-                its changes to them are undone. Otherwise their values would depend on the moment
-                at which each node was upgraded.
-        """
-        self._has_run_a_command = True
-        self._set_aside = aside
-        # Swap in the first values. An unused attribute is swapped only once the command assigns or reads it.
-        for name in self.used.intersection(aside):
-            self._swap_in_first_value(name)
-        values_before = {name: self._vars.get(name) for name in self._vars.keys() - self._ignored_vars}
-        sizes_before = {name: self._size(name) for name in self._not_yet_filled}
-        try:
-            yield
-        finally:
-            # Note the collections that have grown, which `doubt` and `_holds_data` ask about.
-            for name, size in sizes_before.items():
-                if self._size(name) > size:
-                    self._filled.add(name)
-                    self._not_yet_filled.remove(name)
-
-            # Find the changes that `note_assignment` cannot see: `vars(self)["x"] = 1` and `self.x.append(1)`.
-            unused = self._vars.keys() - self._ignored_vars - self.used
-            replaced = {name for name in unused if self._vars.get(name) is not values_before.get(name, ABSENT)}
-            # Another thread may have assigned one since `unused` was computed. It adds the name to `_ignored_vars` first.
-            assigned_through_vars = replaced - self._ignored_vars
-            changed_in_place = {
-                name
-                for name, encoding in self._encodings_at_read.items()
-                if isinstance(encoding, list) and encoding != self._encoded(name)
-            }
-            changed = assigned_through_vars | changed_in_place
-            for name in filter(self.may_be_state, changed - self.used):
-                self._mark_used_after_change(name)
-
-            # Undo the changes to the attributes that were set aside.
-            self.assign(self._real_values)
-            self._set_aside = ()
-            self._real_values = {}
-            self._encodings_at_read = {}
-
-    def _size(self, name: str) -> int:
-        value = self._vars.get(name)
-        return len(value) if issubclass(type(value), _COLLECTIONS) else 0
-
-    def _mark_used_before_change(self, name: str) -> None:
-        """Count an attribute as state, because the running command may be about to change it."""
-        self.used.add(name)
-        if name in self._set_aside:
-            self._swap_in_first_value(name)
-
-    def _mark_used_after_change(self, name: str) -> None:
-        """Count an attribute as state, because the running command turns out to have changed it."""
-        self.used.add(name)
-        if name in self._set_aside:
-            # It is too late to save the real value. But no earlier command has changed it, so it is the first value.
-            self._real_values[name] = self.first_value(name)
-
-    def _swap_in_first_value(self, name: str) -> None:
-        """Save the real value of an attribute that is set aside, and let the running command see the first value."""
-        if name in self.unstorable:
-            return
-        if name not in self._used_from_start:
-            self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
-        self._real_values[name] = self._value(name)
-        self.assign({name: self.first_value(name)})
-
-    def note_assignment(self, name: str) -> None:
-        """Note that any thread is about to assign an attribute that is not in `used`."""
-        if self._machine.applying_thread != get_ident():  # the assignment is not part of a command
-            self._ignored_vars.add(name)
-        elif self.may_be_state(name):
-            self._assigned.add(name)
-            self._mark_used_before_change(name)
-
-    def note_read(self, name: str) -> None:
-        """Note that a command is about to read an attribute, and so may change its value in place.
-
-        An unused mutable value is encoded for a comparison after the command. It counts as used at once if it
-        is set aside, or cannot be compared. A read of `__dict__` exposes all such values to the comparison.
-        """
-        if name == "__dict__":
-            not_yet_read = self._mutable - self.used - self._encodings_at_read.keys()
-            self._encodings_at_read |= {other: self._encoded(other) for other in not_yet_read}
-            return
-        if name not in self._mutable or name in self.used:
-            return
-        encoding = self._encodings_at_read.get(name) or self._encoded(name)  # the command's first read counts
-        self._encodings_at_read[name] = encoding
-        can_be_compared = isinstance(encoding, list) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
-        if name in self._set_aside or not can_be_compared:
-            self._mark_used_before_change(name)
+        if isinstance(encoding, Exception):
+            return self._holds_data(name)
+        return encoding != self.first.get(name)
 
 
 @functools.cache
