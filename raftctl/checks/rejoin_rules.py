@@ -114,8 +114,8 @@ def _identity(observed: Observation, target: int) -> Finding:
     if status.directory_gone:
         text = f"{measured}; its engine stopped because its data directory was moved, removed or replaced"
         return finding("identity", False, text, _SAME_NODE, hint=for_missing_directory(observed, target))
-    # `is_new_incarnation` holds for any incarnation that the membership does not name. One with data is an earlier one.
-    is_earlier_incarnation = observed.is_new_incarnation(status) and must_retire(observed, status)
+    is_unknown_to_membership = observed.is_new_incarnation(status)
+    is_earlier_incarnation = is_unknown_to_membership and must_retire(observed, status)  # it has data, so it is not blank
     if lacks_acknowledged_entries(observed, status) or is_earlier_incarnation:
         text = f"{measured}; it has lost acknowledged entries, and may have lost its vote"
         return finding("identity", False, text, _SAME_NODE, hint=for_older_copy(observed, target))
@@ -201,8 +201,7 @@ def quorum_stays(observed: Observation, target: int, *, planned: bool = False) -
     if not observed.membership.configs:
         return finding("quorum-stays", True, "no node answers, so no writes can be stopped", threshold)
     is_needed = _may_count_for_quorum(observed, target) and not _is_spare(observed, target)
-    # The operator's consent lapses if the voters have changed to a number for which no plan stops writes. For example,
-    # a pause that was confirmed for two voters does not hold once there are three.
+    # The voters may have changed since the plan. A pause that was confirmed for two voters is not allowed with three.
     has_consent = planned and _may_plan_stop_writes(len(observed.membership.voters))
     holds = has_consent or not is_needed
     hint = "" if holds else Advice("bring the other voters back first", see("doctor"))
@@ -266,6 +265,7 @@ def blank_rules(
     """
     # A target that is not up, such as a fenced one, knows no leader. That must not count as a disagreement.
     asked_about_leader = observed if observed.is_up(target) else observed.without(target)
+    is_yet_to_start = starts and observed.status(target) is None
     return [
         _blank_target(observed, target, starts=starts, retires=retires, loss_is_confirmed=is_asked),
         one_leader(asked_about_leader),
@@ -274,7 +274,7 @@ def blank_rules(
         no_other_recovering(observed, target, may_be_blank=True),
         quorum_without_target(observed, target),
         snapshot_or_log(observed, target),
-        _SPACE_LATER if starts and observed.status(target) is None else enough_space(observed, target, discards=discards),
+        _SPACE_LATER if is_yet_to_start else enough_space(observed, target, discards=discards),
         no_lock(observed, target, lock_holder, retires=retires),
     ]
 
@@ -312,7 +312,8 @@ def _older_copy_target(observed: Observation, status: NodeStatus, *, retires: bo
     if not has_quorum_without(observed, target):
         return _refused_target(measured, for_older_copy(observed, target))
     if not retires:
-        return _refused_target(measured, for_older_copy(observed, target) if target in observed.membership.voters else "")
+        is_voter = target in observed.membership.voters
+        return _refused_target(measured, for_older_copy(observed, target) if is_voter else "")
     return _admissible(observed, status, f"{measured}, and is moved aside first", loss_is_confirmed=loss_is_confirmed)
 
 

@@ -355,6 +355,9 @@ class _FailedUndo(NamedTuple):
 class Run:
     """One run of a runbook, as this process executes it. Steps get it as their argument.
 
+    The runner calls `forward` to do the steps, or `back` to undo them. A step calls `save` to record its state,
+    `note` to make a remark, `poll` or `wait` to wait, and `guard` before a dangerous action.
+
     A run without a journal is only planned, and can only list its steps and rules. If it stands for a run that has
     begun, it needs that run's `run_id`, because rules may read what was recorded under the id.
     """
@@ -518,7 +521,8 @@ class Run:
         runbook = self.runbook
         state = self.state
         counts_as_repair = self._counts_as_repair(outcome)
-        if not state.took_over and not counts_as_repair:
+        is_takeover = bool(state.took_over)  # the run continues the work of an older, unfinished run
+        if not is_takeover and not counts_as_repair:
             return
         if isinstance(self._lock, NoLock):
             return  # a run that takes no lock leaves no record
@@ -632,7 +636,7 @@ class Run:
         if not self._lock.has_tried_to_take or not has_spare_voter:
             return observed
         self._lock.renew()
-        # The next poll shows the fresh entry. Further polls wait for the members to store it.
+        # Poll once to see the fresh entry. `await_last_entry` then repeats `observe` until the members have stored it.
         return await_last_entry(observe(), observe)
 
     def overridden(self, findings: Sequence[Finding]) -> list[Finding]:
@@ -857,9 +861,10 @@ class Run:
             return self.ended(CtlError(error.code, f"{error.message}; {text}"))
         # The exit code of a refusal promises that nothing was changed, so it cannot be used after a change.
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
-        if undone or gone or error.code == "aborted" or is_late_refusal:
+        has_rollback_to_report = bool(undone or gone) or error.code == "aborted"
+        if has_rollback_to_report or is_late_refusal:
             return self.ended(restated(error, "undone", f"{lead_in}: {error.message}; {text}"))
-        return self.ended(error)  # there is no rollback to report, so the failure keeps its own code
+        return self.ended(error)  # the failure keeps its own code
 
     def _rollback_text(self, undone: Sequence[str], gone: Sequence[str]) -> str:
         untouched = "".join(f"; {why}, so it was not touched" for why in gone)

@@ -89,7 +89,8 @@ def intended(request: Request, settings: Settings) -> dict[str, str]:
     for setting in names:
         if _FILE_CONTENT.search(str(settings[setting])):  # a plan would print it as a path
             raise InstallError(f"{setting} in node.toml has the content of a file; write the name of the file instead")
-    return {setting: request.files.get(name, text_of(ETC / str(settings[setting]))) for setting, name in names.items()}
+    present_texts = {setting: text_of(ETC / str(settings[setting])) for setting in names}
+    return {setting: request.files.get(name, present_texts[setting]) for setting, name in names.items()}
 
 
 def credentials_in(text: str, prefix: str = "") -> set[str]:
@@ -126,7 +127,7 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
         remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
     """
     report = changes.report
-    history = set(remembered)
+    history_before = set(remembered)
     new_texts = []
     for setting, sent in intended(request, report.settings).items():
         update = _update_of(setting, sent, report.settings, in_use)
@@ -135,11 +136,12 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
         if problem := _why_not_replace(update):
             report.problems.append(problem)
             continue
-        history |= _history_in(update.old_text)
-        _put_update(update, history, changes)
+        history_before |= _history_in(update.old_text)
+        _put_update(update, history_before, changes)
         new_texts.append(update.new_text)
-    history_after = history.union(*map(_history_in, new_texts))
-    return CredentialHistory(before=sorted(history), after=sorted(history_after))
+    # The new files count only afterwards. Otherwise a credential that is new would seem to return.
+    history_after = history_before.union(*map(_history_in, new_texts))
+    return CredentialHistory(before=sorted(history_before), after=sorted(history_after))
 
 
 def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings) -> _Update:
@@ -191,7 +193,8 @@ def _put_update(update: _Update, history: set[str], changes: Changes) -> None:
     if update.setting == "security.tokens":
         report.revocations = sorted(_revoked_ids_in_force(history, update.old_text))
         report.clients = [str(client) for client in clients_in(update.new_text)]
-    report.revoked += sorted(_returning(update, history))
+    returning_names = _returning(update, history)
+    report.revoked += sorted(returning_names)
     is_changed = changes.put(update.path, update.new_text, _difference(update))
     if is_changed:
         report.changes_credentials = True
@@ -244,7 +247,7 @@ def _admitted_despite_revocation(update: _Update, history: set[str]) -> set[str]
 
 def _revoked_ids_in_force(history: set[str], present: str) -> set[str]:
     """Return the ids that the machine knows as revoked, except those that its tokens file `present` admits."""
-    ever_revoked = {name_or_id for name_or_id in history if ID.fullmatch(name_or_id)}
+    ever_revoked = {name_or_id for name_or_id in history if ID.fullmatch(name_or_id)}  # a bare id is a revocation
     admitted_now = {client.id for client in clients_in(present)}
     return ever_revoked - admitted_now
 

@@ -3,6 +3,12 @@
 Users, keys, jump hosts and known hosts stay in `~/.ssh/config`. Neither program may ask a question, so an
 unknown host key is never accepted here. The machine prints a mark just before it runs the command. Output before
 the mark is a banner, and a failure without the mark comes from the login or from `sudo`.
+
+The words of a command pass through two shells:
+
+1. ssh gives one quoted line to the user's login shell. Characters that quotes may not protect travel as octal escapes.
+2. That line runs `sudo sh -c SCRIPT sh WORD…`. The script restores those characters, prints the mark, and runs the words.
+
 Source: ssh(1); ssh_config(5); sudo(8).
 """
 
@@ -83,9 +89,8 @@ def run_on(
     host = host.strip("[]")
     if not re.fullmatch(r"[\w:][\w.:%-]*", host):  # a ProxyCommand passes the host to a shell
         raise CtlError("config", f"{what}: {host!r} is not the name or the address of a host")
-    remote = shlex.join(
-        ["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *(word.translate(_ESCAPES) for word in words)]
-    )
+    escaped_words = [word.translate(_ESCAPES) for word in words]
+    remote = shlex.join(["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *escaped_words])  # the second "sh" is `$0`
     where = f"{what} on {host}"
     ssh_result = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
     _banner, mark, stdout = ssh_result.stdout.partition(f"{_MARK}\n")
@@ -108,6 +113,8 @@ def _run(words: list[str], where: str, stdin: bytes | Path, limit_s: float, poll
         if isinstance(stdin, bytes):
             source.write(stdin)
             source.seek(0)
+
+        # Within a run, `poll` watches the time limit and renews the lock. Otherwise the clock is enough.
         ends_at = time.monotonic() + limit_s
         may_keep_waiting = poll(limit_s) if poll else lambda: time.monotonic() < ends_at
         try:
