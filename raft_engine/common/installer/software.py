@@ -20,6 +20,8 @@ from raft_engine.common.service_layout import SERVICE_UNIT
 OPT: Final = ROOT / "opt"
 _BIN: Final = ROOT / "usr/local/bin"
 _SHIPPED_UNITS: Final = "share/raftctl/deploy/systemd"
+_COMPLETE_MARKER: Final = "complete"
+"""The file that a build leaves in its environment when it has finished."""
 _SPACE_BYTES: Final = 200_000_000
 """An environment takes about half of this."""
 
@@ -41,12 +43,18 @@ class Software(NamedTuple):
 def current_environment() -> Path | None:
     """Return the environment that the service uses at its next start."""
     program = _BIN / "raft-engine"
-    return program.resolve().parents[1] if program.is_symlink() or program.exists() else None
+    if program.is_symlink() or program.exists():  # a dangling link counts too
+        bin_directory = program.resolve().parent
+        return bin_directory.parent
+    return None
 
 
 def version_in(environment: Path | None) -> str:
-    found = environment.glob("lib*/python*/*-packages/raftctl-*.dist-info") if environment else ()
-    return next((path.stem.removeprefix("raftctl-") for path in found), "")
+    """Return the version of the package in an environment, or "" if there is none."""
+    if environment is None:
+        return ""
+    dist_info = next(environment.glob("lib*/python*/*-packages/raftctl-*.dist-info"), None)
+    return dist_info.stem.removeprefix("raftctl-") if dist_info else ""
 
 
 def why_broken(environment: Path) -> str:
@@ -73,18 +81,27 @@ def borrow_packages(environment: Path) -> bool:
 
 def prepare(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
     """Return the intended software. An environment that is missing, or does not start, is built."""
-    report = changes.report
-    present = current_environment()
-    was_tried_by_plan = request.is_tried
-    if present and not was_tried_by_plan and (breakage := why_broken(present)):
-        report.is_broken = True
-        software = _replace_broken(request, present, breakage, changes, cleanup)
-    else:
-        software = _find_installed(request, working=present) or _build_new(request, changes, cleanup)
-    report.version = version_in(software.built)
+    software = _obtain(request, changes, cleanup)
+    changes.report.version = version_in(software.built)
     if software.starts and not (software.built / _SHIPPED_UNITS / SERVICE_UNIT).exists():
         raise InstallError(f"{software.built / _SHIPPED_UNITS} has no units; install the package without pip's option -e")
     return software
+
+
+def _obtain(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
+    """Return the current environment if it starts and is the requested one. Otherwise find or build another."""
+    current = current_environment()
+    if current is None:
+        return _find_or_build(request, changes, cleanup)
+    is_known_to_start = request.is_tried
+    breakage = "" if is_known_to_start else why_broken(current)
+    if breakage:
+        changes.report.is_broken = True
+        return _replace_broken(request, current, breakage, changes, cleanup)
+    keeps_software = not request.environment
+    if keeps_software or current in [place.resolve() for place in _places(request)]:
+        return Software(wanted=current, built=current)
+    return _find_or_build(request, changes, cleanup)
 
 
 def _replace_broken(request: Request, broken: Path, breakage: str, changes: Changes, cleanup: ExitStack) -> Software:
@@ -93,10 +110,19 @@ def _replace_broken(request: Request, broken: Path, breakage: str, changes: Chan
     A failure is only a problem in the report, so that revocations still arrive on the machine.
     """
     try:
-        return _find_installed(request, working=None) or _build_new(request, changes, cleanup)
+        return _find_or_build(request, changes, cleanup)
     except InstallError as error:
         changes.report.problems.append(f"the software in {broken} does not start ({breakage}); {error}")
         return Software(wanted=broken, built=broken, starts=False)
+
+
+def _find_or_build(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
+    """Return the requested environment if it is installed and starts, and otherwise build it."""
+    if request.environment:
+        for place in _places(request):
+            if _is_installed(place, request) and not why_broken(place):
+                return Software(wanted=place, built=place)
+    return _build_new(request, changes, cleanup)
 
 
 def _places(request: Request) -> list[Path]:
@@ -107,18 +133,10 @@ def _places(request: Request) -> list[Path]:
     return [OPT / request.environment, OPT / f"{request.environment}-rebuilt"]
 
 
-def _find_installed(request: Request, working: Path | None) -> Software | None:
-    """Return the requested software if it is there and starts. `working` is the current environment, if that starts."""
-    if not request.environment:  # the request keeps the current software
-        return Software(working, working) if working else None
-    if working and working in [place.resolve() for place in _places(request)]:
-        return Software(working, working)
-    for place in _places(request):
-        # A build from wheels leaves the file `complete` when it has finished.
-        is_there = (place / "complete").exists() if request.wheels else place.exists()
-        if is_there and not why_broken(place):
-            return Software(place, place)
-    return None
+def _is_installed(place: Path, request: Request) -> bool:
+    if request.wheels:
+        return (place / _COMPLETE_MARKER).exists()  # an interrupted build is repeated
+    return place.exists()  # nothing can be built, so any environment is worth a try
 
 
 def _build_new(request: Request, changes: Changes, cleanup: ExitStack) -> Software:
@@ -129,7 +147,8 @@ def _build_new(request: Request, changes: Changes, cleanup: ExitStack) -> Softwa
     """
     if not request.wheels:
         raise InstallError(f"to install the software, add --package with wheels for {_platform()}")
-    wanted = next(place for place in _places(request) if place.resolve() != current_environment())
+    unused_places = (place for place in _places(request) if place.resolve() != current_environment())
+    wanted = next(unused_places)
     if request.dry_run:
         built = OPT / ".raft-trial"
         cleanup.callback(shutil.rmtree, built, ignore_errors=True)
@@ -149,22 +168,6 @@ def _build_or_remove(environment: Path, request: Request) -> None:
     except BaseException:
         shutil.rmtree(environment, ignore_errors=True)
         raise
-
-
-def _platform() -> str:
-    return f"Python {platform.python_version()} on Linux {platform.machine()}"
-
-
-def _wheel_of_pip() -> Path:
-    """Return the wheel of pip that comes with Python. Running pip from there saves installing it."""
-    ensurepip = importlib.util.find_spec("ensurepip")
-    if ensurepip:
-        of_distribution = sysconfig.get_config_var("WHEEL_PKG_DIR")  # set where the wheels are packaged separately
-        bundled = Path(ensurepip.origin or "").parent
-        for directory in filter(None, [of_distribution, bundled]):
-            if wheel := next(Path(directory).rglob("pip-*.whl"), None):
-                return wheel
-    raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
 
 
 def _build(environment: Path, request: Request) -> None:
@@ -191,7 +194,23 @@ def _build(environment: Path, request: Request) -> None:
         raise InstallError(f"the package does not start with {_platform()} ({why}); pass another package")
     if not request.dry_run:
         run("sync", "--file-system", environment)
-        (environment / "complete").touch()
+        (environment / _COMPLETE_MARKER).touch()
+
+
+def _platform() -> str:
+    return f"Python {platform.python_version()} on Linux {platform.machine()}"
+
+
+def _wheel_of_pip() -> Path:
+    """Return the wheel of pip that comes with Python. Running pip from there saves installing it."""
+    ensurepip = importlib.util.find_spec("ensurepip")
+    if ensurepip:
+        of_distribution = sysconfig.get_config_var("WHEEL_PKG_DIR")  # set where the wheels are packaged separately
+        bundled = Path(ensurepip.origin or "").parent
+        for directory in filter(None, [of_distribution, bundled]):
+            if wheel := next(Path(directory).rglob("pip-*.whl"), None):
+                return wheel
+    raise InstallError("Python has no venv; install it, on Debian and Ubuntu with: sudo apt-get install python3-venv")
 
 
 def _pip_arguments(request: Request, wheels: Path) -> list[str]:
@@ -243,7 +262,9 @@ def _leads_elsewhere(path: Path, target: Path) -> bool:
 
 def _put_units(wanted: Path, built: Path, changes: Changes) -> None:
     """Add the changes of the units. A unit that no installed version has shipped was edited, and is kept."""
-    environments = [built, *OPT.glob("raft*"), current_environment() or built]
+    environments = [built, *OPT.glob("raft*")]
+    if current := current_environment():
+        environments.append(current)
     for unit in sorted((built / _SHIPPED_UNITS).iterdir()):
         installed = UNITS / unit.name
         shipped_texts = {text_of(environment / _SHIPPED_UNITS / unit.name) for environment in environments}
