@@ -71,7 +71,10 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     terms: SimpleQueue[int | None] = SimpleQueue()
     """The terms in which this node leads. None means that the engine has stopped."""
 
-    # The three coroutines of this function run in the engine's thread.
+    watch: Any
+    engine_end: asyncio.Task[None]
+
+    # These three coroutines run in the engine's thread.
     async def report_engine_end(engine: ServiceRaft) -> None:
         try:
             await _wait_for_end(engine)
@@ -79,15 +82,15 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
             terms.put(None)
 
     async def subscribe(engine: ServiceRaft) -> tuple[Any, asyncio.Task[None]]:
-        watch = engine.on_leader_change(lambda term: terms.put(int(term)), _nothing)
-        return watch, asyncio.create_task(report_engine_end(engine))
-
-    watch, engine_end = raft.run(subscribe)
+        new_watch = engine.on_leader_change(lambda term: terms.put(int(term)), _nothing)
+        return new_watch, asyncio.create_task(report_engine_end(engine))
 
     async def unsubscribe(_engine: ServiceRaft) -> None:
         engine_end.cancel()
         await watch.close()
 
+    # The rest runs in the calling thread.
+    watch, engine_end = raft.run(subscribe)
     try:
         while (term := terms.get()) is not None:
             if raft.leads(term):

@@ -152,6 +152,9 @@ class SnapshotFiles:
 
     There are three ways to read a snapshot. `open` decodes its chunks in order. `read_chunk` returns raw
     bytes of its file, for sending. `hold` keeps the file readable even if the snapshot is removed.
+
+    A snapshot of this node is written by `build` or `save_point`. One from the leader is collected and verified
+    by `receive`, and then installed by `adopt`. Both ways end in `_publish`.
     """
 
     def __init__(self, directory: Path, *, files: Files | None = None, keep: int = 1) -> None:
@@ -330,12 +333,12 @@ class SnapshotFiles:
                 receiving = self._resume_or_begin_transfer(meta)
                 begins_file = offset == 0 and receiving.received_bytes == 0
                 if data and begins_file:
-                    require_space(self._files, self.directory, meta.size_bytes)
+                    require_space(self._files, self.directory, meta.size_bytes)  # once, for the whole snapshot
                 self._append(receiving, offset, data, on_data)
                 is_complete = done and receiving.received_bytes == meta.size_bytes
                 if is_complete and not receiving.is_verified:
                     self._verify_or_rewind(receiving, check_file)
-            except SnapshotDeferred as error:  # the disk has too little space
+            except SnapshotDeferred as error:  # `require_space` has found too little space
                 self._record_rejection(meta, str(error), lacks_space=True)
                 return 0, False
             except OSError:

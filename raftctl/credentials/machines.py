@@ -2,7 +2,7 @@
 
 The *certificate folder* holds a cluster's CA and certificates. A *machine directory* lies beside it, and holds what
 one node needs, including its addresses. It may be missing on this computer. A machine's *place* is its host and its
-management port.
+management port. The *endpoints* are the places that the folder's context lists.
 """
 
 from __future__ import annotations
@@ -65,9 +65,9 @@ def machines_of(folder: CertificateFolder) -> dict[int, Machine]:
 def _machines_without_directory(folder: CertificateFolder, from_directories: Mapping[int, Machine]) -> dict[int, Machine]:
     """Guess the address of each node that has no machine directory.
 
-    Such a node gets an unused endpoint of the context, on a host that its certificate names. If several nodes share a
-    host, the highest id takes the last endpoint, and so on downwards. So if there are too few endpoints, the lowest
-    ids go without.
+    Such a node gets an unused endpoint of the context, on a host that its certificate names. Nodes on one host are
+    matched from the end: with nodes 1, 2 and 3 and the ports 8001 and 8002, node 3 gets 8002, node 2 gets 8001,
+    and node 1 gets the default port.
     """
     taken_endpoints = {one.place for one in from_directories.values()}
     free_endpoints = [endpoint for endpoint in _endpoints(folder) if endpoint not in taken_endpoints]

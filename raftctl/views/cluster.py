@@ -35,8 +35,8 @@ STATE_TONES = {
 }
 _ALWAYS_SHOWN: Final = 0
 """The `Column.spare` of a column that a narrow terminal keeps. Of the others, it drops the highest number first."""
-_POSITIONS: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7}
-_ETCD_POSITIONS: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": _ALWAYS_SHOWN, "QUOTA": _ALWAYS_SHOWN}
+_SPARE_BY_TITLE: Final = {"LAST": 3, "COMMIT": 5, "APPLIED": 1, "SNAP": 6, "PURGED": 7}
+_ETCD_SPARE_BY_TITLE: Final = {"LAST": 7, "APPLIED": 5, "REVISION": 1, "SIZE": _ALWAYS_SHOWN, "QUOTA": _ALWAYS_SHOWN}
 """The columns of `status` between TERM and LAG, each with its `Column.spare`."""
 
 
@@ -59,7 +59,10 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
 
 
 def _trailing_columns(observed: Observation, *, wide: bool) -> Iterator[_FilledColumn]:
-    """Yield the columns that follow `_status_columns`."""
+    """Yield the columns that follow `_status_columns`.
+
+    Each comes with all its cells, because the values of all nodes decide whether HOST and APPLICATION are shown.
+    """
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
     is_local = len(set(hosts)) <= 1 and all(map(is_loopback, hosts))
     if not (wide or observed.is_etcd or is_local):
@@ -96,7 +99,7 @@ def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:
 
 
 def _position_columns(observed: Observation) -> Mapping[str, int]:
-    return _ETCD_POSITIONS if observed.is_etcd else _POSITIONS
+    return _ETCD_SPARE_BY_TITLE if observed.is_etcd else _SPARE_BY_TITLE
 
 
 def _replication_to(observed: Observation, node: NodeReport) -> Replication | None:
@@ -189,7 +192,8 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
     permission = _permission(observed, replication)
     if status is None:
         why = f"{node.management} {node.why_no_status}" if node.is_misplaced else node.why_no_status
-        return ", ".join(filter(None, [permission, why])), Tone.BAD
+        known_parts = filter(None, [permission, why])
+        return ", ".join(known_parts), Tone.BAD
     if status.fatal is not None:
         return f"failed: {status.fatal}", Tone.BAD
 
@@ -310,7 +314,7 @@ def run_lines(run: RunSummary | None, observed: Observation, dead_run: str | Non
         run: The run that the cluster knows of.
         dead_run: The id of an unfinished run that was started on this machine, and whose process has exited.
     """
-    resume = Command("runs resume", dead_run)
+    resume = Command("runs resume", dead_run)  # shown only if there is a dead run
     if run is None:
         return [Advice("a run that was started on this machine is unfinished; to finish it", resume)] if dead_run else []
     line = Advice(printable(run_line(run, observed)))

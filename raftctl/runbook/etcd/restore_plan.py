@@ -87,9 +87,9 @@ class EtcdRestoreParams(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def given_up(self) -> dict[int, Member]:
-        """The members that must not run: the members that are left out, and the moving members at their old addresses.
+        """The old members that must not run, with their old URLs: those that are left out or have moved away.
 
-        A moving member does not count if the new cluster uses one of its old URLs.
+        A member of `before` has moved away if the new cluster uses none of its old URLs.
         """
         new_urls = {url for member in self.members.values() for url in _all_urls(member)}
         moved_away = {node: old for node, old in self.before.items() if new_urls.isdisjoint(_all_urls(old))}
@@ -114,6 +114,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
         returned: The members that have answered for the old cluster after the stop.
         serves: Whether a member has answered for the new cluster.
         back: The members that an undo has put back.
+        hash: The hash from the comparison of the restored members' data.
         revision_now: The lowest revision that a member of the new cluster has reported in the last step.
     """
 
@@ -129,7 +130,7 @@ class EtcdRestoreState(EtcdState, kw_only=True):
     saved_revision: int = 0
     snapshot: str | None = None
     snapshot_revision: int | None = None
-    stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
+    stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")  # stored as `stopping_1`, `stopping_2`, …
     returned: list[int] = msgspec.field(default=[])
     serves: bool = False
     back: list[int] = msgspec.field(default=[])
@@ -158,6 +159,7 @@ def listening(members: Mapping[int, Member]) -> dict[int, str]:
     addresses = [(node, url) for node, one in sorted(members.items()) for url in (*one.peer_urls, one.client_urls[0])]
     urls = [url for _node, url in addresses]
     are_open = call_all(lambda url: accepts_connections(url, CONNECT_S), urls)
+    # If several addresses of a member are open, the last one is returned.
     return {node: url for (node, url), is_open in zip(addresses, are_open, strict=True) if is_open}
 
 
@@ -177,10 +179,10 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     for node, member in sorted(params.members.items()):
         machine = locate(session, state, node, params.drivers[node], Place.of(member))  # adds its pod or process to `state`
         machines.append(machine)
-    moved = [node for node in params.members if node in params.given_up]  # restored, but at other addresses
+    moved_away = [node for node in params.members if node in params.given_up]  # restored, but at other addresses
     findings = [
         *_source_rules(params, observed),
-        members_known(observed, running, moved=moved),
+        members_known(observed, running, moved=moved_away),
         left_out_stopped(listening(params.given_up)),
         *etcdutl_rules(observed, params.etcdutl.version, bumps=params.etcdutl.bumps, hint=TO_GET_ETCDUTL),
         _has_space(needed_here),
