@@ -7,6 +7,7 @@ Until then, it survives a crash or a reboot with what it has.
 
 The *record* (record.py) is a file in which the installer notes what it has installed on the machine. The functions
 named `put_…` change nothing themselves, but add to `Changes`, which `install` carries out once all checks have passed.
+They also fill in their parts of `Changes.report`, which later ones read.
 """
 
 from __future__ import annotations
@@ -145,29 +146,14 @@ def _with_interrupted_writes(record: Record, present: Settings) -> Record:
 
 
 def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack) -> Changes:
-    """Return the report and the ordered changes for a request.
-
-    No change is made yet, except that new software is built. The changes will run in this order:
-
-    1. Create the service's user, who owns the record.
-    2. Save an unfinished record, from which the next installation can tell that this one was killed.
-    3. Install the settings, the credentials, the data directory and the software.
-    4. Reload systemd and the node, and save the final record.
-    5. Start the service, and set the timers.
-
-    Both records describe step 3. So step 2 is planned after it, and inserted at its place.
-    Each call that gets `changes` also fills in its part of the report, which later calls read.
-    """
+    """Return the report and the ordered changes for a request. No change is made yet, except that new software is built."""
     changes = Changes()
     report = changes.report
     present = present_settings()
     software = prepare(request, changes, cleanup)
+    _put_user(changes)  # comes first, because the user owns the record
 
-    # Step 1: the user.
-    _put_user(changes)
-    unfinished_at = len(changes.actions)  # the place for step 2
-
-    # Step 3: the settings, the credentials, the data directory and the software.
+    first_file_action = len(changes.actions)
     new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
     credentials = put_credentials(request, present, record.credentials, changes)
     report.replaces += [f"bring back the {one}" for one in report.returning]
@@ -176,29 +162,47 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
         _check_addresses(report.settings)
     decision = _decide(request, service, software, has_problems=bool(report.problems), has_data=report.has_data)
     report.starts = decision.starts
-    if decision.software_differs:
-        _check_and_report_version(request, software, report, will_switch=decision.links_software)
-    if decision.links_software:
-        switch(software.wanted, software.built, changes, repairs_half_switch=not record.is_complete)
+    _put_software(request, record, software, decision, changes)
 
-    # Steps 2 and 4: the records that are saved before and after step 3.
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
     restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
     final_record = replace(record_with_settings, credentials=credentials.after, is_complete=True)
     if restart_settings or decision.replaces_software:
         final_record = _awaiting_restart(request, final_record, service, present, restart_settings)
-    unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
-    _put_records_and_reloads(unfinished_record, final_record, service, changes, unfinished_at)
 
-    # Step 5: the service and the timers.
-    if decision.starts:
-        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, final_record))
-    if decision.enables:
-        changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
+    stored_record = load_record()  # without the corrections of `_current_record`
+    origins_differ = final_record.origins != stored_record.origins
+    if changes.actions or _differ_beyond_origins(final_record, stored_record):
+        # The record is saved before and after the files, so the next installation can tell if this one was killed.
+        unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
+        changes.actions.insert(first_file_action, unfinished_record.save)
+        _put_reloads(service, changes)
+        changes.add(f"write {RECORD_FILE}", final_record.save)
+    elif origins_differ:  # the settings are the same, so this needs no reload and no line in the report
+        changes.actions.append(final_record.save)
+
+    _put_service(request, final_record, decision, changes)
     put_timers(request, changes)
-
+    report.is_copy_behind = origins_differ
     report.needs_restart = _needs_restart(service, final_record, report, software_differs=decision.software_differs)
     return changes
+
+
+def _put_user(changes: Changes) -> None:
+    if not run("id", "-u", SERVICE_USER, check=False):
+        useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)
+        changes.add(f"create the user {SERVICE_USER}", useradd)
+
+
+def _check_addresses(settings: Settings) -> None:
+    for address in (settings["listen.management"], settings["listen.raft"]):
+        host, _, port = address.rpartition(":")
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        try:
+            socket.create_server((host.strip("[]"), int(port)), family=family).close()
+        except OSError as error:
+            remedy = "stop the program that listens there, or correct [listen] in node.toml"
+            raise InstallError(f"the node cannot listen on {address}: {error.strerror}; {remedy}") from error
 
 
 class _Decision(NamedTuple):
@@ -237,67 +241,11 @@ def _decide(request: Request, service: Service, software: Software, *, has_probl
     )
 
 
-def _awaiting_restart(
-    request: Request, record: Record, service: Service, present: Settings, restart_settings: list[str]
-) -> Record:
-    """Return the record that marks the running process as outdated, and says what a rollback would put back."""
-    if not request.keeps_previous or not present:
-        return replace(record, outdated=service.invocation, previous=None)
-    return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings))
-
-
-def _needs_restart(service: Service, record: Record, report: Report, *, software_differs: bool) -> bool:
-    """Return whether the node is running with other software or settings than the intended ones."""
-    return service.is_running and (software_differs or bool(report.at_restart) or _started_before_change(service, record))
-
-
-def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
-    """Return the record that the machine has while the changes are made, and keeps if the installation is killed.
-
-    It already says what a rollback would put back, but does not claim the new settings and credentials yet.
-    """
-    return replace(
-        after,
-        sent=before.sent,
-        pending=before.pending,
-        writing=changed_values,
-        credentials=credentials_before,
-        is_complete=False,
-    )
-
-
-def _put_user(changes: Changes) -> None:
-    if not run("id", "-u", SERVICE_USER, check=False):
-        useradd = partial(run, "useradd", "--system", "--user-group", "--no-create-home", SERVICE_USER)
-        changes.add(f"create the user {SERVICE_USER}", useradd)
-
-
-def _put_records_and_reloads(
-    unfinished: Record, final: Record, service: Service, changes: Changes, unfinished_at: int
-) -> None:
-    """Add the writes of the record before and after the changes, and the reloads of systemd and the node.
-
-    A copy of the cluster's directory may send settings that the machine has already. Then only `Record.origins`
-    changes, which says which copies have sent each value. That needs no reload, and no line in the report.
-
-    Args:
-        unfinished_at: The position among the actions at which `unfinished` is saved.
-    """
-    stored = load_record()  # as it is in the file, without the corrections of `_current_record`
-    origins_differ = final.origins != stored.origins
-    changes.report.is_copy_behind = origins_differ
-    if changes.actions or _differ_beyond_origins(final, stored):
-        changes.actions.insert(unfinished_at, unfinished.save)
-        changes.actions.append(partial(run, "systemctl", "daemon-reload"))
-        if service.is_running:
-            changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
-        changes.add(f"write {RECORD_FILE}", final.save)
-    elif origins_differ:
-        changes.actions.append(final.save)  # unlike `changes.add`, this adds no line to the report
-
-
-def _differ_beyond_origins(one: Record, other: Record) -> bool:
-    return replace(one, origins={}) != replace(other, origins={})
+def _put_software(request: Request, record: Record, software: Software, decision: _Decision, changes: Changes) -> None:
+    if decision.software_differs:
+        _check_and_report_version(request, software, changes.report, will_switch=decision.links_software)
+    if decision.links_software:
+        switch(software.wanted, software.built, changes, repairs_half_switch=not record.is_complete)
 
 
 def _check_and_report_version(request: Request, software: Software, report: Report, *, will_switch: bool) -> None:
@@ -323,15 +271,46 @@ def _check_and_report_version(request: Request, software: Software, report: Repo
         report.at_restart.append(str(difference))
 
 
-def _check_addresses(settings: Settings) -> None:
-    for address in (settings["listen.management"], settings["listen.raft"]):
-        host, _, port = address.rpartition(":")
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        try:
-            socket.create_server((host.strip("[]"), int(port)), family=family).close()
-        except OSError as error:
-            remedy = "stop the program that listens there, or correct [listen] in node.toml"
-            raise InstallError(f"the node cannot listen on {address}: {error.strerror}; {remedy}") from error
+def _awaiting_restart(
+    request: Request, record: Record, service: Service, present: Settings, restart_settings: list[str]
+) -> Record:
+    """Return the record that marks the running process as outdated, and says what a rollback would put back."""
+    if not request.keeps_previous or not present:
+        return replace(record, outdated=service.invocation, previous=None)
+    return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings))
+
+
+def _differ_beyond_origins(one: Record, other: Record) -> bool:
+    """Compare two records without their `origins`, which say which copies of the cluster's directory sent each value."""
+    return replace(one, origins={}) != replace(other, origins={})
+
+
+def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
+    """Return the record that the machine has while the changes are made, and keeps if the installation is killed.
+
+    It already says what a rollback would put back, but does not claim the new settings and credentials yet.
+    """
+    return replace(
+        after,
+        sent=before.sent,
+        pending=before.pending,
+        writing=changed_values,
+        credentials=credentials_before,
+        is_complete=False,
+    )
+
+
+def _put_reloads(service: Service, changes: Changes) -> None:
+    changes.actions.append(partial(run, "systemctl", "daemon-reload"))
+    if service.is_running:
+        changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
+
+
+def _put_service(request: Request, record: Record, decision: _Decision, changes: Changes) -> None:
+    if decision.starts:
+        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, record))
+    if decision.enables:
+        changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
 
 
 def _start(request: Request, record: Record) -> None:
@@ -347,3 +326,8 @@ def _start(request: Request, record: Record) -> None:
     problems = roll_back(request, record, observe_service()).problems
     outcome = "; ".join(problems) or "it runs with its previous settings and software"
     raise InstallError(f"the node did not start: {why}; after the rollback, {outcome}")
+
+
+def _needs_restart(service: Service, record: Record, report: Report, *, software_differs: bool) -> bool:
+    """Return whether the node is running with other software or settings than the intended ones."""
+    return service.is_running and (software_differs or bool(report.at_restart) or _started_before_change(service, record))
