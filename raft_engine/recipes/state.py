@@ -18,43 +18,43 @@ version  constant  what it adds
 4        RECORDED  the members' programs, and exact calls
 5        TRACKED   the attributes that commands use, and the members' code
 
-A *report* is an entry that sets one key of `State.versions`. Each node reports the version that it knows,
-and the state moves to a version once all members know it. The snapshots of earlier releases fix the keys:
+A *report* is an entry that sets one key of `State.versions` (announcing.py sends them). Each node reports the
+version that it knows, and the state moves to a version once all members know it. The snapshots of every release hold
+this one table of integers, so it serves several purposes:
 
-key                value
-a node's id        the latest version of the application's commands that the node knows
-the negated id     the version of this package that the node knows
-CLUSTER (0)        the version of the state itself
-CALLS              3 if the cluster keeps plain calls, 4 once it has moved to exact calls
-CALLS plus an id   4 while that node asks for exact calls
+key           value
+node          the latest version of the application's commands that the node knows
+-node         the version of this package that the node knows
+CLUSTER       the version of the state itself
+CALLS         the form of calls that the cluster uses: plain (stored as 3) or exact (stored as 4)
+CALLS + node  the form of calls that the node asks for
 
 For example, `{7: 2, -7: 5, CLUSTER: 4}` says that node 7 knows version 2 of the application's commands and
 version 5 of this package, while the state is still at version 4.
 
 **The switch to version 3**
 
-A report of version 3 also lists the `members`. The cluster switches to version 3 as soon as all the
-members in such a report have reported version 3. The switch sets `CLUSTER` to 3.
+From version 3 on, all nodes must hold the items of a dict in the same order. But a node that has restored a snapshot
+of version 2 holds them sorted, while the others may not. So:
 
-A snapshot of version 2 stores dicts and sets sorted, so a node that has restored one may hold their
-items in a different order than other nodes. Therefore, a node that already has a snapshot reports
-version 2 for `CLUSTER` before it first reports version 3. After such a report, every node re-encodes its
-attributes in version 2 and decodes them again at the switch to version 3. All nodes then have the same
-order.
+1. An upgraded node that has such a snapshot warns the others, by setting `CLUSTER` to `SORTED`.
+2. Each upgraded node reports the version that it knows, with a list of the members.
+3. Once all the listed members know version 3, `CLUSTER` becomes `EXACT`. If there was a warning, every node sorts
+   its dicts and sets at that entry, by encoding its attributes in version 2 and decoding them again.
 
 **Plain calls**
 
-A call may store or return different values in its exact form and in its plain form (codec.py). An
-upgrade must not change results. So in a cluster that has run 0.2.0 or 0.3.0, callers keep sending plain
-calls. The exception is a cluster that 0.4.0 has already moved to version 4. The log entries are exact in
-either case, because the receiving member converts each plain call.
+A call may store or return different values in its exact form and in its plain form (codec.py), and an upgrade must
+not change results. So a cluster that has run 0.2.0 or 0.3.0 *keeps plain calls* until its application opts out:
 
-The choice is stored in `versions`, because the snapshots of every release hold that table:
+1. An upgraded member finds the report of such a release. It sets `CALLS` to plain, and then reports its own version.
+2. From version 5 on, a member whose class asks for exact calls sets `CALLS + node` to exact.
+3. The last member to ask sets `CALLS` to exact. That is final.
 
-1. An upgraded member finds a report of a version below 4. Before it reports its own new version, it
-   reports version 3 for `CALLS`. The cluster now keeps plain calls.
-2. From version 5 on, a member whose class asks for exact calls reports version 4 for `CALLS` plus its id.
-3. Once all members have asked, one of them reports version 4 for `CALLS`. That is final.
+A cluster that 0.4.0 has already moved to version 4 stays with exact calls.
+
+The choice concerns only what callers send. From version 4 on, the receiving member converts each plain call, so
+the log entries are exact in either case.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ SORTED: Final = 2
 EXACT: Final = 3
 """All members know version 3, and their states are exactly the same. Their calls are still plain."""
 RECORDED: Final = 4
-"""All members know version 4: they announce their programs, and calls are exact while the state has this version."""
+"""All members know version 4: they announce their programs, and can read exact calls."""
 TRACKED: Final = 5
 """All members know version 5: they track the attributes that commands use, and announce their code."""
 CALLS: Final = 2**63
@@ -127,8 +127,8 @@ class State:
         """
         self.machine = machine
         self.types = attributes.declared(type(machine))
-        # `machine.versions` shows the reports, unless the class declares that name with another type.
-        if "versions" not in self.types or self.types["versions"] == dict[int, int]:
+        has_own_versions_attribute = "versions" in self.types and self.types["versions"] != dict[int, int]
+        if not has_own_versions_attribute:  # then `machine.versions` shows the reports
             self.types.pop("versions", None)
             machine.versions = self.versions
         for name, annotation in self.types.items():
@@ -156,13 +156,13 @@ class State:
     def keeps_plain_calls(self) -> bool:
         """Whether calls, queries and locks behave as they did before 0.4.0."""
         state_version = self.versions.get(CLUSTER, 0)
-        if state_version >= TRACKED:
+        if state_version >= TRACKED:  # the stored choice decides, and without one the calls are exact
             return self.versions.get(CALLS) == PLAIN_VERSION
-        if state_version == RECORDED:
+        if state_version == RECORDED:  # version 4 has no choice: its calls are exact
             return False
-        if CALLS in self.versions:
-            return True  # before version 4, the only possible choice is plain calls
-        # No choice is stored yet, so one old node decides. The negative keys hold the versions of the nodes.
+        if CALLS in self.versions:  # an upgrade is under way, and a member has stored the choice of plain calls
+            return True
+        # No choice is stored yet. The calls are plain if any node has reported an old version, under its key `-node`.
         reports = self.versions.copy()  # another thread may apply a report meanwhile
         return any(key < 0 and version < RECORDED for key, version in reports.items())
 
