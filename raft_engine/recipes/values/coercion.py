@@ -93,13 +93,15 @@ class _Walk:
 
     def visit(self, value: Any, annotation: Any) -> Any:
         """Return the value with the annotated type. A result that cannot be converted is returned as it is."""
-        if type(value) is annotation and annotation in SCALARS:
+        has_annotated_class = type(value) is annotation
+        if has_annotated_class and annotation in SCALARS:
             return value
         if value is None and self._keeps_stored_types:
             return value
         try:
-            if type(value) is annotation and annotation not in KINDS and not self._keeps_stored_types:
-                return self._visit_fields(value)  # a shortcut for an object of exactly the annotated class
+            is_annotated_object = has_annotated_class and annotation not in KINDS
+            if is_annotated_object and not self._keeps_stored_types:
+                return self._visit_fields(value)  # a shortcut for the most common case
             if get_origin(annotation) is Annotated and is_plain(value) and _has_constraints(annotation):
                 _via_msgspec(value, annotation)  # only to raise if the value violates a constraint
             return self._by_kind_of_annotation(value, bare(annotation))
@@ -120,9 +122,11 @@ class _Walk:
             return value if _is_instance(value, annotation) else _via_msgspec(value, annotation)
         if not isinstance(cls, type):  # a type variable, or an annotation that could not be resolved
             return value
-        if (cls in MAPPINGS or is_typeddict(cls) or is_abstract_collection(cls)) and isinstance(value, dict):
+        accepts_dict = cls in MAPPINGS or is_typeddict(cls) or is_abstract_collection(cls)
+        if accepts_dict and isinstance(value, dict):
             return self._visit_mapping(value, cls, arguments)
-        if (cls in SEQUENCES or is_abstract_collection(cls)) and isinstance(value, SEQUENCES):
+        accepts_sequence = cls in SEQUENCES or is_abstract_collection(cls)
+        if accepts_sequence and isinstance(value, SEQUENCES):
             return self._visit_sequence(value, cls, arguments)
         if _is_instance(value, cls):
             keeps_its_fields = cls in KINDS or self._keeps_stored_types
@@ -212,19 +216,21 @@ class _Walk:
             new_keys = [*value]
             new_items = [self.visit(item, hints.get(key, Any)) for key, item in value.items()]
         else:
-            key_type, item_type = (*arguments, Any, Any)[:2]  # a missing argument means `Any`
+            key_type, item_type = (*arguments, Any, Any)[:2]  # a bare `dict` means `dict[Any, Any]`
             keeps_its_keys = key_type is Any and SCALARS.issuperset(map(type, value))
             new_keys = [*value] if keeps_its_keys else self._visit_keys(value, key_type)
             new_items = self._visit_items(value.values(), item_type)
 
-        annotated: Any = cls if cls in MAPPINGS else dict
-        has_right_type = type(value) is annotated or (self._keeps_stored_types and isinstance(value, annotated))
-        if has_right_type and all(map(is_, value, new_keys)) and all(map(is_, value.values(), new_items)):
-            return value
+        target: Any = cls if cls in MAPPINGS else dict
+        has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
+        if has_right_type:
+            has_same_keys = all(map(is_, value, new_keys))
+            if has_same_keys and all(map(is_, value.values(), new_items)):
+                return value
+            if type(value) in MAPPINGS:
+                target = type(value)  # a stored `Counter` stays one, even if it is annotated as a dict
+
         pairs = dict(zip(new_keys, new_items, strict=True))
-        # For example, a stored `Counter` stays one although it is annotated as a dict.
-        keeps_its_class = has_right_type and type(value) in MAPPINGS
-        target: Any = type(value) if keeps_its_class else annotated
         if target is defaultdict:
             return defaultdict(getattr(value, "default_factory", None), pairs)
         return target(pairs)
@@ -244,8 +250,10 @@ class _Walk:
         cls: Any = type(value)
         if isinstance(value, tuple) and hasattr(cls, "_fields"):  # a named tuple
             hints = hints_of(cls)
-            items = [*map(self.visit, value, (hints.get(name, Any) for name in cls._fields))]
+            field_types = (hints.get(name, Any) for name in cls._fields)
+            items = [*map(self.visit, value, field_types)]
             return value if all(map(is_, value, items)) else tuple.__new__(cls, items)
+
         self._converted_by_id[id(value)] = value  # ends the recursion if the object contains itself
         changes = {}
         for name, field in declared_fields(cls).items():
@@ -253,8 +261,7 @@ class _Walk:
             is_fitting_scalar = type(old) is field.annotation and field.annotation in SCALARS
             if is_fitting_scalar or old is field.default or field.is_default(old):
                 continue
-            # `__post_init__` may have replaced plain data with a richer type on purpose, such as a `str` with a
-            # `Decimal`. That type is kept, although it contradicts the annotation.
+            # If `__post_init__` turns `price: str` into a `Decimal`, the field is not converted back.
             may_be_deliberate = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
             if may_be_deliberate and not _is_instance(old, bare(field.annotation)):
                 continue
@@ -262,6 +269,7 @@ class _Walk:
                 changes[name] = new
         if not changes:
             return value
+
         duplicate = copy.copy(value)
         self._converted_by_id[id(value)] = duplicate
         # Unlike `setattr`, both functions work on a frozen object.
@@ -279,6 +287,8 @@ class _ColumnCheck:
 
     For 1,000 values annotated as `Point | None`, `all_fit` splits the points from the Nones, and picks the option
     `Point` for the former. `_all_contents_fit` then calls `all_fit` once with every `x`, and once with every `y`.
+
+    The check is only a shortcut. If it returns False or gives up with an error, the walk visits each value.
     """
 
     def __init__(self, converted_by_id: dict[int, Any]) -> None:
@@ -293,6 +303,7 @@ class _ColumnCheck:
 
         Raises:
             ValueError: Some values cannot be arranged in columns, which ends the whole check.
+            AttributeError: An object lacks one of its fields, which also ends the check.
         """
         if len(values) > SLICE:
             slices = (values[start : start + SLICE] for start in range(0, len(values), SLICE))
@@ -353,6 +364,52 @@ class _ColumnCheck:
         return True
 
 
+def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Iterable[tuple[Sequence[Any], Any]]:
+    """Return what instances of `cls` hold, as columns with their annotations. All have the same type.
+
+    annotation       values                 columns
+    list[int]        [1, 2], [3]            [1, 2, 3] as int
+    dict[str, int]   {"a": 1}, {"b": 2}     ["a", "b"] as str, and [1, 2] as int
+    tuple[str, int]  ("a", 1), ("b", 2)     the same
+
+    An object, a named tuple or a TypedDict has one column for each field.
+
+    Raises:
+        ValueError: The values have to be visited one by one.
+    """
+    value_type: Any = type(values[0])
+    if is_typeddict(cls):
+        if value_type is not dict:
+            raise ValueError("the container itself may be converted")
+        hints = hints_of(cls)
+        all_keys_are_declared = hints.keys() >= {*chain.from_iterable(values)}
+        if not all_keys_are_declared:
+            raise ValueError("an undeclared key has no column")
+        return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
+    if is_abstract_collection(cls) and value_type not in (list, dict):
+        raise ValueError("the container itself may be converted")
+    if value_type in MAPPINGS:
+        key_type, item_type = (*arguments, Any, Any)[:2]
+        keys = [*chain.from_iterable(values)]
+        items = [*chain.from_iterable(map(dict.values, values))]
+        return [(keys, key_type), (items, item_type)]
+    has_fixed_length = cls is tuple and arguments and ... not in arguments
+    if has_fixed_length:
+        columns = zip(*values, strict=True)
+        return zip(columns, arguments, strict=True)
+    if value_type in SEQUENCES:
+        item_type = arguments[0] if arguments else Any
+        items = [*chain.from_iterable(values)]
+        return [(items, item_type)]
+    is_named_tuple = issubclass(value_type, tuple) and hasattr(value_type, "_fields")
+    if is_named_tuple:
+        columns = zip(*values, strict=True)
+        hints = hints_of(value_type)
+        field_types = [hints.get(name, Any) for name in value_type._fields]
+        return zip(columns, field_types, strict=True)
+    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(value_type).items()]
+
+
 def _split_options(options: tuple[Any, ...], value: object) -> tuple[list[Any], list[Any]]:
     """Return the options of a union that have the value's outer type, and the others. Pydantic models come last in both."""
     of_same_type = []
@@ -374,39 +431,6 @@ def _concrete_collection(abstract: type, value_type: type) -> Any:
     if value_type in SEQUENCES and issubclass(value_type, abstract):
         return value_type
     return list if issubclass(list, abstract) else set
-
-
-def _columns(values: Sequence[Any], cls: Any, arguments: tuple[Any, ...]) -> Iterable[tuple[Sequence[Any], Any]]:
-    """Return what instances of `cls` hold, as columns with their annotations. All have the same type.
-
-    Raises:
-        ValueError: The values have to be visited one by one.
-    """
-    value_type: Any = type(values[0])
-    if is_typeddict(cls):
-        if value_type is not dict:
-            raise ValueError("the container itself may be converted")
-        hints = hints_of(cls)
-        all_keys_are_declared = hints.keys() >= {*chain.from_iterable(values)}
-        if not all_keys_are_declared:
-            raise ValueError("an undeclared key has no column")
-        return [([row[key] for row in values if key in row], hint) for key, hint in hints.items()]
-    if is_abstract_collection(cls) and value_type not in (list, dict):
-        raise ValueError("the container itself may be converted")
-    if value_type in MAPPINGS:
-        key_type, item_type = (*arguments, Any, Any)[:2]
-        keys = [*chain.from_iterable(values)]
-        items = [*chain.from_iterable(map(dict.values, values))]
-        return [(keys, key_type), (items, item_type)]
-    if cls is tuple and arguments and ... not in arguments:  # a tuple of fixed length has a column for each position
-        return zip(zip(*values, strict=True), arguments, strict=True)
-    if value_type in SEQUENCES:
-        return [([*chain.from_iterable(values)], arguments[0] if arguments else Any)]
-    if issubclass(value_type, tuple) and hasattr(value_type, "_fields"):  # a named tuple has a column for each field
-        columns = zip(*values, strict=True)
-        field_types = map(hints_of(value_type).get, value_type._fields, repeat(Any))
-        return zip(columns, field_types, strict=True)
-    return [([*map(attrgetter(name), values)], field.annotation) for name, field in declared_fields(value_type).items()]
 
 
 def _is_instance(value: object, annotation: Any) -> bool:
@@ -437,10 +461,12 @@ def _validated(value: dict[Any, Any], model: Any) -> Any:
 
 def _via_msgspec(value: object, annotation: Any) -> Any:
     """Reduce a value to plain data, and let msgspec convert that to the annotation."""
-    base = next((scalar for scalar in (str, int, float) if isinstance(value, scalar)), None)
-    if base is not None and type(value) not in SCALARS and not isinstance(value, enum.Enum):
-        # msgspec cannot encode a subclass of a scalar, such as `class Name(str)`. Its only part is the bare scalar.
-        (value,) = KINDS[base].parts(value)
+    if type(value) not in SCALARS and not isinstance(value, enum.Enum):
+        # msgspec cannot encode a subclass of a scalar, so `Name("x")` of `class Name(str)` becomes "x".
+        for scalar in (str, int, float):
+            if isinstance(value, scalar):
+                (value,) = KINDS[scalar].parts(value)
+                break
     plain = msgspec.msgpack.decode(encode_in_order(value))
     try:
         return msgspec.convert(plain, annotation)
