@@ -233,8 +233,8 @@ class MemberClient:
         """
         data = request.plain()
         codec = self._machine.raft_codec
-        # Until every member has reported its version, `PlainOnly` may only mean that a report is missing.
-        all_have_reported = self.all_know_sessions
+        # A member that has never started looks like an old one, and so causes `PlainOnly` in a new cluster too.
+        all_have_reported = self.all_know_sessions  # a member without a report counts as version 1, which has no sessions
         is_known_to_need_plain = all_have_reported or codec.state.keeps_plain_calls
         if is_known_to_need_plain or _survives_plain_form(codec, request, data):
             return data

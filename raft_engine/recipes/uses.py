@@ -4,6 +4,9 @@ Members compare their versions of a class by a description of it (`Program`) and
 of both, so they must not depend on the version of Python.
 tests/recipes/test_uses.py has the statements that the compilers treat differently.
 
+The search has two parts. `_reachable_code` finds the functions that commands may run. `_note_uses` finds each
+`self.name` in their bytecode, and tells from the neighbouring instructions what happens to the attribute.
+
 In this file, `steps` are the instructions of one method, and `at` and `jump` are positions in that list.
 """
 
@@ -211,10 +214,16 @@ def _only_reads(steps: list[dis.Instruction], at: int) -> bool:
 
 
 def _short_circuit(steps: list[dis.Instruction], at: int) -> int | None:
-    """Return the position of the jump, if an `and` or `or` that keeps its left value begins at `at`."""
-    if steps[at].opname.endswith("_OR_POP"):  # Python 3.11 has one instruction for this
+    """Return the position of the jump, if an `and` or `or` that keeps its left value begins at `at`.
+
+    In `x = a or b`, these instructions follow the load of `a`:
+
+        Python 3.11            JUMP_IF_TRUE_OR_POP
+        Python 3.12            COPY 1, POP_JUMP_IF_TRUE
+        Python 3.13 and later  COPY 1, TO_BOOL, POP_JUMP_IF_TRUE
+    """
+    if steps[at].opname.endswith("_OR_POP"):
         return at
-    # Later versions copy the value, may convert the copy to a bool, and then jump on the copy.
     if (steps[at].opname, steps[at].arg) != ("COPY", 1):
         return None
     jump = at + 2 if steps[at + 1].opname == "TO_BOOL" else at + 1
@@ -261,10 +270,11 @@ def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
 def _assigns_item(steps: list[dis.Instruction], at: int) -> bool:
     """Return whether the instructions from `at` on assign an item of the collection that was just loaded.
 
-    Both `[key] = x` and `[key] += x` first compute the key, which then lies directly above the collection
-    on the stack. The former then stores the item (`STORE_SUBSCR`), and the latter copies the collection for a
-    later store (`COPY 2`). The key may take any number of instructions, so the values above the collection are
-    counted. For `[a + b] = x`, the count goes 1, 2, 1, and then comes the store.
+    The key may take any number of instructions, so this function counts the values above the collection on the stack.
+    An assignment begins when only the key is there:
+
+        [a + b] = x    load a (1 value), load b (2), add (1), STORE_SUBSCR
+        [a] += x       load a (1 value), COPY 2
     """
     values_above = 0
     for step in itertools.islice(steps, at, None):

@@ -64,7 +64,8 @@ def folded_step(words: str, command: str, width: int, indent: str) -> str:
     folded_text = _folded_line(text, width, indent)
     if not command:
         return folded_text
-    is_attached = not gap and folded_text == text  # nothing was broken, and no space precedes the command
+    is_text_unchanged = folded_text == text
+    is_attached = not gap and is_text_unchanged  # there is no space at which to break before the command
     last_line = folded_text.rpartition("\n")[2]
     fits_on_last_line = _width(f"{last_line} {command}") <= width
     if not text or is_attached or fits_on_last_line:
@@ -120,8 +121,9 @@ def pieces(line: str) -> list[str]:
     previous_word = ""
     for match in re.finditer(rf"\s*({_WORD})", line):
         word = re.sub(_COLOUR, "", match[1])
-        continues_clause = bool(previous_word) and previous_word[-1] not in ",;:.)"
-        extends_run_of_options = word.startswith("--") and continues_clause and parts[-1].lstrip().startswith("--")
+        is_in_run_of_options = bool(previous_word) and parts[-1].lstrip().startswith("--")
+        follows_punctuation = previous_word.endswith((",", ";", ":", ".", ")"))
+        extends_run_of_options = is_in_run_of_options and word.startswith("--") and not follows_punctuation
         is_option_value = re.fullmatch(_OPTION, previous_word) is not None
         if extends_run_of_options or is_option_value:
             parts[-1] += match[0]

@@ -44,12 +44,12 @@ _DEFINE_TEXT: Final = rf"text() {{ tr -d '\000' < {SERVICE_CONFIG} | tr '\r' '\n
 """Defines `text`, which prints node.toml without the zero bytes of UTF-16 and without a byte order mark."""
 
 _KEY: Final = r"[\"']?$1[\"']?"
-"""Matches the key that is the argument of `setting`, with or without quotes."""
+"""Matches a key with or without quotes. Here `$1` is the argument of the shell function `setting`, not of the script."""
 _DOUBLE_QUOTED: Final = r"\"+([^\"]*)\""
 _SINGLE_QUOTED: Final = r"'+([^']*)'"
 _NUMBER: Final = r"([0-9]+)"
 _ASSIGNMENT: Final = rf"^\s*{_KEY}\s*=\s*({_DOUBLE_QUOTED}|{_SINGLE_QUOTED}|{_NUMBER}).*"
-"""Matches a line of node.toml. The value is in one of the groups 2 to 4, and the other two are empty."""
+"""Matches a line such as `cluster = 'shop'`. The value is in one of the groups 2 to 4, and the other two are empty."""
 _DEFINE_SETTING: Final = rf'setting() {{ text | LC_ALL=C sed -nE "s/{_ASSIGNMENT}/\2\3\4/p"; }}'
 """Defines `setting PATTERN`, which prints the value of the key that matches the pattern.
 
@@ -65,7 +65,7 @@ _FIRST_VALUE: Final = """head -n 1 | cut -d '"' -f 4"""
 node has none if `replaces` comes first.
 """
 _IDS_AGREE: Final = '[ "${id:-$2}" = "${2:-$id}" ]'
-"""Tests that `$id` and `$2` are equal, or that one of them is empty. An empty side is replaced by the other side."""
+"""Fails only if the machine's cluster id (`$id`) and the expected one (`$2`) are both known, and differ."""
 
 _IF_THIS_NODE: Final = f"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
