@@ -1,20 +1,20 @@
 """Restores the state of a `Replicated` object from a snapshot of any version (see state_writing.py).
 
-Another version of the class may have written the snapshot. An attribute that this version lacks is
-*foreign*: it is kept unchanged, and written to later snapshots again. If any other data would be lost,
-the restore fails. One loss causes only a warning, because 0.3.0 allows it: in a snapshot of version 3, the
-objects of a removed class are read as plain data.
+Other code may have written the snapshot, so a restore has three steps:
 
-An object or function is *unbuilt* if this version has no code for it, or if its class cannot hold its data. The
-`Reader` puts a `Foreign` in its place. Despite that name, any attribute may hold such objects, foreign or not.
+1. Decode the snapshot's format. A version with a number always means a format:
 
-In this file, `described` is the annotation of an attribute as text, as the snapshot has it. It is empty
-for an attribute without an annotation. Names that begin with "-" are parts of the state that are no
-attributes, such as the sessions.
+       2               plain msgpack
+       3  `EXACT`      encodes objects with their classes
+       4  `RECORDED`   also records the members' programs
+       5  `TRACKED`    also has the attributes that only helper functions assign
 
-A numbered version is a version of the snapshot's format, not of the class. Version 2 is plain msgpack.
-Version 3 (`EXACT`) encodes objects with their classes, and from version 4 (`RECORDED`) on, a snapshot also
-records the members' programs. Version 5 (`TRACKED`) adds the attributes that only helper functions assign.
+2. Set aside the *foreign* attributes, which this class lacks. They are written to later snapshots unchanged.
+3. Adapt the other attributes to this class. If data would be lost, the restore fails. Only version 3 allows
+   the losses that release 0.3.0 allows, with a warning.
+
+An object or function is *unbuilt* if its code is gone, or if its class cannot hold its data. The `Reader` puts a
+stand-in in its place.
 """
 
 from __future__ import annotations
@@ -75,7 +75,13 @@ class _Decoded(NamedTuple):
 
 
 class _Attribute(NamedTuple):
-    """An attribute as the snapshot has it, and what is unbuilt in its value."""
+    """An attribute as the snapshot has it.
+
+    Attributes:
+        name: Its name. The other parts of the state, such as the sessions, have names that begin with "-".
+        described: The writer's annotation as text, or "" if there is none.
+        unbuilt: What is unbuilt in `value`.
+    """
 
     name: str
     described: str
@@ -116,6 +122,9 @@ def _warn_of_left_out_attributes(state: State) -> None:
         logger.warning("%s.%s begins again with its first value: %s", state.owner, name, _LEFT_OUT_HINT)
 
 
+# -- formats ---------------------------------------------------------------------------------------
+
+
 def _read_any_version(state: State, chunks: Iterable[bytes]) -> _Decoded:
     """Decode a snapshot, whose first two bytes tell its version."""
     rest = iter(chunks)
@@ -138,60 +147,58 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
         raise NewerFormat(f"the state has version {version}; this program reads up to {TRACKED}", path="snapshot")
     chunks = chain((head[2:],), rest)
     if version == EXACT:
-        return read_values(state, [*chunks], Programs(), renames={})  # a list, as it may be read more than once
+        return _read_version_3(state, [*chunks], Programs(), renames={})
     return read_values(state, chunks, Programs(), renames=None)
 
 
 def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Decoded:
-    """Decode the frames of a snapshot or an announcement. Return this class's values, and the foreign attributes.
+    """Decode the frames of an announcement, or of a snapshot of version 4 or later.
 
     Args:
-        programs: The programs that may have written the data, unless the data records them
-            itself.
-        renames: For data of version 3, the new class for each old name that is known so far. None
-            for data of any later version.
+        programs: The programs that may have written the data, unless the data records them itself.
+        renames: The new class for each old name, if any are known in advance.
     """
-    if renames is not None:
-        return _read_version_3(state, chunks, programs, renames)
-    source = _AttributeReader(state, chunks, programs, renames={}, is_version_3=False)
-    decoded = _Decoded(values={}, foreign={})
-    while (attribute := source.next_attribute()) is not None:
-        if _needs_adapting(state, attribute, source.programs):
-            decoded.values[attribute.name] = _adapted(state, attribute)
-        else:
-            _keep_unchanged(state, attribute, decoded)
-    return decoded
+    source = _AttributeReader(state, chunks, programs, renames or {}, is_version_3=False)
+    while (attribute := source.next_own_attribute()) is not None:
+        source.decoded.values[attribute.name] = _adapted(state, attribute)
+    return source.decoded
 
 
-def _read_version_3(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any]) -> _Decoded:
-    """Decode data of version 3, and start over whenever an attribute reveals a further renamed class.
+def _read_version_2(state: State, plain: dict[str, Any]) -> _Decoded:
+    # Version 2 merges an application's attribute called `versions` with the members' reports. The reports
+    # are the items that map an int to an int.
+    merged = plain.pop("versions", {})
+    reports = {key: item for key, item in merged.items() if type(key) is int and type(item) is int}
+    plain["versions"] = {key: item for key, item in merged.items() if key not in reports}
 
-    Such data records no program, so a rename is recognised only in an attribute whose annotation leads to the new
-    class. If `Booking` has become `Reservation`, `history: list` does not show that, but `open: list[Reservation]` does.
-    The second pass can then build the objects in both.
+    values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
+    not_foreign = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
+    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in not_foreign}
+    values[VERSIONS] = reports
+    if SESSIONS in plain:
+        values[SESSIONS] = plain[SESSIONS]
+    return _Decoded(values, foreign)
+
+
+def _read_version_3(state: State, chunks: list[bytes], programs: Programs, renames: dict[str, Any]) -> _Decoded:
+    """Decode data of version 3, and start over whenever an attribute reveals a renamed class.
+
+    Such data records no program, so only annotations reveal a rename. Suppose that `Booking` has become `Reservation`:
+
+        history: list               The reader meets `Booking`, finds no class for it, and does not look again.
+        open: list[Reservation]     These objects are unbuilt too, but the annotation leads to their new class.
+
+    The second pass knows the rename from the start, and builds the objects in both attributes.
     """
     source = _AttributeReader(state, chunks, programs, renames, is_version_3=True)
-    decoded = _Decoded(values={}, foreign={})
-    while (attribute := source.next_attribute()) is not None:
-        if not _needs_adapting(state, attribute, source.programs):
-            _keep_unchanged(state, attribute, decoded)
-            continue
+    while (attribute := source.next_own_attribute()) is not None:
         if new_renames := source.new_renames(attribute.unbuilt):
             return _read_version_3(state, chunks, source.programs, renames | new_renames)
-        decoded.values[attribute.name] = _adapted_from_version_3(state, attribute)
-    return decoded
+        source.decoded.values[attribute.name] = _adapted_from_version_3(state, attribute)
+    return source.decoded
 
 
-def _needs_adapting(state: State, attribute: _Attribute, programs: Programs) -> bool:
-    return attribute.name != PROGRAMS and _belongs_to_class(state, attribute, programs)
-
-
-def _keep_unchanged(state: State, attribute: _Attribute, decoded: _Decoded) -> None:
-    """Add the programs or a foreign attribute to `decoded`. An attribute that is local in this version is dropped."""
-    if attribute.name == PROGRAMS:
-        decoded.values[PROGRAMS] = attribute.value
-    elif attribute.name not in state.machine.raft_local:
-        decoded.foreign[attribute.name] = attribute.described, attribute.value
+# -- own and foreign attributes --------------------------------------------------------------------
 
 
 class _AttributeReader:
@@ -207,12 +214,29 @@ class _AttributeReader:
         self._described = ""
         self.programs = programs
         """The programs that may have written the data."""
+        self.decoded = _Decoded(values={}, foreign={})
+        """The result of the pass. The caller adds the class's own attributes, once it has adapted them."""
         names = state.names_of_version_3 if is_version_3 else state.tracker.names
         # The reader calls `_successor_of` in the middle of a value, whenever it meets a class that `names` lacks.
         self._reader: Reader = Reader(names, renamed=self._successor_of, is_old=is_version_3)
         self._items = self._reader.read(chunks)
 
-    def next_attribute(self) -> _Attribute | None:
+    def next_own_attribute(self) -> _Attribute | None:
+        """Return the next attribute that belongs to the class, or None at the end of the data.
+
+        The programs and the foreign attributes on the way go into `decoded`. Local attributes are dropped.
+        """
+        while (attribute := self._next_attribute()) is not None:
+            if attribute.name == PROGRAMS:  # they explain the classes in the attributes that follow
+                self.programs = msgspec.msgpack.decode(attribute.value, type=Programs)
+                self.decoded.values[PROGRAMS] = self.programs
+            elif _belongs_to_class(self._state, attribute, self.programs):
+                return attribute
+            elif attribute.name not in self._state.machine.raft_local:
+                self.decoded.foreign[attribute.name] = attribute.described, attribute.value
+        return None
+
+    def _next_attribute(self) -> _Attribute | None:
         """Read the three items of the next attribute: name, annotation and value. Return None at the end of the data."""
         self._reader.foreign.clear()
         try:
@@ -221,9 +245,6 @@ class _AttributeReader:
             return None
         self._described = next(self._items)
         value = next(self._items)
-        if self._name == PROGRAMS:  # they explain the classes in the attributes that follow
-            self.programs = msgspec.msgpack.decode(value, type=Programs)
-            value = self.programs
         return _Attribute(self._name, self._described, value, unbuilt=[*self._reader.foreign])
 
     def new_renames(self, unbuilt: _Unbuilt) -> dict[str, Any]:
@@ -237,7 +258,7 @@ class _AttributeReader:
 
     def _successor_of(self, shape: Shape) -> Any:
         """Return the class that replaces the class of `shape` in the attribute that is being read, if there is one."""
-        if self._renames and shape.name in self._renames:
+        if shape.name is not None and shape.name in self._renames:
             return self._renames[shape.name]
         state = self._state
         old_name = shape.name or ""
@@ -271,39 +292,7 @@ def _belongs_to_class(state: State, attribute: _Attribute, programs: Programs) -
     return tracker.may_be_state(name)
 
 
-def _adapted_from_version_3(state: State, attribute: _Attribute) -> Any:
-    """Like `_adapted`, except that the objects of removed classes may be converted to other classes."""
-    name, described, value, unbuilt = attribute
-    if _has_class_to_convert_to(state, name) and _is_due_to_removed_classes(unbuilt):
-        converted = _without_removed_classes(state, name, value, unbuilt)
-        return _fitted_to_annotation(state, name, described, converted)
-    return _adapted(state, attribute)
-
-
-def _is_due_to_removed_classes(unbuilt: _Unbuilt) -> bool:
-    """Return whether some objects are unbuilt, and this version has a class for none of them."""
-    objects = [stand_in for stand_in, _ in unbuilt if not _is_function(stand_in)]
-    has_class = [isinstance(stand_in.shape, Shape) and stand_in.shape.cls is not None for stand_in in objects]
-    return bool(objects) and not any(has_class)
-
-
-def _without_removed_classes(state: State, name: str, value: Any, unbuilt: _Unbuilt) -> Any:
-    """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
-    data, which is converted to the classes that the annotation names.
-    """
-    _, first_problem = unbuilt[0]
-    warn_once(state.machine.__class__, f"{first_problem}; {name} keeps only the data that fits its annotation")
-    # The value is encoded and read again, because a lenient reader makes plain data of what it cannot build.
-    names = state.names_of_version_3
-    value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
-    return _converted_through_plain_data(state, name, value) if name in state.types else value
-
-
-def _has_class_to_convert_to(state: State, name: str) -> bool:
-    """Return whether an attribute has no annotation, or one that names a storable class besides the standard types."""
-    if name not in state.types:
-        return True
-    return any(cls not in KINDS and kind_of(cls) for cls in classes_in(state.types[name]))
+# -- adapting a value to this class ----------------------------------------------------------------
 
 
 def _adapted(state: State, attribute: _Attribute) -> Any:
@@ -329,6 +318,18 @@ def _refuse_unbuilt_objects(name: str, unbuilt: _Unbuilt) -> None:
             raise ValueError(f"{name}: {problem}; {_LOST_HINT}")
 
 
+def _is_function(stand_in: Foreign) -> bool:
+    return isinstance(stand_in.shape, str) and stand_in.shape.endswith("()")
+
+
+def _lacks_only_its_factory(value: Any, unbuilt: _Unbuilt) -> bool:
+    """Return whether a value is a `defaultdict` whose factory is the only thing that could not be built."""
+    if len(unbuilt) != 1:
+        return False
+    stand_in, _ = unbuilt[0]
+    return isinstance(value, defaultdict) and value.default_factory is stand_in
+
+
 def _fitted_to_annotation(state: State, name: str, described: str, value: Any) -> Any:
     """Return the value of an attribute, converted if the writer's annotation differs from that of this version."""
     if name not in state.types:
@@ -344,35 +345,11 @@ def _fitted_to_annotation(state: State, name: str, described: str, value: Any) -
     return _converted_through_plain_data(state, name, value)
 
 
-def _lacks_only_its_factory(value: Any, unbuilt: _Unbuilt) -> bool:
-    """Return whether a value is a `defaultdict` whose factory is the only thing that could not be built."""
-    if len(unbuilt) != 1:
-        return False
-    stand_in, _ = unbuilt[0]
-    return isinstance(value, defaultdict) and value.default_factory is stand_in
-
-
 def _converted_through_plain_data(state: State, name: str, value: Any) -> Any:
     """Reduce a value to plain data if that is possible, and convert it to the attribute's annotation."""
     with contextlib.suppress(TypeError, OverflowError):
         value = msgspec.msgpack.decode(encode_in_order(value))
     return _converted(state, name, value)
-
-
-def _read_version_2(state: State, plain: dict[str, Any]) -> _Decoded:
-    # Version 2 merges an application's attribute called `versions` with the members' reports. The reports
-    # are the items that map an int to an int.
-    merged = plain.pop("versions", {})
-    reports = {key: item for key, item in merged.items() if type(key) is int and type(item) is int}
-    plain["versions"] = {key: item for key, item in merged.items() if key not in reports}
-
-    values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
-    not_foreign = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
-    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in not_foreign}
-    values[VERSIONS] = reports
-    if SESSIONS in plain:
-        values[SESSIONS] = plain[SESSIONS]
-    return _Decoded(values, foreign)
 
 
 def _converted(state: State, name: str, plain: Any) -> Any:
@@ -383,13 +360,57 @@ def _converted(state: State, name: str, plain: Any) -> Any:
         raise msgspec.ValidationError(f"{name}: {error}; {_CHANGED_HINT}") from None
 
 
+# -- removed classes in version 3 ------------------------------------------------------------------
+
+
+def _adapted_from_version_3(state: State, attribute: _Attribute) -> Any:
+    """Like `_adapted`, except that the objects of removed classes may be converted to other classes."""
+    name, described, value, unbuilt = attribute
+    may_convert = name not in state.types or _names_application_class(state.types[name])
+    if may_convert and _is_due_to_removed_classes(unbuilt):
+        converted = _without_removed_classes(state, name, value, unbuilt)
+        return _fitted_to_annotation(state, name, described, converted)
+    return _adapted(state, attribute)
+
+
+def _names_application_class(annotation: Any) -> bool:
+    """Return whether an annotation names a storable class besides the standard types, as `list[Reservation]` does."""
+    nonstandard_classes = (cls for cls in classes_in(annotation) if cls not in KINDS)
+    return any(kind_of(cls) is not None for cls in nonstandard_classes)
+
+
+def _is_due_to_removed_classes(unbuilt: _Unbuilt) -> bool:
+    """Return whether some objects are unbuilt, and this version has a class for none of them."""
+    shapes = [stand_in.shape for stand_in, _ in unbuilt if not _is_function(stand_in)]
+    if not shapes:
+        return False
+    some_class_remains = any(isinstance(shape, Shape) and shape.cls is not None for shape in shapes)
+    return not some_class_remains
+
+
+def _without_removed_classes(state: State, name: str, value: Any, unbuilt: _Unbuilt) -> Any:
+    """Read the objects of removed classes in a snapshot of version 3 as 0.3.0 did: as plain
+    data, which is converted to the classes that the annotation names.
+    """
+    _, first_problem = unbuilt[0]
+    warn_once(state.machine.__class__, f"{first_problem}; {name} keeps only the data that fits its annotation")
+    # The value is encoded and read again, because a lenient reader makes plain data of what it cannot build.
+    names = state.names_of_version_3
+    value = next(Reader(names, is_lenient=True, is_old=True).read(encoded(value, names)))
+    return _converted_through_plain_data(state, name, value) if name in state.types else value
+
+
+# -- leaving version 2 -----------------------------------------------------------------------------
+
+
 def become_exact(state: State) -> None:
     """Begin version 3.
 
     Restoring a snapshot of version 2 sorts dicts and converts types. If some member has such a
     snapshot, apply the same changes here, so that all states are equal.
     """
-    if state.versions.get(CLUSTER) == SORTED:
+    some_member_has_sorted_snapshot = state.versions.get(CLUSTER) == SORTED
+    if some_member_has_sorted_snapshot:
         for name in state.types:
             try:
                 data = b"".join(encode_in_slices({name: getattr(state.machine, name)}))
@@ -399,7 +420,3 @@ def become_exact(state: State) -> None:
             setattr(state.machine, name, value)
     state.versions[CLUSTER] = EXACT
     state.after_command()
-
-
-def _is_function(stand_in: Foreign) -> bool:
-    return isinstance(stand_in.shape, str) and stand_in.shape.endswith("()")
