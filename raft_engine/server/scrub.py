@@ -81,6 +81,8 @@ SHARE_OF_PAUSE: Final = (0.8, 0.95)
 """The range of a random factor for the pause. A round begins early so that it ends in time, and
 begins at a different moment on each node.
 """
+_SHARE_AFTER_START: Final = min(SHARE_OF_PAUSE)
+"""The share of the shortest pause for which an overdue round waits after a start."""
 IDLE_S: Final = 0.5
 """The log counts as idle if it does not grow for this time."""
 _POLL_WAIT_MIN_S: Final = 0.05
@@ -156,41 +158,53 @@ class Scrub:
     def __init__(
         self, raft: Raft, store: KeyValueStore, data_dir: DataDir, ask: Ask, interval_s: float, machine: ProgramIdentity
     ) -> None:
-        is_copy = interval_s > 0 and data_dir.identity.copied is Copied.RUNNING
-        digest_proves_damage = not hashes_own_snapshot(machine.program)
-        engine = raft._loop  # noqa: SLF001 (not for applications)
-        self.damage = DamageWatch(engine, store.known_damage, data_dir, is_copy=is_copy, may_blame=digest_proves_damage)
-        raft.owns(self.damage.store)
-        self._machine = machine
-        self.last: Comparison | None = None
         self._raft = raft
         self._store = store
         self._data_dir = data_dir
-        self._stamp = data_dir.state_machine_path / SCRUB_FILE
-        """The file that records when the last clean read ended, and how long it took."""
+        self._machine = machine
         self._ask = ask
         self._interval_s = interval_s
         self._compares_with_voters = interval_s != 0
         self._loop = asyncio.get_running_loop()
+
+        # What the rounds have found.
+        self.damage = self._watch_damage()
+        self.last: Comparison | None = None
         self._digests: dict[int, Digest] = {}
         """The latest digests by index, oldest first."""
         self._disagreement = ""
         """The text of the alarm `state_differs`, or "" while there is no such alarm."""
         self._unverified_rounds = 0
         """How many rounds have ended without verifying a copied directory."""
+
+        # The schedule.
+        self._stamp = data_dir.state_machine_path / SCRUB_FILE
+        """The file that records when the last clean read ended, and how long it took."""
         age_s, read_s = _read_stamp(self._stamp)
         self._read_took_s = read_s
         """How long the last clean read took, or 0 if that is not known."""
-        due_in_s = self._first_pause_s(age_s)
-        if self._has_finding:
-            due_in_s = 0
+        first_pause_s = self._first_pause_s(age_s)
+        due_in_s = 0 if self._has_finding else first_pause_s
         self._step = asyncio.create_task(self._begin_after(due_in_s), name="raft-scrub")
         self._engine_end = asyncio.create_task(raft.wait_over(), name="raft-scrub-end")
         self._engine_end.add_done_callback(lambda _: self._step.cancel())
         store.watch_marks(self._on_mark)
 
+    def _watch_damage(self) -> DamageWatch:
+        """Begin to collect the findings about the state machine. They are stored once more when the engine has stopped."""
+        watch = DamageWatch(
+            self._raft._loop,  # noqa: SLF001 (not for applications)
+            self._store.known_damage,
+            self._data_dir,
+            is_copy=self._interval_s > 0 and self._data_dir.identity.copied is Copied.RUNNING,
+            may_blame=not hashes_own_snapshot(self._machine.program),
+        )
+        self._raft.owns(watch.store)
+        return watch
+
     @property
     def _has_finding(self) -> bool:
+        """Whether the state is damaged, unreadable, different from the majority's, or an unverified copy."""
         return self.damage.damage is not None
 
     @property
@@ -217,6 +231,8 @@ class Scrub:
             )
             return (Alarm("state_differs", self._disagreement, hint, node_id),)
         return ()
+
+    # -- answering other nodes ---------------------------------------------------------------------
 
     async def answer(self, index: int) -> bytes:
         """Return the `DigestAnswer` for an entry as JSON. If that entry is the last applied entry,
@@ -249,54 +265,17 @@ class Scrub:
         digest = self._digests.get(index)
         return None if digest is None or digest.value.cancelled() else digest
 
-    # -- examining a finding again -----------------------------------------------------------------
-
-    def examine(self, member: Member) -> None:
-        """Read the state with growing pauses, whenever the node is halted or its disk has failed a read.
-
-        After a clean read, the failed read is forgotten, and a halted engine is restarted. The read
-        comes first because a halted node still votes, whereas a node that cannot start does not.
-        Proven damage outlasts the restart, until a round is clean.
-        """
-        task = asyncio.create_task(self._examine(member), name="raft-examine")
-        self._engine_end.add_done_callback(lambda _: task.cancel())
-
-    async def _examine(self, member: Member) -> None:
-        while True:
-            await self.damage.in_doubt.wait()
-            await asyncio.sleep(member.pauses.next_s())
-            with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
-                await self._examine_once(member)
-
-    async def _examine_once(self, member: Member) -> None:
-        """Read the whole state. If that succeeds, restart a halted engine, or forget a failed read."""
-        store = self._store
-        begin_read = store.check_stored if isinstance(store, DiskStore) else store.digest_view
-        digest = await in_thread(begin_read)
-        await _until_over(digest)
-        if digest.value.cancelled() or digest.value.exception():
-            await asyncio.sleep(digest.took_s * PAUSE_PER_FAILED_READ)
-            return
-        if self.damage.is_halted:
-            # The next engine learns of the findings from their file, so the restart must wait until they are stored.
-            are_findings_stored = await in_thread(self.damage.outlasts_restart)
-            if are_findings_stored:
-                member.restart(self._raft)
-            return
-        if not store.known_damage.is_proven:
-            store.known_damage.clear(digest.damage_count_at_start)
-
     # -- beginning a round -------------------------------------------------------------------------
 
     def _first_pause_s(self, age_s: float) -> float:
         """Return the pause before the first round, given the age of the last clean read.
 
-        The pause that began before the restart continues. Even an overdue round waits a little after the start.
+        The pause that began before the restart continues. Even an overdue round waits after the start:
+        for most of `PAUSE_MIN_S`, or for most of a pause if that is shorter.
         """
         rest_of_pause_s = self._draw_pause_s() - age_s
-        shortest_pause_s = min(PAUSE_MIN_S, self._draw_pause_s())  # a short `interval_s` shortens this wait too
-        earliest_s = shortest_pause_s * min(SHARE_OF_PAUSE)
-        return max(rest_of_pause_s, earliest_s)
+        wait_after_start_s = min(PAUSE_MIN_S, self._draw_pause_s()) * _SHARE_AFTER_START
+        return max(rest_of_pause_s, wait_after_start_s)
 
     def _draw_pause_s(self) -> float:
         """Return a randomised pause before the next round, or infinity if no round is wanted."""
@@ -336,7 +315,7 @@ class Scrub:
 
     async def _repeat_with_mark(self) -> None:
         """Repeat a round whose entry a voter has missed, with a mark even if the log is idle. This happens only once."""
-        await asyncio.sleep(0)
+        await asyncio.sleep(0)  # yields once, like `_begin_after` without a delay
         await self._observe_log()  # only to wait until a round may begin
         await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
         await self._read_without_mark(next_step=self._finish)
@@ -490,14 +469,35 @@ class Scrub:
             voters = self._raft.voter_ids if self._compares_with_voters else [self._raft.node_id]
             comparison = compare(index, self._raft.node_id, own_answer, answers, voters, time.time())
             expects_more_digests = any(answer is not None and answer.is_coming for answer in answers.values())
-            is_final = not expects_more_digests or self._loop.time() >= deadline
-            if is_final or comparison.has_majority:
+            if not expects_more_digests or self._loop.time() >= deadline:
                 self._record_verdict(comparison, digest, answers)
-            gives_up_on_slow_voters = comparison.has_majority and wait_s >= _SLOW_VOTER_WAIT_S
-            if is_final or gives_up_on_slow_voters:
                 return answers
+            if comparison.has_majority:
+                self._record_verdict(comparison, digest, answers)
+                if wait_s >= _SLOW_VOTER_WAIT_S:
+                    return answers
             await asyncio.sleep(wait_s)
             wait_s = min(2 * wait_s, _POLL_WAIT_MAX_S)
+
+    async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
+        """Return each other voter's answer about an entry. Nobody is asked if comparisons are switched off."""
+        if not self._compares_with_voters or index == 0:  # in a question, 0 would mean `NEW_MARK`
+            return {}
+        others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id]
+        answers = await asyncio.gather(*(self._ask_one(voter, index) for voter in others))
+        return dict(zip(others, answers, strict=True))
+
+    async def _ask_one(self, node_id: NodeId, index: int) -> DigestAnswer | None:
+        """Return the answer of a member, or None if it gives none."""
+        address = self._raft.metrics().membership.membership.nodes.get(node_id)
+        try:
+            return None if address is None else _decode_answer(await self._ask(node_id, address, index))
+        except OlderMemberError:
+            return DigestAnswer()
+        except (RaftError, *UNREADABLE):
+            return None
+
+    # -- judging this node's state -----------------------------------------------------------------
 
     def _record_verdict(self, comparison: Comparison, digest: Digest, answers: Mapping[NodeId, DigestAnswer | None]) -> None:
         """Record that this node's state is wrong, or clear earlier findings, or only raise an alarm."""
@@ -505,17 +505,19 @@ class Scrub:
         self.last = comparison
         parts_of_nodes = [digest.parts, *(answer.parts for answer in differing_answers)]
         difference = comparison.difference + in_parts(differing_parts(parts_of_nodes))
-        verdict = self._verdict(comparison, differing_answers)
-        if verdict is _Verdict.EXPLAINED_BY_DEPLOY:
-            cause = "the nodes run different code, so an edited command is the likely cause"
-            self._set_disagreement(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
-            return
 
-        if verdict is _Verdict.WRONG:
-            self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
-        elif verdict is _Verdict.CONFIRMED:
-            self.damage.acquit(digest.damage_count_at_start, equals_majority=comparison.is_in_majority)
-        self._update_disagreement(comparison, difference)
+        match self._verdict(comparison, differing_answers):
+            case _Verdict.CONFIRMED:
+                self.damage.acquit(digest.damage_count_at_start, equals_majority=comparison.is_in_majority)
+                self._update_disagreement(comparison, difference)
+            case _Verdict.WRONG:
+                self.damage.blame(f"{difference}; {AFTER_A_DEPLOY}" if self._machine.version else difference)
+                self._update_disagreement(comparison, difference)
+            case _Verdict.UNDECIDED:
+                self._update_disagreement(comparison, difference)
+            case _Verdict.EXPLAINED_BY_DEPLOY:
+                cause = "the nodes run different code, so an edited command is the likely cause"
+                self._set_disagreement(f"{difference}; {cause}; go back to the previous code before you rebuild a node")
 
     def _verdict(self, comparison: Comparison, differing_answers: list[DigestAnswer]) -> _Verdict:
         """Judge this node's state. An unverified copy is suspect from the start, so it is judged more strictly."""
@@ -546,39 +548,58 @@ class Scrub:
         If digests prove damage, any majority settles a difference, because the minority leaves service.
         Otherwise no node leaves service, so the difference is settled only for the nodes in the majority.
         """
-        if self.damage.may_blame:
-            is_settled = comparison.has_majority
-            why = ", and no majority agrees, so it is not known which state is right"
-        else:
-            is_settled = comparison.is_in_majority
-            why = f"; {ENCODING_CAUSE}"
+        is_settled = comparison.has_majority if self.damage.may_blame else comparison.is_in_majority
         if comparison.differing and not is_settled:
-            self._set_disagreement(difference + why)
+            self._set_disagreement(self._describe_unsettled(difference))
         elif comparison.has_majority:
             self._disagreement = ""
+
+    def _describe_unsettled(self, difference: str) -> str:
+        if self.damage.may_blame:
+            return f"{difference}, and no majority agrees, so it is not known which state is right"
+        return f"{difference}; {ENCODING_CAUSE}"
 
     def _set_disagreement(self, finding: str) -> None:
         if not self._disagreement:
             logger.error("%s", finding)
         self._disagreement = finding
 
-    async def _ask_voters(self, index: int) -> dict[NodeId, DigestAnswer | None]:
-        """Return each other voter's answer about an entry. Nobody is asked if comparisons are switched off."""
-        if not self._compares_with_voters or index == 0:  # in a question, 0 would mean `NEW_MARK`
-            return {}
-        others = [voter for voter in self._raft.voter_ids if voter != self._raft.node_id]
-        answers = await asyncio.gather(*(self._ask_one(voter, index) for voter in others))
-        return dict(zip(others, answers, strict=True))
+    # -- examining a finding again -----------------------------------------------------------------
 
-    async def _ask_one(self, node_id: NodeId, index: int) -> DigestAnswer | None:
-        """Return the answer of a member, or None if it gives none."""
-        address = self._raft.metrics().membership.membership.nodes.get(node_id)
-        try:
-            return None if address is None else _decode_answer(await self._ask(node_id, address, index))
-        except OlderMemberError:
-            return DigestAnswer()
-        except (RaftError, *UNREADABLE):
-            return None
+    def examine(self, member: Member) -> None:
+        """Read the state with growing pauses, whenever the node is halted or its disk has failed a read.
+
+        After a clean read, the failed read is forgotten, and a halted engine is restarted. The read
+        comes first because a halted node still votes, whereas a node that cannot start does not.
+        Proven damage outlasts the restart, until a round is clean.
+        """
+        task = asyncio.create_task(self._examine(member), name="raft-examine")
+        self._engine_end.add_done_callback(lambda _: task.cancel())
+
+    async def _examine(self, member: Member) -> None:
+        while True:
+            await self.damage.in_doubt.wait()
+            await asyncio.sleep(member.pauses.next_s())
+            with suppress(Exception):  # an application's state machine may raise anything; the finding then stays
+                await self._examine_once(member)
+
+    async def _examine_once(self, member: Member) -> None:
+        """Read the whole state. If that succeeds, restart a halted engine, or forget a failed read."""
+        store = self._store
+        begin_read = store.check_stored if isinstance(store, DiskStore) else store.digest_view
+        digest = await in_thread(begin_read)
+        await _until_over(digest)
+        if digest.value.cancelled() or digest.value.exception():
+            await asyncio.sleep(digest.took_s * PAUSE_PER_FAILED_READ)
+            return
+        if self.damage.is_halted:
+            # The next engine learns of the findings from their file, so the restart must wait until they are stored.
+            are_findings_stored = await in_thread(self.damage.outlasts_restart)
+            if are_findings_stored:
+                member.restart(self._raft)
+            return
+        if not store.known_damage.is_proven:
+            store.known_damage.clear(digest.damage_count_at_start)
 
 
 async def _until_over(digest: Digest) -> None:
