@@ -46,11 +46,10 @@ class _Caller(Generic[Call, Answer]):
         self.signal = style.signal()
         """Is set when the answer has arrived, or when it is this caller's turn to send the queue."""
         self.open_parts: set[object] | None = None
-        """The parts of this call's batch that have not ended. The callers of a batch share the set.
+        """What this call's batch still waits for, or None while the call is queued.
 
-            None        The call is queued, and belongs to no batch yet.
-            not empty   The batch is in progress. Its parts are `_REQUEST`, and each caller until it has taken its answer.
-            empty       The batch is over, so the next one may be sent.
+        The callers of a batch share the set. For the callers a and b, it begins as `{_REQUEST, a, b}`. The request is
+        removed when it ends, and each caller when it leaves. Whoever empties the set lets the next batch begin.
         """
         self.is_done = False
         self.error: Exception | None = None
@@ -134,7 +133,7 @@ class Batches(Generic[Call, Answer]):
         """Send a batch as its first caller, and give each caller its answer or the request's error."""
         open_parts = batch[0].open_parts
         assert open_parts is not None, "the sender is in its batch"
-        # The other callers get this error if the request ends with an exception that is not shared.
+        # Assume an interruption, such as Ctrl-C, until `send` returns or raises a shared error.
         error: Exception | None = SenderInterruptedError("the caller that sent the request was interrupted")
         try:
             for caller, answer in zip(batch, await send([caller.call for caller in batch]), strict=True):

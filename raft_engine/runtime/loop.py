@@ -148,6 +148,8 @@ class EngineLoop:
         self.home = Home()
         self._loop = self.home.loop
         self._on_end = ended
+
+        # The waiting input, and when a pass takes it.
         self._events: list[Event] = []
         self._reads: dict[tuple[bool, Millis], list[Ticket]] = {}
         """The waiting reads, by their parameters (lease, wait)."""
@@ -168,6 +170,8 @@ class EngineLoop:
         self._must_announce_commit = False
         self._last_batch_was_single = False
         """Whether the last batch had only one write, which suggests a single caller."""
+
+        # The condition of the engine, its callers and its load.
         self._final_metrics: RaftMetrics | None = None
         """The metrics at the end of the engine, or None while it runs."""
         self.is_over = False
@@ -178,6 +182,8 @@ class EngineLoop:
         self.tickets = Tickets()
         self.counters = Counters()
         self._demand = DemandMeter(self.counters, config.tick_interval_ms)
+
+        # The workers and stores that carry out the commands.
         self._threads = IoThreads(self.fail)
         self._log_worker = self._worker_for(log)
         self.counters.log_syncs = self._log_worker.syncs
@@ -411,6 +417,7 @@ class EngineLoop:
         self.post(PeerRolledBack(peer, why))
 
     def _flushed(self, io_id: IoId) -> None:
+        """Report a finished sync to the core, and to the meter that notices when clients wait for the disk."""
         self._demand.synced_batches = self.counters.append_batches
         self._post_from_loop(LogIoFlushed(io_id))
 

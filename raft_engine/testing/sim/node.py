@@ -379,7 +379,7 @@ class SimNode:
         return self.descriptors is None or not self.descriptors.are_used_up
 
     def break_disk(self, fault: DiskFault) -> None:
-        """Give the disk a fault, until the node is started again."""
+        """Give the disk a fault, until the node is started again. If all I/O fails, half of the machines need a reboot."""
         self._disk_fault = fault
         self.needs_reboot = fault is ALL_IO_FAILS and self.dice.random() < 0.5
 
@@ -856,7 +856,8 @@ class CheckedMachine:
         if workload is not None:
             return workload.content(inner)
         assert isinstance(inner, MemoryStore)
-        return tuple((key, *item) for key, item in sorted(inner._items.items()) if item is not None)  # noqa: SLF001 (all of them)
+        all_items = sorted(inner._items.items())  # noqa: SLF001 (all of them)
+        return tuple((key, *item) for key, item in all_items if item is not None)
 
 
 class CheckedFileStore(CheckedMachine, SendsFile):

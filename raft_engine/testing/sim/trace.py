@@ -243,7 +243,8 @@ def _lines_to_record(server: str, steps: list[Line], before: After, after: After
     if not steps:
         # The specification has no step `Nothing`, so TLC reports a change that no step explains.
         return [Line("Nothing", server, after=after)] if has_changed else []
-    if _is_heartbeat(steps) and not has_changed and after.pending == 0:
+    is_idle = not has_changed and after.pending == 0  # no write waits for the disk
+    if _is_heartbeat(steps) and is_idle:
         return []
     return [*steps[:-1], replace(steps[-1], after=after)]
 

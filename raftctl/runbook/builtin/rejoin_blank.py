@@ -65,7 +65,7 @@ class BlankState(RebuildState, kw_only=True):
 
     Attributes:
         starts: Whether the plan has the step `start`, because the node was down.
-        is_chosen: Whether raftctl chose this procedure by itself. It is the opposite of `has_blank_option`.
+        is_chosen: Whether raftctl chose this procedure by itself, without `--blank`.
         retires: Whether the plan has the step `retire`, which sets the directory aside if it is an older copy.
         drained: Whether the node was drained when the plan was made.
         incarnation: The incarnation that will be admitted; empty until it was observed.
@@ -141,17 +141,17 @@ class RejoinBlank(Rebuild):
     def _sentences(self, observed: Observation, *, starts: bool, retires: bool) -> list[str]:
         """Return the steps as the plan lists them."""
         node = self._target
-        first = [f"start the process of node {node} ({self.params.driver})"] if starts else []
+        preparations = [f"start the process of node {node} ({self.params.driver})"] if starts else []
         if retires:
             restart = "and restart the node empty (a rollback does not reverse this)"
             if starts:
-                first.append(f"if its data directory is an older copy, move it aside, {restart}")
+                preparations.append(f"if its data directory is an older copy, move it aside, {restart}")
             else:
-                first.append(f"move the outdated data of node {node} aside, {restart}")
-            first += self._draining(observed)
+                preparations.append(f"move the outdated data of node {node} aside, {restart}")
+            preparations += self._draining(observed)
         tolerance = tolerates(tolerance_left(observed, node))
         return [
-            *first,
+            *preparations,
             *self._discarding,
             f"allow the leader to admit the empty node {node}; until the node votes again, the cluster {tolerance}",
             "the leader adds the node as a learner, sends it all data, and then makes it a voter again",
@@ -310,7 +310,8 @@ class RejoinBlank(Rebuild):
         with run.output.progress() as bar:
             while not self._is_replaced(observed := run.client.observe(full_timeout_for=[self._target])):
                 self._check_incarnation(status_if_answering(run.client, self._target))
-                watch.note(observed, self._target, index_of(observed.membership.log_id))
+                membership_index = index_of(observed.membership.log_id)
+                watch.note(observed, self._target, membership_index)  # a new configuration counts as progress too
                 show_catch_up(bar, observed, self._target)
                 if why := watch.why_give_up():
                     message = f"node {self._target} does not vote yet: {why} ({progress_text(observed, self._target)})"
