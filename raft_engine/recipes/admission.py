@@ -5,8 +5,8 @@ a client. That member also puts its own time into the entry, so a client's clock
 the state.
 
 A call arrives in the exact or the plain form (codec.py). It is checked against the *program* of each
-member, which describes that member's version of the class (program.py). A class that was given to `prepare_deploy`
-counts as one more member, with the id `EXPECTED`.
+member, which describes that member's version of the class (program.py). Before a rollback, the application
+gives the earlier class to `prepare_deploy`. That class counts as one more member, with the id `EXPECTED`.
 
 The *version of the state* is another matter. It is the version of the recipes that all members know:
 
@@ -35,7 +35,6 @@ from raft_engine.recipes.state import CLUSTER, TRACKED, State
 
 KEEPS_PLAIN: Final = "the cluster keeps the calls of raft_engine 0.3.0 until all members pass exact_calls=True"
 _MIXED: Final = "the members run different versions of the class"
-_PREPARED: Final = "a rollback is prepared"
 _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decode
 
 
@@ -78,33 +77,109 @@ def decoded(data: bytes) -> Call | ExactCall:
 def _entry_for_call(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:
     """Return the encoded call as the log gets it: checked, and with this node's time and program.
 
-    The form of the entry depends on how the call has arrived:
+    A plain call is converted to the exact form where possible.
 
-    - A plain call becomes exact if the state has reached version 4 (`is_recorded`) and the exact form can hold its
-      arguments. Otherwise it stays plain.
-    - An exact call is refused with `PlainOnly` before version 4. It is also refused while the cluster keeps plain
-      calls, unless the command has no plain form.
-    - `prepare_deploy` and a reset of the time have entries of their own.
+    Raises:
+        PlainOnly: The call is exact, and the caller must send it again in the plain form.
     """
     state = codec.state
-    received = decoded(data)
-
-    # First, the cases that either end here or give the exact `call`.
-    if isinstance(received, Call):  # the plain form
-        method = plain_method(codec, received, members, is_command=True)
-        converted = _made_exact(codec, method, received, data, members) if state.is_recorded else None
+    call = decoded(data)
+    if isinstance(call, Call):  # the plain form
+        method = plain_method(codec, call, members, is_command=True)
+        converted = _made_exact(codec, method, call, data, members) if state.is_recorded else None
         if converted is None:
-            return _plain_entry(state, method, received, data, members, now_ms)
-        call = converted
-    elif received.name in (EXPECTATION, RESET.name):
-        return _built_in_entry(state, received, now_ms)
-    elif not state.is_recorded:
-        raise PlainOnly(f"{received.name.lstrip('_')} needs a later raft_engine on every member")
-    elif state.keeps_plain_calls:
-        call = _admit_despite_plain_calls(state, received)
-    else:
-        call = received
+            return _plain_entry(state, method, call, data, members, now_ms)
+        return _exact_entry(codec, converted, members, now_ms)
 
+    if call.name in (EXPECTATION, RESET.name):
+        return _built_in_entry(state, call, now_ms)
+    if not state.is_recorded:
+        raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
+    if state.keeps_plain_calls:
+        return _exact_entry(codec, _admit_despite_plain_calls(state, call), members, now_ms)
+    return _exact_entry(codec, call, members, now_ms)
+
+
+def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
+    """Return the command or query that a new call in the plain form names.
+
+    Raises:
+        Rejected: No member has the method, or several methods have that name in the plain form.
+        NotYetSupported: Only other members have the method.
+    """
+    methods = codec.state.methods(is_command=is_command)
+    matching = [method for method in methods.values() if method.plain_name == call.name]
+    if matching:
+        if not codec.has_plain_name(matching[0]):
+            raise Rejected(
+                f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
+            )
+        return matching[0]
+    if call.name in methods:
+        return methods[call.name]
+    kind = "command" if is_command else "query"
+    problem = f"{codec.state.owner} has no {kind} {call.name!r:.100} on this member"
+    programs = codec.state.programs.in_force(members).values()
+    if any(call.name in (program.commands if is_command else program.queries) for program in programs):
+        raise NotYetSupported(f"{problem}, but other members have it")
+    raise Rejected(f"{problem}; {OTHER_VERSION}")
+
+
+def _made_exact(
+    codec: Codec, method: Method[..., Any], call: Call, data: bytes, members: Collection[int]
+) -> ExactCall | None:
+    """Convert a plain call to the exact form, so that applying it runs no constructor.
+
+    Returns:
+        None if only the plain form can hold the arguments, and all members have the same interface.
+    """
+    own_program = codec.state.program
+    programs = codec.state.programs.in_force(members).values()
+    differing_programs = [program for program in programs if program.interface_id != own_program.interface_id]
+    for other_program in differing_programs:
+        _check_fields_known(data, own_program, other_program)
+
+    # 1. Build the arguments from their annotations, which runs their constructors.
+    try:
+        typed = method.checked(call.arguments, len(data))
+    except Exception as error:
+        if differing_programs and isinstance(error, UnknownCall):  # another version may accept these arguments
+            raise NotYetSupported(str(error)) from error
+        raise Rejected(str(error)) from error
+
+    # 2. Encode them exactly. A constructor may have changed their types, so check the result again.
+    try:
+        exact = codec.call(method, typed, is_typed=codec.state.keeps_plain_calls)
+        problem = Neutral(exact, codec.state).problem(own_program, is_command=True)
+    except (TypeError, Rejected) as error:
+        _check_may_stay_plain(differing_programs, why_not_exact=str(error))
+        return None
+    if problem:
+        _check_may_stay_plain(differing_programs, why_not_exact=problem)
+        return None
+    return msgspec.structs.replace(exact, wants_plain=True)  # the caller still expects a plain result
+
+
+def _check_may_stay_plain(differing_programs: list[Program], why_not_exact: str) -> None:
+    """Refuse a call that has no exact form, unless all members have the same interface."""
+    if differing_programs:
+        raise NotYetSupported(f"{why_not_exact}; the call needs the same version of the class on every member") from None
+
+
+def _check_fields_known(data: bytes, own: Program, other: Program) -> None:
+    """Refuse a plain call that may have a field which only `other` knows. The conversion would skip that field."""
+    for name, record in other.classes.items():
+        if name not in own.classes:
+            continue
+        unknown_fields = record.fields.types.keys() - own.classes[name].fields.types.keys()
+        for field in unknown_fields:
+            if msgspec.msgpack.encode(field) in data:  # the name occurs somewhere in the call, perhaps only as a value
+                raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
+
+
+def _exact_entry(codec: Codec, call: ExactCall, members: Collection[int], now_ms: int) -> bytes:
+    """Check that every member can apply an exact call, and return its entry."""
+    state = codec.state
     check_fit(codec, call, members, is_command=True)
     _check_reported_versions(state, state.commands[call.name], members)
     set_aside = _attributes_to_set_aside(state, call.name, members)
@@ -175,105 +250,25 @@ def _attributes_to_set_aside(state: State, command: str, members: Collection[int
 def _check_effect_is_kept(state: State, command: str, programs: dict[int, Program]) -> None:
     """Raise `NotYetSupported` if the effect of a command depends on an attribute that one of the programs lacks.
 
-    Each program lists the attributes that its version of the command changes. Suppose that only a new version has the
-    attribute `audit`, which is therefore set aside, and that the old version changes {total}:
+    Suppose that the old version of the command changes `total`, and that only the new class has the attribute `audit`:
 
-    - If the new version changes {total, audit}, the call is admitted. The whole effect of the old version remains.
-    - If the new version changes {audit} instead of {total}, the call is refused. It would have no effect there.
+    - If the new command changes `total` and `audit`, it extends the old one. The call is admitted, because it still
+      changes `total` while `audit` is set aside.
+    - If the new command changes only `audit`, the call is refused, because it would have no effect.
     """
     changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
-    are_changes_complete = state.version >= TRACKED  # earlier programs omit what helper functions change
-    changed_by_all = set.intersection(*changes_per_program)
-    # Every version has the attributes that all change, so these are never set aside.
-    keeps_whole_effect_of_a_version = changed_by_all in changes_per_program
-    if are_changes_complete and keeps_whole_effect_of_a_version:
-        return
+    if state.version >= TRACKED:  # earlier programs list too few changes for this comparison
+        fewest_changes = min(changes_per_program, key=len)
+        others_only_extend = all(changes >= fewest_changes for changes in changes_per_program)
+        if others_only_extend:
+            return
+
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
         if lacking := [node for node, program in programs.items() if name not in program.all_attributes]:
             raise NotYetSupported(
                 f"{_MIXED}: {command} changes the attribute {name}, which does not exist yet on {_where(lacking)}"
             )
-
-
-def plain_method(codec: Codec, call: Call, members: Collection[int], *, is_command: bool) -> Method[..., Any]:
-    """Return the command or query that a new call in the plain form names.
-
-    Raises:
-        Rejected: No member has the method, or several methods have that name in the plain form.
-        NotYetSupported: Only other members have the method.
-    """
-    methods = codec.state.methods(is_command=is_command)
-    matching = [method for method in methods.values() if method.plain_name == call.name]
-    if matching:
-        if not codec.has_plain_name(matching[0]):
-            raise Rejected(
-                f"several methods are called {call.name!r} in raft_engine 0.3.0; use functools.wraps in their decorator"
-            )
-        return matching[0]
-    if call.name in methods:
-        return methods[call.name]
-    kind = "command" if is_command else "query"
-    problem = f"{codec.state.owner} has no {kind} {call.name!r:.100} on this member"
-    programs = codec.state.programs.in_force(members).values()
-    if any(call.name in (program.commands if is_command else program.queries) for program in programs):
-        raise NotYetSupported(f"{problem}, but other members have it")
-    raise Rejected(f"{problem}; {OTHER_VERSION}")
-
-
-def _made_exact(
-    codec: Codec, method: Method[..., Any], call: Call, data: bytes, members: Collection[int]
-) -> ExactCall | None:
-    """Convert a plain call to the exact form, so that applying it runs no constructor.
-
-    Returns:
-        None if only the plain form can hold the arguments, and all members have the same interface.
-    """
-    own_program = codec.state.program
-    programs = codec.state.programs.in_force(members).values()
-    differing_programs = [program for program in programs if program.interface_id != own_program.interface_id]
-    for other_program in differing_programs:
-        _check_fields_known(data, own_program, other_program)
-
-    # 1. Build the arguments from their annotations, which runs their constructors.
-    try:
-        typed = method.checked(call.arguments, len(data))
-    except Exception as error:
-        if differing_programs and isinstance(error, UnknownCall):  # another version may accept these arguments
-            raise NotYetSupported(str(error)) from error
-        raise Rejected(str(error)) from error
-
-    # 2. Encode them exactly. A constructor may have changed their types, so check the result again.
-    try:
-        exact = codec.call(method, typed, is_typed=codec.state.keeps_plain_calls)
-        why_not_exact = Neutral(exact, codec.state).problem(own_program, is_command=True)
-    except (TypeError, Rejected) as error:
-        why_not_exact = str(error)
-    else:
-        if not why_not_exact:
-            return msgspec.structs.replace(exact, wants_plain=True)  # the caller still expects a plain result
-
-    # 3. Fall back on the plain form, which is allowed only if all members have the same interface.
-    if differing_programs:
-        raise NotYetSupported(f"{why_not_exact}; the call needs the same version of the class on every member")
-    return None
-
-
-def _check_fields_known(data: bytes, own: Program, other: Program) -> None:
-    """Refuse a plain call that may have a field which only `other` knows. The conversion would skip that field."""
-    for name, record in other.classes.items():
-        if name not in own.classes:
-            continue
-        unknown_fields = record.fields.types.keys() - own.classes[name].fields.types.keys()
-        for field in unknown_fields:
-            if msgspec.msgpack.encode(field) in data:  # the name occurs somewhere in the call, perhaps only as a value
-                raise NotYetSupported(f"{name} has no field {field} on this member, but other members have it")
-
-
-def _where(nodes: list[int]) -> str:
-    """Name the members, or else the expected version, that a call has to wait for."""
-    members = [node for node in nodes if node != EXPECTED]
-    return node_list(members) if members else "the version given to prepare_deploy; deploy it, or pass None to cancel"
 
 
 def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_command: bool) -> None:
@@ -287,58 +282,77 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
     state = codec.state
     neutral = Neutral(call, state)  # decoded without the application's classes, so that any program can judge it
     programs = state.programs.in_force(members)
-    own_problem = neutral.problem(state.program, is_command=is_command)
-    must_fit_others = is_command and any(program.id != state.program.id for program in programs.values())
-    if own_problem or must_fit_others:  # after a problem here, the other programs decide which error is raised
-        problems = {
-            node: own_problem if program.id == state.program.id else neutral.problem(program, is_command=is_command)
+    own_program = state.program
+
+    if own_problem := neutral.problem(own_program, is_command=is_command):
+        lacking = [
+            node
             for node, program in programs.items()
-        }
-        _refuse_misfit(own_problem, problems)
-    if neutral.objects and is_command:
+            if program.id == own_program.id or neutral.problem(program, is_command=is_command)
+        ]
+        if len(lacking) == len(programs):
+            raise NoSuchCall(f"{own_problem}; {OTHER_VERSION}")
+        raise _fits_only_some(own_problem, lacking)
+    if not is_command:
+        return
+
+    problems: dict[int, str] = {}
+    for node, program in programs.items():
+        if program.id != own_program.id and (problem := neutral.problem(program, is_command=True)):
+            problems[node] = problem
+    if problems:
+        lacking = list(problems)
+        raise _fits_only_some(problems[lacking[0]], lacking)
+
+    if neutral.objects:
         try:
             codec.arguments(call)  # a trial: if building the objects fails in `apply`, every node stops
         except Exception as error:
             raise Rejected(f"the arguments of {call.name} cannot be read: {error!r:.200}") from error
 
 
-def _refuse_misfit(own_problem: str, problems: dict[int, str]) -> None:
-    """Raise if this node or a member has a problem with a call. An empty string stands for no problem."""
-    lacking = [node for node, problem in problems.items() if problem]
-    if not lacking and not own_problem:
-        return
-    fits_no_member = len(lacking) == len(problems)
-    if own_problem and fits_no_member:
-        raise NoSuchCall(f"{own_problem}; {OTHER_VERSION}")
-    if not lacking:  # only this node's program objects, and it is not among those in force
-        raise NotYetSupported(f"{_MIXED}: {own_problem}")
-    cause = _PREPARED if lacking == [EXPECTED] else _MIXED
-    problem = own_problem or problems[lacking[0]]
-    raise NotYetSupported(f"{cause}: {problem}; not yet on {_where(lacking)}")
+def _fits_only_some(problem: str, lacking: list[int]) -> NotYetSupported:
+    """Return the error for a call that has to wait for the members in `lacking`."""
+    if not lacking:  # only this node has the problem, and its program is not in force
+        return NotYetSupported(f"{_MIXED}: {problem}")
+    cause = "a rollback is prepared" if lacking == [EXPECTED] else _MIXED
+    return NotYetSupported(f"{cause}: {problem}; not yet on {_where(lacking)}")
+
+
+def _where(nodes: list[int]) -> str:
+    """Name the members, or else the expected version, that a call has to wait for."""
+    members = [node for node in nodes if node != EXPECTED]
+    return node_list(members) if members else "the version given to prepare_deploy; deploy it, or pass None to cancel"
 
 
 def _check_reported_versions(state: State, method: Method[..., Any], members: Collection[int]) -> None:
     """Raise `NotYetSupported` if a member has reported a version that is too old for the command.
 
-    Each member reports two versions: that of the application's commands, and that of the recipes. Both are 1 by default.
+    A command needs a version of the application's commands (`since`), and one of the recipes (`recipes_since`).
+    Each member reports both. In `state.versions`, `{7: 2, -7: 5}` says that node 7 has version 2 of the commands
+    and version 5 of the recipes.
     """
-    versions = state.versions
-    all_know_recipes = versions.get(CLUSTER, 1) >= method.recipes_since
+    state_version = state.versions.get(CLUSTER, 1)
+    all_know_recipes = state_version >= method.recipes_since
     if all_know_recipes and method.since == 1:
         return  # the usual case: no member can be too old in either respect
 
-    # The key `node` has a member's version of the commands, and the key `-node` its version of the recipes.
-    # From version 3 on, a member that has not reported its recipes is still joining, and does not count.
-    joined = [node for node in members if -node in versions] if state.is_exact else members
-    with_older_commands = sorted(node for node in joined if versions.get(node, 1) < method.since)
+    with_older_commands = []
+    with_older_recipes = []
+    for node in sorted(members):
+        commands_key = node
+        recipes_key = -node
+        if recipes_key not in state.versions and state.is_exact:
+            continue  # from version 3 on, a member without a report is still joining
+        if state.versions.get(commands_key, 1) < method.since:
+            with_older_commands.append(node)
+        if not all_know_recipes and state.versions.get(recipes_key, 1) < method.recipes_since:
+            with_older_recipes.append(node)
+
     if with_older_commands:
         raise NotYetSupported(
             f"{method.name} needs version {method.since} on every member; not yet on {node_list(with_older_commands)}"
         )
-
-    if all_know_recipes:
-        return
-    with_older_recipes = sorted(node for node in joined if versions.get(-node, 1) < method.recipes_since)
     if with_older_recipes:
         raise NotYetSupported(
             f"{method.name.lstrip('_')} needs a later raft_engine on every member; not yet on {node_list(with_older_recipes)}"
