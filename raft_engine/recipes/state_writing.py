@@ -1,29 +1,27 @@
 """Encodes the state of a `Replicated` object, for snapshots and digests.
 
-From version 3 on, a snapshot is *exact*: it keeps all types and the order of dicts. Version 2 sorts dicts
-and takes all types from the annotations. As long as a member may need version 2, a snapshot holds both
-forms, and digests are computed from the form of version 2. `State.is_exact` says that the state has
-reached version 3, and `State.is_recorded` says that it has reached version 4.
-
-The sessions are the msgpack `[[session, floor, {number: result}], …]`, with the least recently used
-session first. A client numbers its commands, and has received every result below its `floor`. A stored
-result is the encoded return value, the name of the exception that was raised, or nil. If the call was
-encoded by values/exact.py, the exception's name has the form `module:name`.
+The version of the state (state.py) decides the encoding. From version 3 on, `State.is_exact` is true, and from
+version 4 on, `State.is_recorded` is true as well.
 
 **The state, versions 1 and 2**
 
-The state is a msgpack map of the class's attributes and `versions`, with all dicts and sets sorted.
-Once there are sessions, the map also has `-sessions`. Until version 3 begins, digests cover this map. A
-snapshot is this map with the additional key `-exact`, which holds the state in version 3 as an array of
-pieces. If the state cannot be represented as such a map, the snapshot has only the encoding of version
-3.
+The state is a msgpack map of the class's attributes and `versions`. Once there are sessions, the map also has
+`-sessions`. All dicts and sets are sorted, and a reader takes the types from the annotations.
+
+A digest covers this map. A snapshot is the map with one more key, `-exact`, for the members that can read
+version 3. That key holds a whole snapshot of version 3, as an array of pieces.
+
+If the map cannot hold some value of the state, snapshots and digests use version 3 instead.
 
 **The state, version 3**
 
+This encoding is *exact*: it keeps all types and the order of dicts.
+
 A snapshot is the bytes `c1 03`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
-array of tokens. For `-versions`, `-sessions` and each attribute, the tokens give three values: the
-name, the annotation as text, and the value. A digest covers the same frames, but with empty annotations
-and without the unannotated attributes.
+array of tokens (values/exact.py). The frames hold `-versions`, `-sessions` and then the attributes. Each of these
+is written as its name, its annotation as text, and its value.
+
+A digest covers the same frames, but with empty annotations and without the unannotated attributes.
 
 The claims of a queue have no value of their own. They are in `Shared.dicts`, under a NUL character,
 `claims/` and the queue's name. Each claim is stored as `token: [item, attempt, index of its last change,
@@ -59,6 +57,13 @@ A snapshot begins with `c1 05`, and has these further fields.
     a program  held        The attributes of a new object that the program does not otherwise list
                unstorable  The attributes of a new object that cannot be stored
                indirect    Pairs of a command and an attribute that it changes only in a helper function
+
+**The sessions**
+
+`-sessions` is the msgpack `[[session, floor, {number: result}], …]`, with the least recently used
+session first. A client numbers its commands, and has received every result below its `floor`. A stored
+result is the encoded return value, the name of the exception that was raised, or nil. If the call was
+encoded by values/exact.py, the exception's name has the form `module:name`.
 """
 
 from __future__ import annotations
@@ -112,17 +117,30 @@ def snapshot(state: State) -> Iterator[bytes]:
     # The attributes that only other versions of the class have are passed on unchanged.
     of_other_versions = {name: value for name, (_, value) in state.foreign.items() if name not in values}
     write_values(state, writer, values | of_other_versions, with_types=True)
-    chunks = [MARK + bytes([max(state.version, EXACT)]), *writer.finish()]
-    if not state.is_exact:
-        with contextlib.suppress(*NOT_VERSION_2):  # if this fails, no member of version 2 can run with this state
-            chunks = [*encode_in_slices({**_version_2(state), EXACT_FORM: chunks})]
-    return _read_back(state, writer, chunks)
+    exact_version = max(state.version, EXACT)  # an older state is encoded in version 3 too
+    exact_chunks = [MARK + bytes([exact_version]), *writer.finish()]
+    chunks = exact_chunks if state.is_exact else _wrapped_in_version_2(state, exact_chunks)
+    return _read_back(state, writer, chunks, is_version_3=exact_version == EXACT)
 
 
-def _read_back(state: State, writer: Writer, chunks: list[bytes]) -> Iterator[bytes]:
+def _writer(state: State) -> Writer:
+    """Return a writer of the exact encoding. Version 3 names classes by other rules than the later versions."""
+    if state.is_recorded:
+        return Writer(state.tracker.names, Purpose.SNAPSHOT)
+    return Writer(state.names_of_version_3, Purpose.VERSION_3)
+
+
+def _wrapped_in_version_2(state: State, exact_chunks: list[bytes]) -> list[bytes]:
+    """Return a snapshot of version 2 that has the exact snapshot under the key `-exact`."""
+    try:
+        return [*encode_in_slices({**_version_2(state), EXACT_FORM: exact_chunks})]
+    except NOT_VERSION_2:
+        return exact_chunks  # no member of version 2 can run with this state anyway
+
+
+def _read_back(state: State, writer: Writer, chunks: list[bytes], *, is_version_3: bool) -> Iterator[bytes]:
     """Check that the frames of `writer` can be decoded, and then yield the chunks."""
     with _without_collections():
-        is_version_3 = writer.names is not state.names  # `_writer` gives that version its own table of names
         reader = Reader(writer.names, checked_writer=writer, is_old=is_version_3)
         for _ in reader.read(writer.frames):
             # `reader.foreign` lists the values that this program cannot rebuild. Such values are expected
@@ -205,9 +223,3 @@ def _version_2(state: State) -> dict[str, Any]:
     if len(state.sessions):
         plain[SESSIONS] = state.sessions.to_bytes()
     return plain
-
-
-def _writer(state: State) -> Writer:
-    if state.is_recorded:
-        return Writer(state.tracker.names, Purpose.SNAPSHOT)
-    return Writer(state.names_of_version_3, Purpose.VERSION_3)
