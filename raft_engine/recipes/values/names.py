@@ -94,6 +94,14 @@ def _is_model(cls: type) -> bool:
     return bool(model_fields(cls)) or cls.__module__.startswith("pydantic.")
 
 
+def _is_pattern_or_url(cls: type) -> bool:
+    return kind_of(cls) in (PATTERN, URL)
+
+
+def _is_imported_class(value: Any, module: str) -> bool:
+    return isinstance(value, type) and value.__module__ != module
+
+
 def _imported_record(long_name: str) -> type | None:
     """Return the dataclass, struct, enum or named tuple called `module:name`, if its module is already imported."""
     module, _, qualified_name = long_name.partition(":")
@@ -123,23 +131,30 @@ class Names:
         """
         self._rules = _RULES_OF_VERSION_3 if is_version_3 else _CURRENT_RULES
         self._definition_by_name: dict[str, Any] = {**BUILT_IN, "bool": bool}
+        """Each class and function, under the one name with which it is written."""
         self._name_by_definition: dict[object, str] = {cls: name for name, cls in self._definition_by_name.items()}
-        """The reverse of `_definition_by_name`. A function is found by its code, which all evaluations of a lambda share."""
+        """The reverse table. The key of a function is its code, so that all copies of a lambda have one name."""
         self._class_by_long_name: dict[str, type] = {}
+        """Lets `find` accept `module:name` even for a class that is written with its short name."""
         self._seen: set[type] = {*KINDS, bool}
+        """The classes that need no further visit."""
         self.aliases: dict[str, type] = {}
+
         bases = [base for base in owner.__mro__ if base is not object]
         members = [(name, member) for base in bases for name, member in vars(base).items()]
         methods = _methods_among(members)
         searched_bases = [base for base in bases if self._rules.searches_engine_bases or not _belongs_to_engine(base)]
         self.modules = [*dict.fromkeys(base.__module__ for base in searched_bases)]
+
         # The first class or function to claim a name keeps it. So the order of these steps must not change.
         self._add_annotations(owner)
         for method in methods:
             if self._follows_annotations_of(method):
                 self._add_annotations(method.function)
         for module in self.modules:
-            self._add_module(module, members)
+            module_globals = getattr(sys.modules.get(module), "__dict__", {})
+            # A class may also be defined, or get an alias, in the body of `owner`.
+            self._add_variables(module, [*module_globals.items(), *members])
         for method in methods:
             self.add_function(method.name, inspect.unwrap(method.function))
 
@@ -149,60 +164,65 @@ class Names:
             return True
         return method.is_command_or_query or not _belongs_to_engine(method.function)
 
-    def _add_module(self, module: str, members: list[tuple[str, Any]]) -> None:
-        """Add the classes and functions among a module's globals and among the `members` of the replicated class.
-
-        The members bring in the classes that are defined, or given a second name, in the body of the class.
-        """
-        first = []
-        last = []
-        for name, value in [*getattr(sys.modules.get(module), "__dict__", {}).items(), *members]:
-            is_imported_class = isinstance(value, type) and value.__module__ != module
-            if is_imported_class and self._rules.puts_own_classes_first:
-                last.append((name, value))  # so that it cannot take a name from one of the module's own classes
-            else:
-                first.append((name, value))
-
-        for name, value in first + last:
-            if isinstance(value, type):
-                self._add_class(value)
-                is_second_name = name != value.__name__
-                if is_second_name and self.given_name(value) and not _belongs_to_engine(value):
-                    self.aliases[name] = value
-            elif isinstance(value, FunctionType) and value.__module__ == module:
-                self.add_function(name, value)
-
     def _add_annotations(self, annotated: Any) -> None:
         for annotation in hints_of(annotated).values():
             for cls in classes_in(annotation):
-                self._add_class(cls, with_constructors=self._rules.follows_constructors)
+                self._add_reachable_classes(cls, with_constructors=self._rules.follows_constructors)
 
-    def _add_class(self, cls: type, *, with_constructors: bool = False, is_held_by_model: bool = False) -> None:
-        """Give a name to a class, and to the classes that its instances may hold.
+    def _add_variables(self, module: str, variables: list[tuple[str, Any]]) -> None:
+        """Add all classes among the variables, and the functions that `module` defines."""
+        if self._rules.puts_own_classes_first:
+            own = [(name, value) for name, value in variables if not _is_imported_class(value, module)]
+            imported = [(name, value) for name, value in variables if _is_imported_class(value, module)]
+            variables = own + imported
+
+        for name, value in variables:
+            if isinstance(value, type):
+                self._add_reachable_classes(value, with_constructors=False)
+                self._add_alias(name, value)
+            elif isinstance(value, FunctionType) and value.__module__ == module:
+                self.add_function(name, value)
+
+    def _add_alias(self, variable: str, cls: type) -> None:
+        """Record a variable as an alias, if it is a second name for a registered class of the application."""
+        if variable != cls.__name__ and self.given_name(cls) and not _belongs_to_engine(cls):
+            self.aliases[variable] = cls
+
+    def _add_reachable_classes(self, root: type, *, with_constructors: bool) -> None:
+        """Add a class and, depth first, its subclasses and the classes that its instances may hold.
+
+        Patterns and URLs are added only where a Pydantic model holds them.
 
         Args:
             with_constructors: Whether to follow the annotations of an ordinary class's `__init__` too.
-            is_held_by_model: Whether a Pydantic model holds the class. Only then do patterns and URLs get a name.
         """
-        is_pattern_or_url = kind_of(cls) in (PATTERN, URL)
-        if cls in self._seen or kind_of(cls) is None:
+        if _is_pattern_or_url(root):
             return
-        if is_pattern_or_url and not is_held_by_model:
-            return
-        self._seen.add(cls)
+        stack = [root]
+        while stack:
+            cls = stack.pop()
+            can_be_stored = kind_of(cls) is not None
+            if cls in self._seen or not can_be_stored:
+                continue
+            self._seen.add(cls)
+            self._add_class(cls)
 
+            mentioned = mentioned_by(cls, with_constructor=with_constructors)
+            may_hold_patterns = self._rules.names_patterns and _is_model(cls)
+            to_visit = [other for other in mentioned if may_hold_patterns or not _is_pattern_or_url(other)]
+            stack.extend(reversed(to_visit))
+
+    def _add_class(self, cls: type) -> None:
+        """Give a name to one class, and to its default factories."""
         short_name = self._short_name(cls)
         long_name = _long_name(cls)
-        if is_pattern_or_url or short_name in self._definition_by_name:
+        is_short_name_taken = short_name in self._definition_by_name
+        if is_short_name_taken or _is_pattern_or_url(cls):
             self._add(long_name, cls)
         else:
             self._add(short_name, cls)
         self._class_by_long_name.setdefault(long_name, cls)
         self._add_default_factories(cls, short_name)
-
-        may_hold_patterns = self._rules.names_patterns and _is_model(cls)
-        for held in mentioned_by(cls, with_constructor=with_constructors):
-            self._add_class(held, with_constructors=with_constructors, is_held_by_model=may_hold_patterns)
 
     def _short_name(self, cls: type) -> str:
         """Return the name of a class without its module. Another class may already have that name."""
@@ -267,6 +287,8 @@ class Names:
         """Return the class or function with this name, or None."""
         if name in self._definition_by_name:
             return self._definition_by_name[name]
-        if name in self.aliases or name in self._class_by_long_name:
-            return self.aliases.get(name) or self._class_by_long_name[name]
+        if name in self.aliases:
+            return self.aliases[name]
+        if name in self._class_by_long_name:
+            return self._class_by_long_name[name]
         return _imported_record(name)
