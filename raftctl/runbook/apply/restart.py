@@ -1,8 +1,18 @@
 """The step of `cluster apply` that gives one node its new settings and software, restarts it, and can put both back.
 
-The step sends requests to the installer on the node's machine. A *switch* puts the new settings and software in place,
-and the machine remembers the previous ones for a rollback. The machine forgets them once the node has been restarted,
-and a request says with `is_up` that the node takes part in the cluster.
+The step first asks the installer on the node's machine for a *switch*, which puts the new settings and software in
+place. Then it restarts the node.
+
+The machine keeps the previous settings and software until it knows that the change works. It cannot see the cluster,
+so raftctl passes the result of `takes_part` in `Request.is_up`. If the node takes part after its restart, the change
+works.
+
+A rollback of the run therefore has three cases:
+
+- The step has finished. The node keeps the change.
+- The step is unfinished, but the node takes part. The node is not stopped. It keeps the change if it was restarted.
+- The step is unfinished, and the node does not take part. It gets its previous settings and software back, and is
+  restarted unless its old process still runs.
 """
 
 from __future__ import annotations
@@ -54,26 +64,8 @@ class Restart:
     def _node(self) -> int:
         return self.request.node
 
-    def _has_finished(self, run: Run) -> bool:
+    def _is_step_finished(self, run: Run) -> bool:
         return self.restart_step.name in run.progress.done
-
-    def _switch_request(self, *, is_up: bool) -> Request:
-        """Return the request that puts the new settings and software in place."""
-        return replace(self.request, switches=True, is_up=is_up)
-
-    def _rollback_request(self, *, is_up: bool) -> Request:
-        return replace(self.request, rolls_back=True, is_up=is_up)
-
-    def _failure_inquiry(self) -> Request:
-        """Return the dry run of a rollback, which changes nothing, and reports the error in the node's log."""
-        return replace(self.request, rolls_back=True, dry_run=True)
-
-    def _confirmation(self) -> Request:
-        """Return the request that tells the machine that the change works, so that it forgets the previous state.
-
-        Without `approved`, the machine does not compare the request with the confirmed plan again.
-        """
-        return replace(self.request, is_up=True, approved=None)
 
     def _send(self, run: Run, request: Request) -> Report:
         return self.deliver(run, {self._node: request})[self._node]
@@ -82,7 +74,8 @@ class Restart:
         return run.client.observe(full_timeout_for=[self._node])
 
     def _do(self, run: Run) -> str:
-        switch = self._switch_request(is_up=takes_part(self._observe(run), self._node))
+        observed = self._observe(run)
+        switch = replace(self.request, switches=True, is_up=takes_part(observed, self._node))
         if problems := self._send(run, switch).problems:
             raise CtlError(
                 "command_failed", printable(f"node {self._node}: {problems[0]}"), hint=Advice("then", self.command)
@@ -96,36 +89,48 @@ class Restart:
             raise
 
     def _failure(self, run: Run) -> str:
-        """Return the node's own error, or "" if the node is back or has logged none."""
+        """Return the node's own error, or "" if the node takes part or has logged none."""
         with suppress(CtlError):
             if not takes_part(self._observe(run), self._node):
-                return printable(self._send(run, self._failure_inquiry()).failure)
+                # The dry run of a rollback changes nothing, and reports the error in the node's log.
+                inquiry = replace(self.request, rolls_back=True, dry_run=True)
+                return printable(self._send(run, inquiry).failure)
         return ""
 
     def _rollback_rules(self, run: Run, observed: Observation) -> list[Finding]:
-        """Return the rules of the rollback, which stops only a node that has not come back."""
-        if self._has_finished(run) or takes_part(observed, self._node):
+        """Check the rules for stopping the node, if the rollback may stop it."""
+        if self._is_step_finished(run) or takes_part(observed, self._node):
             return []
         assert self.restart_step.rules is not None
         return [*self.restart_step.rules(run, observed)]
 
     def _undo(self, run: Run) -> None:
-        """Leave the node running. If it has come back, it keeps the change."""
-        if self._has_finished(run):
-            with suppress(CtlError):  # if this fails, the next run confirms the change
-                self._send(run, self._confirmation())
-            run.note(f"node {self._node} has come back, and keeps the change")
+        """Keep the change of a finished step, or roll back that of an unfinished one. Leave the node running."""
+        if self._is_step_finished(run):
+            self._keep_change(run)
         else:
             self._put_back(run)
         assert self.restart_step.undo is not None
         self.restart_step.undo(run)
 
+    def _keep_change(self, run: Run) -> None:
+        """Tell the machine that the change works, so that it forgets the previous settings and software."""
+        # Without `approved`, the machine does not compare the request with the confirmed plan again.
+        confirmation = replace(self.request, is_up=True, approved=None)
+        with suppress(CtlError):  # if this fails, the next run confirms the change
+            self._send(run, confirmation)
+        run.note(f"node {self._node} has come back, and keeps the change")
+
     def _put_back(self, run: Run) -> None:
+        """Ask the machine to restore the previous settings and software, and wait for the node."""
         observed = self._observe(run)
-        # The machine acts on this observation, so the rules must hold for the same one.
-        if failed := [str(one) for one in self._rollback_rules(run, observed) if one.verdict.refuses]:
-            raise CtlError("refused", "; ".join(failed))
-        report = self._send(run, self._rollback_request(is_up=takes_part(observed, self._node)))
+        # The node may have dropped out since the run checked the rules, and the machine may then stop it.
+        findings = self._rollback_rules(run, observed)
+        if refusals := [str(finding) for finding in findings if finding.verdict.refuses]:
+            raise CtlError("refused", "; ".join(refusals))
+
+        rollback = replace(self.request, rolls_back=True, is_up=takes_part(observed, self._node))
+        report = self._send(run, rollback)
         for change in report.changes:
             run.note(printable(change))
         if report.problems:
