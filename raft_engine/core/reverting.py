@@ -53,9 +53,10 @@ def on_allow_next_revert(state: RaftState, event: AllowNextRevertRequested, now:
         out.respond(event.ticket, Refusal(RefusalCode.NODE_NOT_FOUND, detail, me))
         return
     # The permission applies to every target, but the single reply describes the one that the leader added last.
-    for progress in targets[:-1]:
+    *earlier_targets, last_target = targets
+    for progress in earlier_targets:
         _give_or_withdraw(state, leader, progress, event, now, out)
-    outcome = _give_or_withdraw(state, leader, targets[-1], event, now, out)
+    outcome = _give_or_withdraw(state, leader, last_target, event, now, out)
     if _may_lose_quorum(state, leader, targets, now):
         warning = (
             f"do not empty node {event.to}: the voters that answer and keep their data are no quorum without it, "

@@ -41,13 +41,15 @@ class Pod(NamedTuple):
 
     def kubectl(self, *words: str) -> Command:
         """Return a command of kubectl for the pod's namespace."""
-        return Words("", "kubectl", *(["-n", self.namespace] if self.namespace else []), *words)
+        namespace_option = ["-n", self.namespace] if self.namespace else []
+        return Words("", "kubectl", *namespace_option, *words)
 
     def typed(self, words: Sequence[str], *, asks: bool = False) -> Command:
         """Return a command that runs in the pod. A command that `asks` a question needs a terminal."""
         if "-" in words:  # it reads standard input
             return self.kubectl("exec", "-i", self.name, "--", *words)
-        return self.kubectl("exec", *(["-it"] if asks else []), self.name, "--", *words)
+        terminal_option = ["-it"] if asks else []
+        return self.kubectl("exec", *terminal_option, self.name, "--", *words)
 
     @property
     def to_describe(self) -> Command:
@@ -73,19 +75,24 @@ def pod_at(url: str) -> Pod | None:
     """Return the pod that a management URL names. A short name is a pod's only if raftctl runs in a pod too."""
     if (place := host_and_port(url)) is None:
         return None
-    if found := _FULL_NAME.fullmatch(place[0]):
+    host = place[0]
+    if found := _FULL_NAME.fullmatch(host):
         return Pod(found["pod"], found["namespace"])
-    if "KUBERNETES_SERVICE_HOST" in os.environ and (found := _SHORT_NAME.fullmatch(place[0])):
+    if "KUBERNETES_SERVICE_HOST" in os.environ and (found := _SHORT_NAME.fullmatch(host)):
         return Pod(found["pod"])
     return None
 
 
 def with_recovery_in_pods(advice: Advice) -> Advice:
-    """Return the advice with the guide in place of `recover plan`, whose report needs a pod without a running node."""
+    """Return the advice with each bare `recover plan` replaced by a pointer to the guide.
+
+    That command needs reports from pods in which no node runs.
+    """
 
     def fitted(step: Step) -> Step:
         if step.command is None or step.command.path != "recover plan" or step.command.options:
             return step
-        return Step(", ".join(filter(None, (step.text, f"follow {RECOVER}"))))
+        pointer = f"follow {RECOVER}"
+        return Step(f"{step.text}, {pointer}" if step.text else pointer)
 
     return Advice(*map(fitted, advice.steps))

@@ -140,6 +140,7 @@ def _access_file(session: Session, name: str, engine: str | None) -> tuple[Acces
     """Return the access file with the credential of the command line, and the chain of its certificate, if it has one."""
     flags = session.flags
     endpoints = session.settings.endpoints
+    # Resolve the colleague's credential from these flags, apart from the context and the operator's own credential.
     colleague_settings = Settings(Flags(endpoint=endpoints, cert=flags.cert, key=flags.key, token_file=flags.token_file))
     cert = None
     key = None
