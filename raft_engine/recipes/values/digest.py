@@ -9,14 +9,14 @@ constants of a module.
 
 **Design.** `Frozen` only notes what each object refers to, which is many times faster. Another thread
 then hashes these notes, while commands change the objects again. The hash of an object covers the name
-of its class, and the hashes of its fields and parts (kinds.py). So a shared object is hashed once, and
-equals its copies. The order of a dict counts, because commands can observe it. The order of fields and
-sets does not.
+of its class, its *fields* (attributes) and its *parts* (such as the items of a list; see kinds.py). So a
+shared object is hashed once, and equals its copies. The order of a dict counts, because commands can
+observe it. The order of fields and sets does not.
 
-An object from which a cycle can be reached has no such hash, because its children are not all hashed
-before it. These objects are hashed in `CYCLE_DEPTH` rounds, each of which uses the hashes of the round
-before. So each round lets a hash see one step further. An object that lies further from the root still
-counts, because the digest also covers the set of all their final hashes.
+**Cycles.** If `a` and `b` refer to each other, neither can be hashed first. They are *cyclic*, and so is
+every object that leads to them. Cyclic objects are hashed in `CYCLE_DEPTH` rounds. Round 1 hashes `a`
+with None in place of `b`, round 2 hashes `a` with the hash that `b` got in round 1, and so on. The root's
+hash thus reaches only a few objects deep, so the digest also covers the final hash of every cyclic object.
 
 If these digests ever change, `program_of` in service/program.py must return a new ending, so that
 nodes of different releases do not compare them.
@@ -44,6 +44,7 @@ from raft_engine.recipes.values.kinds import (
     SCALARS,
     SLICE,
     STRUCT,
+    Kind,
     SortedSet,
     fields_of,
     in_order,
@@ -59,10 +60,14 @@ _LEAVES: Final = SCALARS | {Decimal, UUID, date, time, datetime, timedelta, time
 """Immutable types whose parts are leaves too."""
 _GIVEN_FIELDS: Final = "__pydantic_fields_set__"
 """Pydantic's note of the fields that were passed to the constructor, which depends on the version that created a model."""
-Contents = dict[str, Any] | tuple[Any, ...]
-"""A dict with the fields of an ordinary object or a struct, or a tuple with the parts of any other object.
+_Fields = dict[str, Any]
+_Parts = tuple[Any, ...]
+Contents = _Fields | _Parts
+"""A shallow copy of an object: the fields of an ordinary object or a struct, or the parts of anything else.
 
-The application's own dicts are among the other objects. So `type(copy) is dict` always means fields.
+    Point(x=1, y=2)    {"x": 1, "y": 2}
+    [1, 2]             (1, 2)
+    {"x": 1, "y": 2}   ("x", 1, "y", 2)
 """
 
 
@@ -72,18 +77,10 @@ class Frozen:
     def __init__(self, value: object) -> None:
         self._root = [value]
         """A list around the value, so that the root is never a leaf."""
-        self._contents: dict[int, Contents] = {}
+        self._contents = _copy_reachable(self._root)
         """The contents of each object, by its address. They keep all objects alive."""
         self._hashes: dict[int, bytes] = {}
         self._pacer = Pacer()
-        contents = self._contents
-        todo = list[Any]([self._root])
-        for item in todo:  # the list grows during the loop
-            cls: type = type(item)
-            if cls not in _LEAVES and (address := id(item)) not in contents:
-                copy = _copier(cls)(item)
-                contents[address] = copy
-                todo += copy.values() if type(copy) is dict else copy
 
     def digest(self) -> str:
         """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
@@ -105,12 +102,6 @@ class Frozen:
                 cyclic.append(item)
         return cyclic
 
-    def _children(self, item: object) -> Iterator[Any]:
-        """Return the objects that `item` refers to, without the leaves."""
-        copy = self._contents[id(item)]
-        values = copy.values() if type(copy) is dict else copy
-        return (child for child in values if type(child) not in _LEAVES)
-
     def _inside_out(self) -> Iterator[Any]:
         """Yield each object once, after its children unless they lead back to it."""
         stack = [(self._root, self._children(self._root))]
@@ -125,26 +116,41 @@ class Frozen:
                 seen.add(id(child))
                 stack.append((child, self._children(child)))
 
+    def _children(self, item: object) -> Iterator[Any]:
+        """Return the objects that `item` refers to, without the leaves."""
+        contents = self._contents[id(item)]
+        values = contents.values() if type(contents) is dict else contents
+        return (child for child in values if type(child) not in _LEAVES)
+
     def _hash(self, item: object) -> bytes:
-        copy = self._contents[id(item)]
-        # Fields are hashed in the order of their names, each name followed by its value.
-        values = chain(*sorted(copy.items())) if type(copy) is dict else copy
-        tokens: Iterator[Any] = map(self._token, values)
-        if isinstance(item, set | frozenset):
-            # Tokens of different types cannot be compared, but their encodings can.
-            encoded = (frame_of([token]) for token in tokens)
-            tokens = sorted_in_slices(encoded, key_for=lambda _types: None)
-        name = "set" if type(item) is SortedSet else type(item).__qualname__
-        return self._hash_all(chain([name], tokens))
+        """Return the hash of an object's class name and contents."""
+        contents = self._contents[id(item)]
+        tokens: Iterator[Any]
+        if type(contents) is dict:
+            names_and_values = chain.from_iterable(sorted(contents.items()))
+            tokens = map(self._token, names_and_values)
+        elif isinstance(item, set | frozenset):
+            # Tokens of different types cannot be sorted, but their encodings are bytes, which need no sort key.
+            encodings = (frame_of([self._token(part)]) for part in contents)
+            tokens = sorted_in_slices(encodings, key_for=lambda _types: None)
+        else:
+            tokens = map(self._token, contents)
+        # A `SortedSet` equals a plain set with the same items, so it must have the same hash.
+        class_name = "set" if type(item) is SortedSet else type(item).__qualname__
+        return self._hash_all(chain([class_name], tokens))
 
     def _token(self, item: object) -> object:
         """Return what stands for a value in its parent's hash: the value itself if it is small, else its hash."""
         cls = type(item)
         if cls in SCALARS:
-            return item if length_hint(item) < LONG else ["long", sha256(frame_of([item])).digest()]
+            length = length_hint(item)  # 0 for a number or None
+            if length < LONG:
+                return item
+            return ["long", sha256(frame_of([item])).digest()]
         if cls in _LEAVES:
-            return [cls.__name__, *map(self._token, KINDS[cls].parts(item))]
-        return [self._hashes.get(id(item))]  # a cyclic object has no hash before the first round
+            parts = KINDS[cls].parts(item)
+            return [cls.__name__, *map(self._token, parts)]  # such as ["date", 2024, 12, 31]
+        return [self._hashes.get(id(item))]  # [None] for a cyclic object in the first round
 
     def _hash_all(self, tokens: Iterator[Any]) -> bytes:
         hasher = sha256()
@@ -154,29 +160,40 @@ class Frozen:
         return hasher.digest()
 
 
+def _copy_reachable(root: object) -> dict[int, Contents]:
+    """Return the contents of every object that can be reached from `root`, by address. Leaves need no copy."""
+    by_address: dict[int, Contents] = {}
+    todo: list[Any] = [root]
+    for item in todo:  # the list grows during the loop
+        cls: type = type(item)
+        if cls in _LEAVES:
+            continue
+        address = id(item)
+        if address in by_address:
+            continue
+        contents = _copier(cls)(item)
+        by_address[address] = contents
+        todo += contents.values() if type(contents) is dict else contents
+    return by_address
+
+
 @functools.lru_cache(maxsize=1024)
 def _copier(cls: type) -> Callable[[Any], Contents]:
-    """Return the quickest function that makes a shallow copy of the contents of an instance of `cls`.
-
-    The contents of a class or function are its name. Any other object that no snapshot can hold counts as empty.
-    """
+    """Return the quickest function that makes a shallow copy of the contents of an instance of `cls`."""
     kind = kind_of(cls)
-    if kind is None:
-        return lambda item: (getattr(item, "__qualname__", None),)
-    if cls in (list, tuple, set, frozenset):
-        return tuple
+    if kind is None:  # a class, a function, or an object that no snapshot can hold
+        return _name_only
     if kind in (OBJECT, STRUCT):
         return _fields_copier(cls)
-    # The parts of a set come sorted, which is slow. So a set is merely copied here, and `Frozen._hash` sorts it.
-    is_set = kind.parts is in_order  # only the kinds of sets sort their parts
-    parts_of = frozenset if is_set else kind.parts
-    may_have_fields = layout_of(cls) is not None
-    if may_have_fields:  # such as a subclass of `list`; its fields count as one more part
-        return lambda item: (sorted(_fields(item).items()), *parts_of(item))
-    return lambda item: (*parts_of(item),)
+    return _parts_copier(cls, kind)
 
 
-def _fields_copier(cls: type) -> Callable[[Any], Contents]:
+def _name_only(item: object) -> _Parts:
+    """Return the name of a class or function as its only part. For an object without a name, that part is None."""
+    return (getattr(item, "__qualname__", None),)
+
+
+def _fields_copier(cls: type) -> Callable[[Any], _Fields]:
     """Return the copier for an ordinary object or a struct, whose contents are its fields."""
     slots, cached_properties = layout_of(cls) or ((), frozenset())
     has_dict = cls.__dictoffset__ != 0
@@ -185,7 +202,25 @@ def _fields_copier(cls: type) -> Callable[[Any], Contents]:
     return _fields
 
 
-def _fields(item: object) -> dict[str, Any]:
+def _parts_copier(cls: type, kind: Kind) -> Callable[[Any], _Parts]:
+    """Return the copier for a container, or for any other value that has parts."""
+    if cls in (list, tuple, set, frozenset):
+        return tuple
+    # `kind.parts` would sort a set, which is slow. `Frozen._hash` sorts it later, in the other thread.
+    is_set = kind in (KINDS[set], KINDS[frozenset], KINDS[SortedSet])
+    parts_of = frozenset if is_set else kind.parts
+
+    def copy_parts(item: Any) -> _Parts:
+        return (*parts_of(item),)
+
+    def copy_fields_and_parts(item: Any) -> _Parts:
+        return (sorted(_fields(item).items()), *parts_of(item))
+
+    may_have_fields = layout_of(cls) is not None  # such as a subclass of `list`
+    return copy_fields_and_parts if may_have_fields else copy_parts
+
+
+def _fields(item: object) -> _Fields:
     fields = fields_of(item)
     fields.pop(_GIVEN_FIELDS, None)
     return fields
