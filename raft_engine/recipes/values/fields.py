@@ -21,10 +21,11 @@ import msgspec
 from raft_engine.recipes.values.annotations import TWIN, hints_of, model_fields
 from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
 
-NEEDED = "-"
-DEFAULT = "d"
-EXTRA = "x"
-"""The marks of an object's attributes: a field with data, a field at its default, and not a field."""
+# An encoded object has a *mark* for each attribute. The marks tell whether another version of its class would lose data.
+NEEDED = "-"  # a field that holds data
+DEFAULT = "d"  # a field at its default
+EXTRA = "x"  # an attribute that is not a declared field
+
 NO_DEFAULT: Final = object()
 _PRIVATE: Final = "__pydantic_private__"
 _RISK: Final = "or else its value may be missing or differ between the nodes"
@@ -50,6 +51,10 @@ class Field(NamedTuple):
     default: Any
     make: Callable[[], Any] | None
 
+    @property
+    def has_varying_default(self) -> bool:
+        return self.default is NO_DEFAULT and self.make is not None
+
     def is_default(self, value: object) -> bool:
         return type(value) is type(self.default) and bool(value == self.default)
 
@@ -60,14 +65,6 @@ def declared_fields(cls: Any) -> dict[str, Field]:
     declarations = [*_declarations(cls)]
     hints = hints_of(cls, with_extras=True) if declarations and not model_fields(cls) else {}
     return {name: _field(hints.get(name, ...), default, factory) for name, default, factory in declarations}
-
-
-@functools.lru_cache(maxsize=1024)
-def _private_defaults(cls: Any) -> dict[str, Any]:
-    """Return the constant defaults of the private attributes of a Pydantic model."""
-    private = getattr(cls, "__private_attributes__", {})
-    defaults = {name: _field(..., info.default, info.default_factory).default for name, info in private.items()}
-    return {name: value for name, value in defaults.items() if type(value) in SCALARS or kind_of(value.__class__)}
 
 
 def field_names(cls: type) -> list[str]:
@@ -179,38 +176,50 @@ def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dic
     for name, field in declared.items():
         if name in fields:
             in_declared_order[name] = fields[name]
-        elif field.make is None:
-            _check_may_be_left_out(cls, name, is_old=is_old)
-        else:
-            _check_default(cls, name, field, is_old=is_old)
+            continue
+        _check_new_field(cls, name, field, is_old=is_old)
+        if field.make is not None:
             in_declared_order[name] = copied(field.make())
     return in_declared_order | fields  # attributes that the class does not declare come last
 
 
-def _check_may_be_left_out(cls: type, name: str, *, is_old: bool) -> None:
-    """Refuse a new field that has no default at all, or warn if an old object may lack the field."""
-    needs_every_field = dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct)
-    if needs_every_field or not is_old:
-        raise ValueError(_needs_constant(cls, name))
-    warn_once(cls, f"{_needs_constant(cls, name)}, {_RISK}")
+@functools.lru_cache(maxsize=1024)
+def _private_defaults(cls: Any) -> dict[str, Any]:
+    """Return the constant defaults of the private attributes of a Pydantic model."""
+    defaults: dict[str, Any] = {}
+    for name, info in getattr(cls, "__private_attributes__", {}).items():
+        field = _field(annotation=..., default=info.default, factory=info.default_factory)
+        default_type: type = type(field.default)
+        can_be_stored = default_type in SCALARS or kind_of(field.default.__class__) is not None
+        if can_be_stored:  # false for `NO_DEFAULT` too
+            defaults[name] = field.default
+    return defaults
 
 
-def _check_default(cls: type, name: str, field: Field, *, is_old: bool) -> None:
-    """Refuse a new field whose default varies, or warn if the data is old."""
-    is_constant = field.default is not NO_DEFAULT
-    if is_constant:
+def _check_new_field(cls: type, name: str, field: Field, *, is_old: bool) -> None:
+    """Refuse a new field that has no constant default. Old data gets only a warning, if its object can be built."""
+    has_constant_default = field.default is not NO_DEFAULT
+    if has_constant_default:
         _warn_if_default_may_vary_inside(cls, name)
         return
     if not is_old:
         raise ValueError(_needs_constant(cls, name))
+    stays_missing = field.make is None
+    if stays_missing and _needs_every_field(cls):
+        raise ValueError(_needs_constant(cls, name))
     warn_once(cls, f"{_needs_constant(cls, name)}, {_RISK}")
+
+
+def _needs_every_field(cls: type) -> bool:
+    return dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct)
 
 
 @functools.lru_cache(maxsize=1024)
 def _warn_if_default_may_vary_inside(cls: type, name: str) -> None:
     """Warn once of a factory such as `lambda: [date.today()]`.
 
-    Its default must still count as constant, because stored marks and the members' programs rely on that.
+    Two calls of it return equal lists, so `_is_constant` accepts it. That test must not become stricter, because
+    the marks in stored data and the programs of other members rely on its results.
     """
     factories = {field_name: factory for field_name, _, factory in _declarations(cls)}
     if factories[name] is not None and _may_vary_inside(declared_fields(cls)[name].default):
@@ -225,7 +234,7 @@ def _may_vary_inside(value: Any) -> bool:
         return False
     if isinstance(value, date | time):
         return True
-    if any(field.default is NO_DEFAULT and field.make is not None for field in declared_fields(cls).values()):
+    if any(field.has_varying_default for field in declared_fields(cls).values()):
         return True
     return any(map(_may_vary_inside, [*fields_of(value).values(), *kind.parts(value)]))
 
