@@ -1,5 +1,8 @@
 """The handle that `open_raft` returns: a `Raft` that remains usable when the node's engine is
 stopped, wiped and started again.
+
+The engine runs on one event loop, its *home* (`_home`), but the application may call the handle from any loop.
+A method that needs the engine's loop therefore begins by calling itself there, with `_home.run`.
 """
 
 from __future__ import annotations
@@ -63,27 +66,28 @@ class ServiceRaft(Raft):
             exclusion: Returns why the cluster runs without this node, if it does.
         """
         self._engines = EnginesWatch(failure)
-        # The base class sets `_home`, the engine's event loop and thread, and `_loop`, the runtime that runs there.
         super().__init__(first._running, self._engines)  # noqa: SLF001 (of the base class)
         self._close = close
         self._make_app = management_app
         self._exclusion = exclusion
-        # `ApplicationHost` sets the attributes that have no value here.
-        self.forwarder: Forwarder
-        self.thread: EngineThread | None = None
-        """The thread that runs only this engine, if there is one."""
-        self.look: Look
-        self.ask_member: Ask
         self._writes_by_loop: dict[asyncio.AbstractEventLoop, HandedOverWrites] = {}
+        """For each of the application's event loops, the queue that carries its writes to the engine's loop."""
         self._outer_handle: Any = self
         """The handle that the application uses: this object, or the `SyncRaft` around it."""
+        self._shutdown_task: asyncio.Task[None] | None = None
+        self.thread: EngineThread | None = None
+        """The thread that runs only this engine, if there is one."""
+        self.before_shutdown: Callable[[], Awaitable[None]] | None = None
+        """Called while the engine can still write. The recipes use it to release their locks."""
+
+        # `ApplicationHost` sets the following attributes before the application gets the handle.
+        self.forwarder: Forwarder
+        self.look: Look
+        self.ask_member: Ask
         self.queries: QueryWatch
         """Runs the queries of callers that wait for a lock or a queue."""
         self.value_queries: QueryWatch
         """Runs the queries of `watch`. They may be slow, so they are kept apart from `queries`."""
-        self.before_shutdown: Callable[[], Awaitable[None]] | None = None
-        """Called while the engine can still write. The recipes use it to release their locks."""
-        self._shutdown_task: asyncio.Task[None] | None = None
 
     def follow(self, raft: Raft, state_machine: StateMachine) -> None:
         """Switch to this engine and its state machine. The name has nothing to do with a follower in Raft."""
@@ -141,15 +145,15 @@ class ServiceRaft(Raft):
             ValueError: Both `forward` and `expect` were given.
             RaftError: The same errors as from `Raft.client_write`.
         """
+        has_expectation = expect is not NOTHING_EXPECTED
+        if forward and has_expectation:
+            raise ValueError("forward=True cannot be combined with expectations (expect=…)")
         if forward:
-            if expect is not NOTHING_EXPECTED:
-                raise ValueError("forward=True cannot be combined with expectations (expect=…)")
             return self._write_anywhere(data, timeout_s)
-        is_on_engines_thread = get_ident() == self._thread  # an id from the base class, unlike `self.thread`
-        has_expectation = expect is not NOTHING_EXPECTED  # the queue of `_hand_over` cannot carry one
-        if is_on_engines_thread or has_expectation:
-            return Raft.client_write(self, data, timeout_s=timeout_s, expect=expect)
-        return self._hand_over(data, timeout_s)
+        engine_thread_id = self._thread
+        if get_ident() != engine_thread_id and not has_expectation:
+            return self._write_through_queue(data, timeout_s)
+        return Raft.client_write(self, data, timeout_s=timeout_s, expect=expect)
 
     async def _write_anywhere(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
         """Write on any node, from any loop."""
@@ -159,35 +163,41 @@ class ServiceRaft(Raft):
             timeout_s = number("timeout_s", timeout_s)
         return await self.forwarder.write(data, timeout_s)
 
-    async def _hand_over(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
-        """Write from an event loop other than the engine's."""
+    async def _write_through_queue(self, data: bytes, timeout_s: float | None) -> WriteOutcome:
+        """Write from an event loop other than the engine's.
+
+        The queue passes many writes to the engine's loop at once. It cannot carry an expectation.
+        """
         loop = asyncio.get_running_loop()
         writes = self._writes_by_loop.get(loop) or self._connect_loop(loop)
-        if not self._home.loop.is_running():  # checked after connecting, so that a shutdown finds the queue
+        # The queue must exist before this check, because a shutdown refuses only the writes of the queues that it finds.
+        if not self._home.loop.is_running():
             raise self._stopped()
         self._check_data(data)
         if timeout_s is not None and type(timeout_s) is not int:  # the usual int skips the check, for speed
             timeout_s = number("timeout_s", timeout_s)
         answer = writes.begin(data, timeout_s)
         try:
-            outcome = await answer
+            outcome_or_refusal = await answer
         except TimeoutError:
-            outcome = timed_out(timeout_s, self.why_not_committed())
+            outcome_or_refusal = timed_out(timeout_s, self.why_not_committed())
         finally:
             writes.end(answer, timeout_s)
-        if isinstance(outcome, WriteOutcome):
-            return outcome
-        raise self._error(outcome, refused)
+        if isinstance(outcome_or_refusal, WriteOutcome):
+            return outcome_or_refusal
+        raise self._error(outcome_or_refusal, refused)
 
     def _connect_loop(self, loop: asyncio.AbstractEventLoop) -> HandedOverWrites:
-        """Connect another event loop, and forget closed loops. A program may start a new loop for
-        each write.
+        """Create the queue of an event loop.
+
+        A program may start a new loop for each write, so the queues of closed loops are dropped.
         """
         check_process(self._home.process)
         for earlier in self._writes_by_loop.copy():
             if earlier.is_closed():
                 self._writes_by_loop.pop(earlier, None)
-        writes = self._writes_by_loop[loop] = HandedOverWrites(self.submit_write, self._home.loop)
+        writes = HandedOverWrites(self.submit_write, self._home.loop)
+        self._writes_by_loop[loop] = writes
         return writes
 
     async def run(self, work: Callable[[ServiceRaft], Coroutine[Any, Any, T]]) -> T:
@@ -251,12 +261,15 @@ class ServiceRaft(Raft):
         )
 
     def _error(self, refusal: Refusal, as_error: Callable[[Refusal], RaftError]) -> RaftError:
+        """Return the exception for a refusal. A node that knows no leader because it is excluded gives that reason."""
         error = super()._error(refusal, as_error)
-        if isinstance(error, ForwardToLeader) and error.leader_id is None:
-            why = self._exclusion()
-            if why is not None:
-                return NotAdmitted(Refusal(refusal.code, why.detail, hint=why.hint))
-        return error
+        knows_no_leader = isinstance(error, ForwardToLeader) and error.leader_id is None
+        if not knows_no_leader:
+            return error
+        exclusion = self._exclusion()
+        if exclusion is None:
+            return error
+        return NotAdmitted(Refusal(refusal.code, exclusion.detail, hint=exclusion.hint))
 
     def no_leader(self, detail: str) -> RaftError:
         """Return the exception for a write that no leader has accepted."""
