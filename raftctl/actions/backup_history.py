@@ -25,15 +25,22 @@ from raftctl.cluster.models import LogId, NodeStatus
 
 
 class History(NamedTuple):
-    """What the revisions in a backup mean for the running cluster. Each number is a revision that serves as a limit.
+    """The limits with which a restore compares the revisions of keys (`restore_plan.py`).
+
+    Two limits divide the writes of the backup:
+
+        1 ......... confirmed ................... possible ...............
+          committed           perhaps committed            never restored
+
+    The other three limits matter only to a replay.
 
     Attributes:
         confirmed: Writes up to this revision were committed.
-        possible: Writes up to this revision may have been committed. Later writes are never restored.
-        newer: A key of the cluster with a higher revision is newer than the backup.
-        shared: A key of the cluster up to this revision was once in the backup's history too. If the backup
-            lacks such a key, the key was deleted in that history.
-        applied: The cluster is known to have had every write up to this revision.
+        possible: Writes up to this revision may have been committed.
+        newer: A replay does not overwrite a key whose revision in the cluster is higher than this.
+        shared: A replay may delete a key that the backup lacks only if its revision in the cluster is at most this.
+            Both logs had such a key, so the backup's log must have deleted it. With 0, nothing is deleted.
+        applied: A replay skips the backup's writes up to this revision.
         note: What the operator should know about the comparison; may be empty.
     """
 
@@ -58,15 +65,22 @@ def history_of(about: BackupDescription, statuses: Sequence[NodeStatus], *, repl
     committed = about.committed.index
     if any(status.cluster_id == about.cluster_id for status in statuses):
         return _of_own_disk(about, committed)
-    # The disk is of another cluster. If this cluster was recovered from that one, it knows the last entry that was kept.
-    reported = [status.continues.get(about.cluster_id) for status in statuses]
-    kept = next((log_id for log_id in reported if log_id is not None), None)
+    kept = _kept_by_recovery(about.cluster_id, statuses)
     if kept is None:
         return _of_unrelated_disk(about, committed, replays=replays)
     last = about.last_log_id
     if (last.term, last.index) <= (kept.term, kept.index):
         return _of_disk_behind(about, committed, kept)
     return _of_disk_ahead(about, committed, kept)
+
+
+def _kept_by_recovery(old_cluster_id: str, statuses: Sequence[NodeStatus]) -> LogId | None:
+    """Return the last entry that a recovery kept of an old cluster, or None if no member knows of such a recovery."""
+    for status in statuses:
+        kept = status.continues.get(old_cluster_id)
+        if kept is not None:
+            return kept
+    return None
 
 
 def _of_running_node(about: BackupDescription) -> History:
@@ -97,33 +111,34 @@ def _of_unrelated_disk(about: BackupDescription, committed: int, *, replays: boo
 def _of_disk_behind(about: BackupDescription, committed: int, kept: LogId) -> History:
     """Return the history for a disk whose log is no more up to date than the log that the recovery kept.
 
-    The cluster has every committed write of the disk, so a replay has nothing to repeat. `applied` therefore covers
-    the disk's whole log, and `shared` is 0, so that a replay takes no key for deleted.
+    The cluster has every committed write of the disk, so a replay has nothing to do.
     """
     last = about.last_log_id
     confirmed = max(committed, _common_index(about, kept))
     disk = f"entry {last.index} of term {last.term}"
     cluster = f"entry {kept.index} of term {kept.term}"
-    note = f"the cluster has every committed write of the disk: it continues from {cluster}, and the disk ends at {disk}"
-    return History(confirmed=confirmed, possible=confirmed, newer=confirmed, shared=0, applied=last.index, note=note)
+    return History(
+        confirmed=confirmed,
+        possible=confirmed,  # the disk's later writes count as abandoned
+        newer=confirmed,
+        shared=0,  # a replay deletes no key
+        applied=last.index,  # a replay skips every write
+        note=f"the cluster has every committed write of the disk: it continues from {cluster}, and the disk ends at {disk}",
+    )
 
 
 def _of_disk_ahead(about: BackupDescription, committed: int, kept: LogId) -> History:
-    """Return the history for a disk whose log is more up to date than the log that the recovery kept.
-
-    The cluster has had the disk's writes up to the fork. It may lack the later ones, which may have been committed.
-    Both branches use the revisions after the fork, so a key counts as `newer` only beyond the ends of both.
-    """
+    """Return the history for a disk whose log is more up to date than the log that the recovery kept."""
     last = about.last_log_id
     common = _common_index(about, kept)
     disk = f"entry {last.index} of term {last.term}"
     cluster = f"entry {kept.index} of term {kept.term}"
     return History(
         confirmed=max(committed, common),
-        possible=last.index,
-        newer=max(last.index, kept.index),
+        possible=last.index,  # the old cluster may have committed the disk's whole branch
+        newer=max(last.index, kept.index),  # revisions on the two branches do not tell which write came later
         shared=common,
-        applied=common,
+        applied=common,  # a replay begins at the fork
         note=f"the log on the disk ends at {disk}, but the cluster continues from {cluster}",
     )
 
