@@ -147,7 +147,7 @@ class LayerWriter:
         converter: Converts a database of format 1, one step after each commit.
 
     Attributes:
-        now: The layers, the database and its cache.
+        now: The current `Contents`. `now.layers[0]` takes the changes, and `now.layers[-1]` is written next.
         durable: The last entry that is in the database.
         failure: The error that has ended the thread.
         is_idle: Whether the thread has nothing to write, and must be woken after a change.
@@ -408,6 +408,8 @@ class LayerWriter:
             raise layer.failure
         begun = time.monotonic()
         free_pages_before = database.free_pages
+
+        # The free disk space limits both the size of later layers and the pages that a vacuum may move.
         if self._state_files.is_parent_in_place():  # the node itself reports a data directory that is gone
             database.check_in_place()
             self._store.changes_max = changes_that_fit(self._state_files.free_bytes())
@@ -415,10 +417,12 @@ class LayerWriter:
         vacuum_pages = _pages_to_vacuum(changes_max)
         self._write_and_checkpoint(database, layer, applied, vacuum_pages)
 
+        # The database holds exactly the state after `applied`, which is what the jobs and new views must see.
         self._views.limit(database, is_disk_nearly_full=_is_disk_nearly_full(changes_max))
         _serve_waiters(layer, database)
         self._advance_conversion(layer, database)
         self._record_speed(layer, begun)
+
         if vacuum_pages and _is_vacuum_useful(layer, freed_pages=database.free_pages - free_pages_before):
             self._vacuum(database, applied, layer.window, vacuum_pages)
         self._drop_written(layer, applied, database)

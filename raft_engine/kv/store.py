@@ -130,9 +130,8 @@ class KeyValueStore(ABC):
             except BaseException as error:
                 if results:
                     self.last_applied = entries[len(results) - 1].log_id
-                # If the error is a failed read, its entry has changed nothing, so the state is exactly that
-                # of `last_applied`. That state is kept, as `intact_view` may be the only way to save it.
-                # After any other error, the state must never be stored.
+                # An entry whose read of the disk fails has changed nothing, so the state is valid, and `intact_view`
+                # can save it. Any other error may leave half an entry applied, which must never be stored.
                 if not is_unreadable(error):
                     self._fail_batch(error)
                 raise
@@ -199,9 +198,11 @@ class KeyValueStore(ABC):
         """
         rows, following = self.scan(prefix, after, limit)
         sizes_so_far = list(accumulate(len(key) + len(value) for key, value, _ in rows))
-        fit = bisect_left(sizes_so_far, PAGE_BYTES) + 1
-        if fit < len(rows):
-            return rows[:fit], rows[fit - 1][0]
+        last_of_page = bisect_left(sizes_so_far, PAGE_BYTES)  # the row with which the page reaches that size
+        page_length = last_of_page + 1
+        if page_length < len(rows):
+            last_key = rows[last_of_page][0]
+            return rows[:page_length], last_key
         return rows, following
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:

@@ -56,7 +56,7 @@ def _with_application_hint(alarm: Alarm) -> Alarm:
 class ApplicationHost(Host):
     """Runs an application's state machine, and gives the application a handle that outlasts each engine.
 
-    Except for `handle` and `exclusion`, the public methods and properties are those of `Host`, which documents them.
+    Except for `handle` and `exclusion`, the public methods and attributes are those of `Host`, which documents them.
     """
 
     has_store = False
@@ -69,8 +69,8 @@ class ApplicationHost(Host):
             is_open: Whether clients on other machines may use a mounted endpoint without a token.
         """
         self.forwarded = self._take_forwarded
+        self.is_renewed = not is_object(state_machine)  # a class or function makes a new object for each engine
         self._source = state_machine
-        self.is_renewed = not is_object(state_machine)
         self._is_open = is_open
         self._home = Home()
         self._results = LocalResults()
@@ -101,7 +101,8 @@ class ApplicationHost(Host):
 
     @property
     def state_kind(self) -> StateKind:
-        return state_kind_of((self._machine or self._maker.make()).inner)
+        machine = self._machine or self._maker.make()  # there is none before the first engine
+        return state_kind_of(machine.inner)
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         """Write data that another node has forwarded."""
@@ -152,7 +153,8 @@ class ApplicationHost(Host):
     async def needs(self) -> Needs | None:
         if (machine := self._running_class()) is None:
             return None
-        readers = await self.handle.look(InThread(lambda _: machine._raft_readers_of_attributes()))  # noqa: SLF001 (a subclass may have any public name)
+        find_readers = InThread(lambda _: machine._raft_readers_of_attributes())  # noqa: SLF001 (a subclass may have any public name)
+        readers = await self.handle.look(find_readers)
         return Needs(self.program, readers)
 
     def set_aside(self) -> SetAside | None:

@@ -73,6 +73,9 @@ _GENERAL_HINTS: Final = (Advice(), Advice(IS_IT_THERE), Advice(ENDPOINT_HINT))
 """The hints of errors that say nothing about why a node is silent."""
 
 
+# --- silent nodes, engines and incarnations -------------------------------------------------------
+
+
 class _Fixes(NamedTuple):
     """The advice for a silent node: the fix for the likeliest cause, and the fixes for the other causes."""
 
@@ -207,6 +210,9 @@ def _unexpected_incarnation(facts: DoctorInput, status: NodeStatus) -> Diagnosis
     return Diagnosis(Severity.BAD, evidence, fix, node=node)
 
 
+# --- links and addresses --------------------------------------------------------------------------
+
+
 def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report running nodes that the leader cannot reach, or that advertise another address than the membership lists."""
     observed = facts.now
@@ -310,6 +316,9 @@ def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
 def _move_back(facts: DoctorInput, listed_address: Address, status: NodeStatus) -> Advice:
     back = f"set [listen] raft in its node.toml back to {listed_address.raft}, and restart its process"
     return Advice(back, to_move(facts.now, status).under("if it moved permanently"))
+
+
+# --- recovery, lag and snapshots ------------------------------------------------------------------
 
 
 def _is_new_incarnation(facts: DoctorInput, node: int | None) -> bool:
@@ -420,6 +429,9 @@ def _snapshots(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.INFO, evidence, fix, node=status.node_id)
 
 
+# --- permissions and switches ---------------------------------------------------------------------
+
+
 def _armed(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the permissions from `allow-next-revert` that have not been used yet."""
     for node, target in facts.now.targets.items():
@@ -491,6 +503,9 @@ def _campaigning(facts: DoctorInput) -> list[int]:
     return [status.node_id for status in voters if status.runtime_config.enable_elect and facts.now.is_up(status.node_id)]
 
 
+# --- disk space -----------------------------------------------------------------------------------
+
+
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report nodes that are short of disk space.
 
@@ -533,6 +548,9 @@ def _free_space_hint(status: NodeStatus) -> Hint:
     return f"{ways} (there are no old log entries to delete)"
 
 
+# --- alarms ---------------------------------------------------------------------------------------
+
+
 def _alarms(facts: DoctorInput) -> Iterator[Diagnosis]:
     for status in facts.now.statuses:
         for alarm in status.alarms:
@@ -563,20 +581,22 @@ def _has_other_rule(facts: DoctorInput, status: NodeStatus, alarm: Alarm) -> boo
 def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     """Return the fix for an alarm about `node`. That is the alarm's own hint, unless raftctl knows a better way."""
     status = facts.now.status(node)
-    if status is None:
+    if status is None:  # each better way below needs the node's status
         return _with_automatic_rebuild(alarm.advice, node, alarm)
     can_be_admitted = has_quorum_without(facts.now, node)
     has_older_copy = alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status)
     if has_older_copy and can_be_admitted:
         return for_older_copy(facts.now, node)
     site = site_of(status)
-    if alarm.code == "cannot_start" and len(facts.now.nodes) == 1:  # no node is known to rebuild it from
+    has_no_node_to_rebuild_from = len(facts.now.nodes) == 1
+    if alarm.code == "cannot_start" and has_no_node_to_rebuild_from:
         inspect = site.fit(EngineCommand("inspect", config="node.toml"))
         others = Advice("if the cluster has other members, ask one of them", Command("doctor", e=URL))
         return Advice("to save its data, stop its process and follow the steps of", inspect, others)
     if site.pod and _has_damaged_vote(alarm) and can_be_admitted:
         return Advice(f"give the node an empty volume ({pods.REBUILD})", "then", Command("rejoin-node", node))
-    return _with_automatic_rebuild(_fitted_to_pod(alarm.advice, status), node, alarm)
+    own_hint = _fitted_to_pod(alarm.advice, status)
+    return _with_automatic_rebuild(own_hint, node, alarm)
 
 
 def _fitted_to_pod(advice: Advice, status: NodeStatus) -> Advice:

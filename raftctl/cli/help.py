@@ -81,7 +81,7 @@ class Command(TyperCommand):
         return super().parse_args(ctx, args)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
-        return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
+        return _offered_completions(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         metavars = _etcd_variant(ctx).metavars
@@ -147,7 +147,7 @@ class Group(TyperGroup):
             super().format_help_text(ctx, formatter)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
-        return _offered(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
+        return _offered_completions(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         _write_commands(self, ctx, formatter, summarises_all=False)
@@ -158,19 +158,23 @@ class Group(TyperGroup):
         _write_footer(ctx, formatter)
 
 
+# --- the list of commands -------------------------------------------------------------------------
+
+
 def _write_commands(group: Any, ctx: Any, formatter: Any, *, summarises_all: bool) -> None:
     """Write the commands of a group by panel. With `summarises_all`, those listed only by name get a summary too."""
     is_etcd = help_describes_etcd(ctx)
-    summarised = {Listed.WITH_SUMMARY}
+    kinds_with_summary = {Listed.WITH_SUMMARY}
     if is_etcd:
-        summarised.add(Listed.ON_ETCD)
+        kinds_with_summary.add(Listed.ON_ETCD)
     if summarises_all:
-        summarised.add(Listed.BY_NAME)
-    with_summary = _commands_of_kinds(ctx, summarised)
+        kinds_with_summary.add(Listed.BY_NAME)
+    with_summary = _commands_of_kinds(ctx, kinds_with_summary)
     names_only = [] if summarises_all else list(_commands_of_kinds(ctx, {Listed.BY_NAME}))
     name_width = max(map(len, with_summary), default=0)
     formatter.write_paragraph()
-    for panel in (*PANELS, None):  # None is for the commands that have no panel
+    # Only top-level commands have a panel, and their name is also their path. None stands for all other commands.
+    for panel in (*PANELS, None):
         rows = [
             (name.ljust(name_width), _short_help(path, group.get_command(ctx, name), is_etcd=is_etcd))
             for name, path in with_summary.items()
@@ -193,7 +197,10 @@ def _write_names(formatter: Any, names: Sequence[str]) -> None:
         formatter.write(folded(label + ", ".join(names), formatter.width, " " * len(label)) + "\n")
 
 
-def _offered(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[Any]:
+# --- shell completion -----------------------------------------------------------------------------
+
+
+def _offered_completions(command: Any, ctx: Any, incomplete: str, items: list[Any]) -> list[Any]:
     """Return those of Typer's completions that the cluster's engine has, narrowed to what the help would list."""
     path = _path(ctx)
     unavailable = _of_other_engine(command, path, is_etcd=_cluster_is_etcd(ctx))
@@ -233,6 +240,9 @@ def _of_other_engine(command: Any, path: str, *, is_etcd: bool) -> set[str]:
 
 def _spellings(options: Iterable[Any]) -> set[str]:
     return {name for one in options for name in (*one.opts, *one.secondary_opts)}
+
+
+# --- paths, and the variant for etcd --------------------------------------------------------------
 
 
 def _name(path: str) -> str:
@@ -300,6 +310,9 @@ def _description_on_etcd(ctx: Any) -> str:
     if help_describes_etcd(ctx) and not works_on_etcd(path):
         return f"{path} does not work on etcd. Instead: {instead_on_etcd(path)!s}"
     return _etcd_variant(ctx).text
+
+
+# --- the sections of a page -----------------------------------------------------------------------
 
 
 def _write_description(formatter: Any, text: str) -> None:
@@ -397,6 +410,9 @@ def _further_uses(path: str) -> list[str]:
     """Return the lines that follow a command's example, each with a purpose and its command line."""
     command = PREFERRED.get(path, path)
     return [f"{purpose}: raftctl {command} {arguments}" for purpose, arguments in COMMANDS[path].uses.items()]
+
+
+# --- the pages of `raftctl help` ------------------------------------------------------------------
 
 
 def topic_page(topic: str, root: Any, ctx: Any) -> str:

@@ -49,6 +49,9 @@ PLAN_NAMES: Final = (WIPE_NAME, RESTORE_NAME)
 class Wipe(msgspec.Struct, frozen=True):
     """The plan of a wipe.
 
+    For example, a node runs with log B, and an earlier wipe has retired log A. The next wipe moves B into the
+    directory `retired`, and begins log C. Its `generation` is C, `retires` is B, and `retired_before` is A.
+
     Attributes:
         retired: The name of the directory to which the data is moved: `retired-` and a time in UTC,
             with `-2`, `-3` … if that name is taken.

@@ -211,6 +211,7 @@ class FileRunbook(Runbook):
         if has_node:
             title += f" (node {node})"
         restarts = file_step.do == "restart"
+        may_cost_quorum = has_node and _may_stop_node(file_step)
 
         def try_tools(run: Run) -> None:
             if restarts:
@@ -220,7 +221,7 @@ class FileRunbook(Runbook):
             name=_step_name(number, file_step.do, node),
             title=title,
             do=partial(self._do, file_step=file_step, node=node, number=number),
-            rules=self._quorum_rules(file_step, node) if has_node and _may_stop_node(file_step) else None,
+            rules=self._quorum_rules(file_step, node) if may_cost_quorum else None,
             try_tools=try_tools,
             undo=self._undo_of(file_step, node),
             nodes=[node] if has_node else [],
@@ -333,8 +334,10 @@ class FileRunbook(Runbook):
         return goal
 
     def _restart(self, run: Run, file_step: FileStep, node: int, number: int) -> str:
-        was_restarted_by_other_step = self.state.restart_steps.get(node, number) != number
-        if was_restarted_by_other_step:  # that restart must not count as this one
+        # An entry in `engine_runs` tells `RollingRestart` that the node's restart has begun. A file may restart a node
+        # twice, so the entry of an earlier step is dropped. A resumed step keeps its own entry.
+        last_restart_step = self.state.restart_steps.get(node)
+        if last_restart_step is not None and last_restart_step != number:
             self.state.engine_runs.pop(node, None)
         self.state.restart_steps[node] = number
         step = self._restart_step(file_step, node)
