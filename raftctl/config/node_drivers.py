@@ -7,9 +7,8 @@ the first of these:
 2. the context's driver;
 3. the *default*, which is `kubeadm` if the context names a manifest, and otherwise `manual`.
 
-Not every driver in a table is a choice, because up to 0.5.0 raftctl itself wrote the default into the table of every
-member. Later versions write no driver. So if every member's table has a driver, those that equal the default are
-ignored.
+The table of a member has the key `member`, which raftctl fills in when it first sees the member. Up to 0.5.0, raftctl
+also wrote the default driver there. Such a *written default* is not a choice.
 """
 
 from __future__ import annotations
@@ -40,57 +39,21 @@ def driver_of_others(context: ContextEntry) -> str:
     return context.driver
 
 
-def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
-    """Return the context with new members of etcd. `numbers` has their node ids, by name. No node's driver changes."""
-    # A new member without a driver would make the defaults that 0.5.0 wrote look like choices, so they are erased first.
-    only_choices = _with_only_chosen_drivers(context)
-    numbered = _with_member_names(only_choices, numbers)
-    return _with_choices_in_effect(numbered)
-
-
-def _with_choices_in_effect(context: ContextEntry) -> ContextEntry:
-    """Remove the context's driver if it would override a choice. Every driver in the tables must be a choice.
-
-    For example, the context says `ssh`, and the operator chose `manual` in each table before the members were known:
-
-        the tables have    the context's driver    a member gets
-        no members         ssh                     manual, as its choice
-        members            ssh                     ssh, because `manual` looks as if 0.5.0 had written it
-        members            none                    manual, as the default
-
-    A choice is ignored only if every member has a driver, so no member needs the context's.
-    """
-    is_choice_ignored = any(_choice(context, node) != node.driver for node in context.nodes.values())
-    if is_choice_ignored and context.driver is not None:
-        return replace(context, driver=None)
-    return context
-
-
-def _with_only_chosen_drivers(context: ContextEntry) -> ContextEntry:
-    nodes = {number: replace(node, driver=_choice(context, node)) for number, node in context.nodes.items()}
-    return replace(context, nodes=nodes)
-
-
-def _with_member_names(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
-    nodes = dict(context.nodes)
-    for member, number in numbers.items():
-        nodes[number] = replace(nodes.get(number, NodeEntry()), member=member)
-    return replace(context, nodes=nodes)
-
-
 def _choice(context: ContextEntry, node: NodeEntry) -> str:
     """Return the driver that the operator chose for a member of etcd, or "" if there is none."""
     if node.driver == "http":  # etcd has no such driver
         return ""
-    looks_like_default = node.member is not None and node.driver == _default_on_etcd(context)
-    if looks_like_default and _has_written_defaults(context):
+    if _looks_like_written_default(context, node):
         return ""
     return node.driver
 
 
-def _has_written_defaults(context: ContextEntry) -> bool:
-    """Return whether the context counts as written by raftctl 0.5.0 or earlier: every member has a driver."""
-    return all(node.driver for node in context.nodes.values() if node.member is not None)
+def _looks_like_written_default(context: ContextEntry, node: NodeEntry) -> bool:
+    """Return whether raftctl 0.5.0 may have written this table's driver. That version gave every member a driver."""
+    if node.member is None or node.driver != _default_on_etcd(context):
+        return False
+    members = [table for table in context.nodes.values() if table.member is not None]
+    return all(member.driver for member in members)
 
 
 def _default_on_etcd(context: ContextEntry) -> str:
@@ -100,3 +63,19 @@ def _default_on_etcd(context: ContextEntry) -> str:
 def is_of_etcd(context: ContextEntry) -> bool:
     """Return whether a context names etcd as its engine, or has been used with `--engine etcd`."""
     return (context.engine or "").strip().lower() == "etcd" or any(node.member for node in context.nodes.values())
+
+
+def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEntry:
+    """Return the context with new members of etcd. `numbers` has their node ids, by name. No node's driver changes."""
+    # Erase the written defaults. Beside a new member without a driver, they would count as choices.
+    nodes = {number: replace(node, driver=_choice(context, node)) for number, node in context.nodes.items()}
+    for member, number in numbers.items():
+        nodes[number] = replace(nodes.get(number, NodeEntry()), member=member)
+    updated = replace(context, nodes=nodes)
+
+    if any(_looks_like_written_default(updated, node) for node in nodes.values()):
+        # For example, the operator chose `manual` in every table, and the context says `ssh`. With `member` filled in,
+        # `manual` would be ignored, and `ssh` would win. Without `ssh`, these members get `manual` as the default.
+        # No other member needs the context's driver, because each has its own.
+        return replace(updated, driver=None)
+    return updated
