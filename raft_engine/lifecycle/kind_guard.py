@@ -4,30 +4,14 @@ Only these two kinds are told apart, because an application may rename or replac
 `MemoryStore` and `DiskStore` have the kind `store`, even if you pass them to `open_raft`. A state
 machine that subclasses or holds one of them, or sets `backup_kind = "raft_engine.kv"`, opens both kinds.
 
-The code compares two things. `machine` is a `MachineKind`, and says what the node runs. `log_kind` is a
-string, and says what the directory shows about the writer of its log. Both are defined in
-`types/machine_kind.py`. A start or a recovery raises `WrongDirectory` if `log_kind` is in `machine.refuses`.
-
 **The mark.** An empty log is marked with the kind of the node that starts on it. The mark is the file
 `log/kind`, so it moves with the log in a wipe and in its undo. It has one line without a checksum,
 `store` or `application`. A state machine accepts a log with its own mark without looking further.
 
-**Any other log** has the other mark, or none, as in an earlier release. The first matching row then decides
-(`_kind_of_log`). The *data* is the newest snapshot if that is a full one, and otherwise the commands in the
-log (`format_of_data`).
-
-    evidence                                                   `log_kind`       refused for
-    the data has an application's format                       `APPLICATION`    the store
-    the mark `application`                                     `APPLICATION`    the store
-    the mark `store`                                           `STORE`          every application
-    `sm/served-class` names a class outside `raft_engine.kv`   `APPLICATION`    the store
-    the store's format, and a database `sm/state-<n>.db`       `STORE`          every application
-    such a database alone                                      `DATABASE`       applications without files of their own
-    the store's format alone                                   `STORE_FORMAT`   replicated classes
-    none of these                                              `_NO_EVIDENCE`   no state machine
-
-Each row refuses only the state machines that cannot have left this evidence. A refusal on mere
-suspicion could stop a whole cluster, because all its nodes have the same evidence.
+**The evidence.** A log may have the other mark, or none, as in an earlier release. `_kind_of_log` then judges from
+the files who wrote the log. If the node's `MachineKind` refuses the result, a start or a recovery raises
+`WrongDirectory`. A state machine refuses only evidence that it cannot have left. A refusal on mere suspicion could
+stop a whole cluster, because all its nodes have the same evidence.
 
 **Peers.** Nodes report their kind in handshakes as `machine_kind`, and refuse a peer of the other kind.
 The field is empty if the node may work with both, and is missing before version 0.5. If the leader reports no
@@ -102,7 +86,8 @@ class KindGuard:
         A peer that reports the same kind also confirms the cluster's kind, which ends the check in
         `on_bad_command`.
         """
-        peer_kind, own_kind = announced, self.announced
+        peer_kind = announced
+        own_kind = self.announced
         if peer_kind == own_kind:
             self._may_be_in_wrong_cluster = False
             return ""
@@ -115,18 +100,16 @@ class KindGuard:
     def on_bad_command(self) -> None:
         """Check the log when the store meets an entry that it cannot decode.
 
-        This protects an empty node whose leader reports no kind, as in releases before 0.5. Any other
-        node skips the entry, so one bad write cannot stop a cluster.
-
-        Suppose that an empty store joins an application's cluster. It has marked its log `store`, but then receives
-        the application's entries. `check_kind` trusts that mark, so the mark is removed before the check.
+        This stops an empty store that has joined an application's cluster. The handshake misses that mistake if the
+        leader reports no kind, as in releases before 0.5. Any other node skips the entry, so one bad write cannot
+        stop a cluster.
 
         Raises:
             WrongDirectory: The log has no data of the store.
         """
         path = self._data_dir.path
         if self._may_be_in_wrong_cluster and format_of_data(path) == APPLICATION:
-            write_mark(path, _NO_MARK)
+            write_mark(path, _NO_MARK)  # the mark `store` from `admit` has proved wrong
             check_kind(path, MachineKind.KEY_VALUE)  # raises the refusal that every later start gets too
         self._may_be_in_wrong_cluster = False
 
@@ -174,19 +157,29 @@ def check_kind(path: Path, machine: MachineKind) -> str:
 
 
 def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> str:
-    """Return the `log_kind` of the first matching row of the table in the module's docstring."""
+    """Return who wrote the log, according to the strongest evidence.
+
+    The last two results leave the writer open, so fewer state machines refuse them:
+
+        result           meaning                                        refused by
+        `APPLICATION`    an application wrote the log                   the store
+        `STORE`          the store wrote the log                        applications that are not built on the store
+        `DATABASE`       there is only a database `sm/state-<n>.db`     applications without files of their own
+        `STORE_FORMAT`   there is only data in the store's format       replicated classes
+
+    Args:
+        data_format: The result of `format_of_data`.
+        served_class: The class that the file `sm/served-class` names, or "".
+    """
     if data_format == APPLICATION:  # this outweighs the mark, which a store that joined by mistake may have left
         return APPLICATION
     if mark in {APPLICATION, STORE}:
         return mark
     if served_class and not served_class.startswith("raft_engine.kv."):
         return APPLICATION
-    has_database = _has_database(path)
-    if has_database and data_format == STORE_FORMAT:
-        return STORE
-    if has_database:
-        return DATABASE
-    return data_format  # the last two rows: `STORE_FORMAT` or `_NO_EVIDENCE`
+    if _has_database(path):
+        return STORE if data_format == STORE_FORMAT else DATABASE
+    return data_format  # no other evidence is left
 
 
 def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirectory:
@@ -203,30 +196,27 @@ def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirec
 def format_of_data(path: Path) -> str:
     """Return whose format the data in a directory has: `STORE_FORMAT`, `APPLICATION` or `DATABASE`.
 
-    The first matching row decides. A *point* is a snapshot without data.
-
-        the newest snapshot is a full one            the format of that snapshot
-        the log has a command of the store           `STORE_FORMAT`
-        there is a point, beside a database          `DATABASE`
-        the log has other commands                   `APPLICATION`
-
     The result is `_NO_EVIDENCE` if the data is missing or damaged; a start reports damage with its own advice.
     """
-    with suppress(StorageError, OSError):
+    try:
         snapshot = newest_snapshot(path)
         if snapshot is None:
             return _format_of_commands(path)
         meta, chunks = snapshot
-        if not meta.is_point:
-            return _format_of_snapshot(chunks)
-        has_database = _has_database(path)
-        commands_format = _format_of_commands(path)
-        if commands_format == STORE_FORMAT:
-            return STORE_FORMAT
-        if has_database:  # other commands may be ones that the store has skipped
-            return DATABASE
-        return commands_format
-    return _NO_EVIDENCE
+        if meta.is_point:
+            return _format_with_point(path)
+        return _format_of_snapshot(chunks)
+    except (StorageError, OSError):
+        return _NO_EVIDENCE
+
+
+def _format_with_point(path: Path) -> str:
+    """Return the format if the newest snapshot is a *point*, which leaves the data in the state machine's files."""
+    if not _has_database(path):
+        return _format_of_commands(path)
+    if _format_of_commands(path) == STORE_FORMAT:
+        return STORE_FORMAT
+    return DATABASE  # other commands do not prove an application, because the store may have skipped them
 
 
 def _format_of_snapshot(chunks: Iterator[bytes]) -> str:
