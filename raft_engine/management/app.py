@@ -84,9 +84,8 @@ class ManagementApp:
 
     - For a read or a stream, it puts the refusal into `RequestState.revoked` and cancels the task. `_reply_cancelled`
       gets the cancellation, and sends the refusal or ends the stream.
-    - A change must not be interrupted. So a second task, `RequestState.refusal_task`, answers the client. It
-      calls `reply` with a copy of the state that has neither `change` nor `refusal_task`. When the handler is done,
-      its own reply goes only to the audit log.
+    - A request that changes something must not be interrupted. So a second task, `RequestState.refusal_task`,
+      answers the client. The handler goes on, and its reply goes only to the audit log.
 
     So that no data leaks between two checks, a read also asks `why_revoked` before it replies, and a stream before
     each piece.
@@ -142,25 +141,25 @@ class ManagementApp:
             # Break the reference cycle with `arriving`, which the garbage collector would have to free.
             state.arriving = None
 
-    async def answer_call(self, plain: FastPathCall, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a method call that has bypassed the parser and the router."""
+    async def answer_call(self, parsed: FastPathCall, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a method call that the fast path has parsed. It bypasses the router."""
         context = self.context
-        endpoint = plain.endpoint
+        endpoint = parsed.endpoint
         state = state_of(scope)
-        state.fields = plain.fields
+        state.fields = parsed.fields
         state.route = endpoint.path
         state.role = endpoint.role
         state.is_known = True  # the fast path has checked the credentials
         state.is_read = endpoint.role is Role.READ
         self._open_requests.add(scope, send)
         try:
-            context.bodies.take(len(plain.body))
+            context.bodies.take(len(parsed.body))
             try:
-                body = decode_json(plain.body, plain.fields, self._decoders[endpoint.path])
+                body = decode_json(parsed.body, parsed.fields, self._decoders[endpoint.path])
                 # A method call needs no parameters of the query or the path, so both dictionaries are empty.
-                reply = await endpoint.handle(Call(context, self.events, body, {}, {}, plain.fields, plain.wait_s))
+                reply = await endpoint.handle(Call(context, self.events, body, {}, {}, parsed.fields, parsed.wait_s))
             finally:
-                context.bodies.give_back(len(plain.body))
+                context.bodies.give_back(len(parsed.body))
             await self.reply_result(scope, receive, send, reply)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 (everything has an answer)
             await self._reply_error(scope, send, error)
@@ -265,7 +264,7 @@ class ManagementApp:
         state = state_of(scope)
         if state.change is not None:
             await self._end_change(scope, reply)
-        if state.refusal_task is not None:  # the client has lost access, so the reply is dropped
+        if state.refusal_task is not None:  # the client has lost access, and gets that task's reply instead
             await state.refusal_task
             return
         self.count(scope, reply)
@@ -346,7 +345,7 @@ class _EndpointApp:
         endpoint = self.endpoint
         state = state_of(scope)
         state.route = endpoint.path
-        fields = state.headers
+        fields = state.headers  # `state.fields`, which is never None here
         if scope["method"] == "HEAD":
             fields.range = None  # Range only applies to GET (RFC 9110 14.2)
         app = self._app

@@ -58,6 +58,10 @@ async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any,
 
 
 async def _from_thread(request: Coroutine[Any, Any, T], limit_s: float) -> T:
+    """Run a blocking request in another thread, so that the caller can give up after `limit_s`.
+
+    There is no event loop here: in the blocking style, each `await` simply blocks (`api/call_style.py`).
+    """
     done = BLOCKING.signal()
     outcome: Future[T] = Future()
 
@@ -103,7 +107,7 @@ def ttl_in_ms(ttl_s: float) -> int:
 
 
 _NO_MARK: Final[tuple[float, float]] = (math.inf, -math.inf)
-"""The `Line.mark` before any read. No lease has a higher index."""
+"""The `Line.mark` before any read. Its index is infinite, so that no lease counts as newer."""
 
 
 class Line(OrderedDict[Hashable, "Place"]):
@@ -113,8 +117,8 @@ class Line(OrderedDict[Hashable, "Place"]):
 
     Attributes:
         holder: The name of the latest caller that has left the line with the lock.
-        mark: The newest log index that a read of the lock has seen, and the time at which that read was
-            sent. A lease with a higher index began after that time.
+        mark: The pair `(index, sent_at)` of a read of the lock: the newest log index that the read has seen, and
+            the time at which it was sent. A lease with a higher index began after that time.
     """
 
     holder = ""

@@ -269,6 +269,14 @@ _FREE_ALL_SEGMENTS: Final = (_fill(1, 1, 17), SYNC, _reset_to(2, 30))
 """All segments are removed from the log at once, for a snapshot beyond its end."""
 
 
+def _rest_of_first_sector(seal_bytes: int) -> bytes:
+    """Return the data with which the first entry of a segment reaches the end of the first sector.
+
+    Before each batch of entries stands a *seal* (`storage/log/seal`), which is longer in a reused file.
+    """
+    return bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - seal_bytes - HEADER_BYTES)
+
+
 def _plant_forged_records() -> Op:
     """Return the call that appends an entry 1 whose data looks like the entries 10 to 17.
 
@@ -286,14 +294,6 @@ def _plant_forged_records() -> Op:
 def _overwrite_forged_records() -> Op:
     """Return the call that appends the entries 9 to 16 to the reused file of `_plant_forged_records`."""
     return append([entry(1, 9, _rest_of_first_sector(BATCH_SEAL_BYTES)), *blanks(10, 16)])
-
-
-def _rest_of_first_sector(seal_bytes: int) -> bytes:
-    """Return the data with which the first entry of a segment reaches the end of the first sector.
-
-    Before each batch of entries stands a *seal* (`storage/log/seal`), which is longer in a reused file.
-    """
-    return bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - seal_bytes - HEADER_BYTES)
 
 
 def _pairs(term: int, first: int, last: int) -> list[Op]:

@@ -70,7 +70,7 @@ def add(session: Session, observed: Observation, node: int, address: Address) ->
         action,
         catches_up=node,
         has_work=node not in membership.members,
-        works=lambda after: _receives_snapshot(after, node),
+        works=lambda after: _receives_snapshot(after, node),  # a snapshot may outlast the default of --timeout
     )
 
 
@@ -100,9 +100,11 @@ def add_all(session: Session, observed: Observation, members: Mapping[int, Addre
     actions = [add(session, observed, node, address) for node, address in members.items()]
     old_voters = observed.membership.voters
     new_voters = {*old_voters, *members} if as_voters else {*old_voters}
-    findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))
+
+    findings = list(dict.fromkeys(rule for action in actions for rule in action.findings))  # without duplicates
     if as_voters:
         findings += [_quorum_rule("quorum-before", observed, old_voters), *_warnings_if_even(new_voters)]
+
     role = Role.VOTER if as_voters else Role.LEARNER
     roles = by_count(len(members), f"a {role}", f"{role}s")
     are_all_voters_already = all(node in old_voters for node in members)
@@ -219,7 +221,7 @@ def remove(session: Session, observed: Observation, node: int, *later: int) -> A
         requested=requests.RemoveMember(node),
         voters=voters,
         send=lambda expect: session.client.remove_member(node, expect=expect, wait_s=wait_s(session)),
-        is_done=lambda poll: node not in poll.membership.members,
+        is_done=lambda after: node not in after.membership.members,
         done=f"node {node} is no longer a member",
         further_steps=[*_handover_steps(observed, nodes[-1]), *afterwards],
     )
@@ -247,8 +249,8 @@ def _change_voters(
     verb = "demote" if is_demotion else "promote"
     roles = by_count(len(nodes), f"a {role}", f"{role}s")
 
-    def is_done(poll: Observation) -> bool:
-        return all(poll.role(node) == role for node in nodes) and set(poll.membership.voters) == set(voters)
+    def is_done(polled: Observation) -> bool:
+        return all(polled.role(node) == role for node in nodes) and set(polled.membership.voters) == set(voters)
 
     return _change(
         session,
@@ -307,9 +309,9 @@ def _change(
             enforce([quorum_after], what)
         return send(None if leader is None else same_members_as(leader))
 
-    def seen(poll: Observation) -> str | None:
-        is_settled = poll.membership.committed and len(poll.membership.configs) == 1
-        return done if is_settled and is_done(poll) else None
+    def seen(polled: Observation) -> str | None:
+        is_settled = polled.membership.committed and len(polled.membership.configs) == 1
+        return done if is_settled and is_done(polled) else None
 
     is_joint = len(observed.membership.configs) > 1  # an earlier change of the voters is unfinished
     return Action(

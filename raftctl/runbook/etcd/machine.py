@@ -10,7 +10,8 @@ The drivers are:
   the commands, and a person types them.
 - `manual`: raftctl asks a person to act.
 
-`wipe` and `load` rename the member's old data, and `restore` puts it back. The placeholder `retired` has that name.
+`wipe` and `load` rename the member's old data, and `restore` puts it back. A *placeholder* is a value that
+the run supplies to a command. For example, `retired` is the name under which the old data is kept.
 """
 
 from __future__ import annotations
@@ -81,6 +82,7 @@ class EtcdRestartState(RestartState, kw_only=True):
     members: dict[int, Place] = msgspec.field(default={})
     stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
     stopped: dict[int, bool] = msgspec.field(default={}, name="stopped_")
+    # The fields of `EtcdState` are repeated, because a Struct cannot inherit fields from two classes.
     initial_cluster: str = ""
     committed: int = 0
     processes: dict[int, MemberProcess] = msgspec.field(default={}, name="process_")
@@ -229,7 +231,8 @@ class Machine(msgspec.Struct, frozen=True):
 
     def judge(self, report: MachineReport, needs: Needs) -> None:
         """Check a report of this machine; see `MachineReport.check`."""
-        report.check(self.place.name, needs, finds_directories=self.pod is None, peer_url=self.place.peer_url)
+        script_finds_directories = self.pod is None  # for a pod, raftctl takes them from the manifest
+        report.check(self.place.name, needs, finds_directories=script_finds_directories, peer_url=self.place.peer_url)
 
 
 def _argument_of(verb: str, values: Mapping[str, str]) -> str:
