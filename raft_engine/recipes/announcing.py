@@ -1,21 +1,19 @@
 """The entries that a member writes by itself: its versions, its program, and the ages of leases.
 
-Unless it says otherwise, a *version* here is a version of this package's entries (`RECIPES_VERSION`),
-and not one of the application. A *program* describes one version of the application's class (program.py).
-A *report* is an entry that sets one key of `State.versions`:
+Members may run different releases of this package, and different versions of the application's class. So each
+member tells the others through the log what it runs:
 
-    node           the version of the application's commands that the node knows
-    -node          the version of this package that the node knows
-    CLUSTER        the version that the whole cluster uses
-    CALLS          the form of calls that the cluster uses: the older *plain* form, or the *exact* form
-    CALLS + node   the form of calls that the node asks for, which is its *wish*
+1. It *reports* the versions that it knows, in a form that all releases read. A report sets one key of
+   `State.versions`, and state.py lists those keys.
+2. Once every member has reported version 4, it *announces* its *program*, the description of its class (program.py).
+   The first announcement moves the cluster to version 4.
 
-A member first reports the versions that it knows, in a form that all releases read. Once every
-member has reported version 4 (`RECORDED`), each member announces its program. The first announcement
-moves the cluster to version 4.
+Numbers such as "version 4" refer to the format of this package's entries, and `RECIPES_VERSION` lists them.
+`due_entries` decides what a member has yet to tell, and `Announcer` writes it.
 
-state.py explains the reports. The other entries are calls in the plain form (codec.py), with the
-following names and arguments:
+**Formats**
+
+The entries other than reports are calls in the plain form (codec.py), with the following names and arguments:
 
 - `-program`: `node`; `members`; `program`, the msgpack of a `Program`, whose id is the first 12
   hexadecimal digits of its SHA-256; `first_values`, the msgpack `[[attribute, …], frames]`, whose
@@ -128,35 +126,29 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
 
 def _reports_on_versions(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
     """Return this node's due reports on the versions of the application's commands and of the recipes."""
-    versions = state.versions
-    recipes_key = -node
     reports = []
     commands_version = max((command.since for command in state.commands.values()), default=1)
-    if versions.get(node, 1) != commands_version:
+    if state.versions.get(node, 1) != commands_version:
         reports.append(Report(node, commands_version))
-    is_report_outdated = versions.get(recipes_key, 1) != RECIPES_VERSION
-    has_snapshot_of_version_2 = has_snapshot and CLUSTER not in versions
-    if is_report_outdated and has_snapshot_of_version_2:
-        # Such a snapshot sorts dicts, so their order on this node may differ from that on others.
-        # This report makes all nodes sort theirs when version 3 begins ("The switch to version 3" in state.py).
-        reports.append(Report(CLUSTER, SORTED))
-    may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)  # that takes one more report
-    if is_report_outdated or may_begin_version_3:
-        reports.append(Report(recipes_key, RECIPES_VERSION, tuple(members)))
-    return reports
+    return reports + _reports_on_recipes(state, node, members, has_snapshot=has_snapshot)
 
 
-def _announcement(state: State, node: int, members: Collection[int]) -> bytes:
-    """Return the entry that announces this node's program, in the newest form that all members read."""
-    values = unsettled_values(state)
-    if _may_use(TRACKED, state, members):
-        return entry_of(DEPLOYMENT, Deployment(node, tuple(members), state.full_program.encoded, values, state.code))
-    return entry_of(ANNOUNCEMENT, Announcement(node, tuple(members), state.interface.encoded, values))
+def _reports_on_recipes(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
+    """Return this node's due reports on the version of the recipes ("The switch to version 3" in state.py)."""
+    recipes_key = -node
+    own_version = Report(recipes_key, RECIPES_VERSION, tuple(members))
+    has_reported = state.versions.get(recipes_key, 1) == RECIPES_VERSION
+    if has_reported:
+        # Only a report can begin version 3, so the node repeats its report for that purpose.
+        may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)
+        return [own_version] if may_begin_version_3 else []
 
-
-def _may_use(version: int, state: State, members: Collection[int]) -> bool:
-    """Return whether the state has reached this version of the recipes, or all members know it."""
-    return state.version >= version or state.all_know(version, members)
+    has_snapshot_of_version_2 = has_snapshot and CLUSTER not in state.versions
+    if has_snapshot_of_version_2:
+        # Such a snapshot sorts dicts. To get the same order, all nodes must sort theirs when version 3 begins.
+        request_to_sort = Report(CLUSTER, SORTED)
+        return [request_to_sort, own_version]
+    return [own_version]
 
 
 def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
@@ -168,7 +160,7 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
         # An upgrade is under way. One member records that the cluster keeps plain calls.
         return [] if CALLS in versions else [Report(CALLS, _PLAIN_CALLS)]
 
-    # Each member reports its wish. The last one to wish for exact calls switches the cluster instead.
+    # Each member reports the form that it wishes for. The last one to wish for exact calls switches the cluster instead.
     own_wish = _EXACT_CALLS if state.asks_for_exact_calls else _PLAIN_CALLS
     others_wish_exact = all(versions.get(CALLS + member) == _EXACT_CALLS for member in members if member != node)
     if own_wish == _EXACT_CALLS and others_wish_exact:
@@ -182,14 +174,26 @@ def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list
 def _is_announcement_due(state: State, node: int, members: Collection[int]) -> bool:
     """Return whether this node can announce its program, and has not done so."""
     if state.version >= TRACKED:  # version 5 also records the hash of the node's code
-        has_announced_code = state.programs.code.get(node, "") == state.code
-        if not has_announced_code:
-            return True
-    elif state.all_know(TRACKED, members):
+        has_new_code = state.programs.code.get(node, "") != state.code
+        return has_new_code or state.programs.of_members.get(node) != state.program.id
+    if state.all_know(TRACKED, members):
         return True  # the announcement will begin version 5
-    if not _may_use(RECORDED, state, members):
-        return False  # some member could not read an announcement
-    return state.programs.of_members.get(node) != state.program.id
+    if _may_use(RECORDED, state, members):
+        return state.programs.of_members.get(node) != state.program.id
+    return False  # some member could not read an announcement
+
+
+def _announcement(state: State, node: int, members: Collection[int]) -> bytes:
+    """Return the entry that announces this node's program, in the newest form that all members read."""
+    values = unsettled_values(state)
+    if _may_use(TRACKED, state, members):
+        return entry_of(DEPLOYMENT, Deployment(node, tuple(members), state.full_program.encoded, values, state.code))
+    return entry_of(ANNOUNCEMENT, Announcement(node, tuple(members), state.interface.encoded, values))
+
+
+def _may_use(version: int, state: State, members: Collection[int]) -> bool:
+    """Return whether the state has reached this version of the recipes, or all members know it."""
+    return state.version >= version or state.all_know(version, members)
 
 
 def _programs_differ(state: State, members: Collection[int]) -> bool:
@@ -250,7 +254,6 @@ class Announcer:
         """Write each entry when it is due, until the engine stops."""
         self._has_waited_for_reports = False
         has_reported_own_versions = False
-        was_scan_slow = False  # if so, the next scan runs in a thread, and does not block the event loop
         pause_s = PAUSE_S
         while not raft.is_closed:
             try:
@@ -258,12 +261,13 @@ class Announcer:
                     await self._write_due_entries(raft)
                     has_reported_own_versions = True
                 self._log_set_aside(raft)
-                time_note, scan_s = await raft.look(
-                    InThread(self._forget_and_scan) if was_scan_slow else self._forget_and_scan
-                )
+                was_scan_slow = pause_s > PAUSE_S  # only a slow scan lengthens the pause
+                if was_scan_slow:
+                    time_note, scan_s = await raft.look(InThread(self._forget_and_scan))
+                else:
+                    time_note, scan_s = await raft.look(self._forget_and_scan)
                 await self._write_time_note(raft, time_note)
                 await self._snapshot_if_wanted(raft)
-                was_scan_slow = BUSY_PAUSE * scan_s > PAUSE_S
                 pause_s = max(PAUSE_S, BUSY_PAUSE * scan_s)
                 await self._pause(raft, pause_s)
             except Rejected:
@@ -344,8 +348,7 @@ class Announcer:
     async def until_ready(self, raft: ServiceRaft, timeout_s: float) -> None:
         """Wait until this node knows the programs of the members, and the members know its program.
 
-        Each command calls this first. Only the first call after a start has to wait, and any call while this node
-        has an entry due, or while the programs differ. If there is no reason to wait, `_ready_with` caches that.
+        Each command calls this first, and usually need not wait.
 
         Raises:
             Refused: There was no quorum in time.
@@ -353,15 +356,15 @@ class Announcer:
         """
         situation = (members_of(raft), self._state.programs, self._state.versions.copy())
         if self._has_waited_for_reports and situation == self._ready_with:
-            return
-        # While the programs differ, each call first catches up with the log. Otherwise a node that lags
-        # could miss the end of a deploy, and set aside attributes that all members have by now.
-        is_mixed = _programs_differ(self._state, members_of(raft))
-        must_wait = not self._has_waited_for_reports or self._has_due_entry(raft) or is_mixed
-        if must_wait:
+            return  # nothing has changed since this node was last found to be ready
+        # A node that lags could miss the end of a deploy, and set aside attributes that all members have by now.
+        # So during a deploy, each call catches up with the log.
+        is_deploying = _programs_differ(self._state, members_of(raft))
+        is_first_call = not self._has_waited_for_reports
+        if is_first_call or self._has_due_entry(raft) or is_deploying:
             await self._catch_up_and_await_announcement(raft, timeout_s)
-        else:
-            self._ready_with = situation
+            return
+        self._ready_with = situation
 
     async def _catch_up_and_await_announcement(self, raft: ServiceRaft, timeout_s: float) -> None:
         """Catch up with the log, and wait until `run` has written the entries that are due. See `until_ready`."""
