@@ -65,15 +65,12 @@ def check_source(run: Run, target: int) -> str:
     """Check the rule `source-agrees`, and return a summary. Call it before each step that gives up data
     of `target`, or lets the leader send data to it.
 
-    `run.sources` remembers the nodes whose data was accepted. While one of them leads, nothing is compared again.
-
     Raises:
         CtlError: `refused` if the leader's data differs, or a witness could not be compared.
     """
     begun = time.monotonic()
     observed = run.client.observe()
-    has_unconfirmed_leader = observed.leader is not None and observed.leader.node_id not in run.sources
-    if run.sources and not has_unconfirmed_leader:
+    if _last_comparison_holds(run, observed):
         assert run.state.source_check is not None  # it is set below, together with `run.sources`
         return run.state.source_check.measured
 
@@ -89,6 +86,15 @@ def check_source(run: Run, target: int) -> str:
         run.sources = agreement.agreeing
     run.state.source_check = SourceCheck(result.verdict, result.measured, round(time.monotonic() - begun, 3))
     return result.measured
+
+
+def _last_comparison_holds(run: Run, observed: Observation) -> bool:
+    """Return whether no new comparison is needed. `run.sources` has the nodes whose data the last one accepted."""
+    if not run.sources:
+        return False
+    if observed.leader is None:
+        return True  # only a new leader calls for a new comparison
+    return observed.leader.node_id in run.sources
 
 
 def source_agrees(source: int, digests: dict[int, DigestReply]) -> Agreement:
@@ -151,28 +157,38 @@ def _compare(run: Run, target: int) -> Agreement:
 def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
     """Return the nodes to tell that a rebuild follows the comparison, each with its side: `source` or `target`.
 
-    A node that knows of the rebuild can save one read of its data:
-
-    - The leader keeps the state that it reads for this comparison, and later sends that state to the target. This
-      works only if the members do not change in between.
-    - The target need not read its data, if the other undamaged voters are enough for a majority.
+    A node that knows of the rebuild can save one read of its data.
     """
     leader = leader_of(observed)
-    voters = observed.membership.voters
-    if observed.is_etcd or (leader.data_bytes or 0) < PREPARED_FROM_BYTES or leader.node_id == target:
+    if observed.is_etcd or leader.node_id == target:
+        return {}
+    if (leader.data_bytes or 0) < PREPARED_FROM_BYTES:
         return {}
     sides = {}
-    status = observed.status(target)
-    has_new_incarnation = status is not None and observed.is_new_incarnation(status)
-    # A node that is new, or has a new data directory, is rebuilt through a change of the membership.
-    keeps_members = target in voters and not has_new_incarnation
-    will_send_snapshot = leader.purged is not None  # otherwise the target can catch up from the log
-    if keeps_members and will_send_snapshot:
+    if _can_send_compared_state(observed, target):
         sides[leader.node_id] = "source"
-    other_intact = [node for node in intact if node != target]
-    if target in intact and len(other_intact) >= majority(len(voters)):
+    if _is_spare_witness(observed, intact, target):
         sides[target] = "target"
     return sides
+
+
+def _can_send_compared_state(observed: Observation, target: int) -> bool:
+    """Return whether the state that the leader reads for the comparison can also be the target's snapshot.
+
+    That works only if the members do not change in between.
+    """
+    if target not in observed.membership.voters:
+        return False  # the rebuild changes the members
+    status = observed.status(target)
+    if status is not None and observed.is_new_incarnation(status):
+        return False  # admitting a new data directory changes them too
+    return leader_of(observed).purged is not None  # with a complete log, the leader sends no snapshot
+
+
+def _is_spare_witness(observed: Observation, intact: list[int], target: int) -> bool:
+    """Return whether the target is undamaged, but need not read its data because the others are a majority."""
+    others = [node for node in intact if node != target]
+    return target in intact and len(others) >= majority(len(observed.membership.voters))
 
 
 def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
