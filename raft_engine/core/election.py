@@ -381,7 +381,7 @@ def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox)
     # The removal is believed only if these voters alone are enough to prevent a majority.
     state.is_removed = is_lost(state.membership.configs, voters_reporting_removal)
     drop_candidacy(state, RefusalCode.ELECTION_LOST, f"a majority refused term {candidate.term}", out)
-    if state.is_removed:  # rule 7
+    if state.is_removed:  # a removed node campaigns rarely (rule 7)
         penalty = state.config.election_timeout_max_ms * REMOVED_FACTOR
         out.report("removed", "the other voters report that this node is no longer a member", state.me.node_id, warning=True)
     elif state.seen_greater_log:  # a voter with more entries goes first (openraft: smaller-log timeout)

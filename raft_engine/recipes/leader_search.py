@@ -60,14 +60,15 @@ class LeaderSearch:
             self._excluded = set()
             self._pause_s = PAUSE_S
             self._next_at = 0
-            if url != self.url:  # the former leader may be frozen, and then never reports its successor
+            # The former leader may be frozen, so its URL is kept only if this reply came from there.
+            if url != self.url:
                 self.url = None
         if response.leader == response.node:  # the leader itself has answered
             return
         # Some calls go to a follower by choice, such as queries and long waits. They are no reason for a search.
         leader_url = self.url
-        has_avoided_leader = leader_url is not None and leader_url != url
-        if has_avoided_leader:
+        is_follower_by_choice = leader_url is not None and leader_url != url
+        if is_follower_by_choice:
             return
         self._excluded.add(url)
         self._detours += 1
@@ -94,17 +95,17 @@ class LeaderSearch:
         """Make a URL the leader's if it answers as the leader `CONFIRMATIONS` times in a row."""
         with contextlib.suppress(NoResponseError):
             for _ in range(CONFIRMATIONS):
-                # If the leader changes during the request, `notice` starts a new `_excluded`. An answer under the
-                # old leader must not get into the new set, so the leader and its set are read before the request.
+                # `notice` replaces both of these if the leader changes during the request.
                 leader_at_start = self._leader
                 excluded_under_that_leader = self._excluded
                 response = ask(url)
 
                 is_other_node = response.node is not None and response.node != leader_at_start
                 if is_other_node:
-                    excluded_under_that_leader.add(url)
+                    excluded_under_that_leader.add(url)  # under a newer leader, the URL gets another chance
                     return
                 is_leader_now = response.status == 200 and response.node == self._leader
+                # Another thread may have excluded the URL meanwhile.
                 if not is_leader_now or url in excluded_under_that_leader:
                     return
             self.url = url

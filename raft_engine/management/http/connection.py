@@ -188,7 +188,7 @@ class Connection(ParsingConnection):
             if request is None:  # it is not plain
                 self._parse_in_turn(data[at:])
                 return
-            if request is INCOMPLETE:
+            if request is INCOMPLETE:  # keep its beginning until the rest arrives
                 is_memory_reserved = self._bodies.try_take(end - at)
                 if not is_memory_reserved:
                     self._parse_in_turn(data[at:])
@@ -198,6 +198,7 @@ class Connection(ParsingConnection):
                 if not is_timer_running and not slots:  # with slots, `_send_replies` starts it after the last reply
                     self.begun = self.loop.time()
                 return
+
             # A call waits for all earlier replies, because slots and cycles are never in progress together.
             if slots and (request.call or slots[-1].holds_up(request)):
                 self._hold(data[at:])
@@ -206,6 +207,8 @@ class Connection(ParsingConnection):
                 self._begin_call(request.call)
                 self._parse_in_turn(data[request.end :])  # the parser queues further requests behind the call
                 return
+
+            # The usual case: a complete request for a key, which may begin now.
             is_next = not slots  # whether this request's reply is the next one to be sent
             if is_next:  # the server begins to work, so neither timeout applies
                 self.begun = NEVER

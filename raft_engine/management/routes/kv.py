@@ -151,7 +151,8 @@ class KeyValueRoutes:
             detail = f"{method} is not a method of {route}"
             raise ProblemError("method_not_allowed", detail, headers=((b"allow", ALLOWED[route]),))
 
-        # For the collection, the key in the path is empty, and so is not one of the operators' keys.
+        # The operators' keys are special in two ways: writing one needs a higher role, and they exist on every node.
+        # The path of the collection has an empty key, which is not one of them.
         if role is Role.WRITE and is_operators(unescape(raw_path[_KEY_AT:], "the key")):
             role = Role.OPERATE
         caller = self._context.admit(scope, role)
@@ -533,7 +534,12 @@ class _KeysToDelete(NamedTuple):
 
 
 class _DeletedBatch(NamedTuple):
-    """One batch of a deletion by prefix, and the store from which its keys were read."""
+    """One batch of a deletion by prefix, and what the pause after it needs to know.
+
+    Attributes:
+        store: The store from which the keys were read.
+        others_are_writing: Whether another client changed a key of the batch, or the log got another entry meanwhile.
+    """
 
     batch: Deletion
     store: KeyValueStore

@@ -86,7 +86,9 @@ def prove_equal(run: Run, target: int) -> Proof:
     was_resumed = bool(run.inherited_steps)
     if was_resumed:
         _check_log(run, target)
-    proof = _compare_with_retries(run, target, first_attempt=_compare_at_marker if was_resumed else _compare_installed)
+    # The digest of an installed database may date from before the resume.
+    first_attempt = _compare_at_marker if was_resumed else _compare_installed
+    proof = _compare_with_retries(run, target, first_attempt)
     if not proof.comparable:
         run.output.warn(f"the data of node {target} could not be compared with that of node {proof.compared_with}")
     return proof
@@ -102,7 +104,7 @@ def _compare_with_retries(run: Run, target: int, first_attempt: Callable[[Run, i
         proof = _compare_at_marker(run, target)
         if proof is not None:
             return proof
-        renew_lock_and_pause()  # `MARKS_MAX` ends the loop, not the time
+        renew_lock_and_pause()  # its time limit is ignored, because the attempts are counted
     message = (
         f"node {target} has caught up, but its data could not be compared: it returned no digest in {MARKS_MAX} attempts"
     )
