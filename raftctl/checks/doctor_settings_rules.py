@@ -30,6 +30,8 @@ _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "kv.", "security.trusted_pro
 """Settings that should be equal on all nodes. The others are specific to a node, or have a rule of
 their own.
 """
+_TOKENS_OF_SHIPPED_UNIT: Final = "/etc/raft/tokens"
+_CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
 
 
 def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -39,35 +41,15 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     for lacking that client. If the file has lost a client, node 2 is reported for still accepting it. In both cases,
     node 1 is not reported.
     """
-    accepted_by_any_node = {client for reported in _reported_settings(facts).values() for client in reported.clients}
-    if accepted_by_any_node:
-        yield from _open_to_everyone(facts)
-
-    about_missing_clients = list(_missing_clients(facts, accepted_by_any_node))
-    yield from about_missing_clients
-
-    revoked_names = sorted({client.name for client in accepted_by_any_node if client not in facts.own_clients})
-    # A finding about missing clients already advises copying the file. A second finding with that advice is needed
-    # only to say that a revoked client still has access.
-    is_revocation_half_done = bool(revoked_names) and _is_any_node_up_to_date(facts)
-    is_redundant = bool(about_missing_clients) and not is_revocation_half_done
-    outdated_nodes = _outdated_nodes(facts)
-    if outdated_nodes and not is_redundant:
-        yield _outdated_tokens(facts, outdated_nodes, revoked_names)
-
+    yield from _open_to_everyone(facts)
+    yield from _differing_clients(facts)
     yield from _admitted_by_owner_name(facts)
-
-
-def _outdated_nodes(facts: DoctorInput) -> list[int]:
-    return [node for node, is_up_to_date in facts.uses_admins_tokens.items() if not is_up_to_date]
-
-
-def _is_any_node_up_to_date(facts: DoctorInput) -> bool:
-    return any(facts.uses_admins_tokens.values())
 
 
 def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the nodes without tokens, in a cluster whose other nodes have some."""
+    if not _accepted_clients(facts):
+        return
     for node, reported in _reported_settings(facts).items():
         if not reported.clients:
             evidence = "accepts every client without a token, but other nodes require one"
@@ -75,28 +57,43 @@ def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
-def _missing_clients(facts: DoctorInput, all_clients: set[Client]) -> Iterator[Diagnosis]:
-    """Report the nodes that lack some of `all_clients`, which are the clients that any node accepts."""
-    for missing, nodes in _nodes_by_missing_clients(facts, all_clients).items():
-        evidence = f"{node_list(nodes, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
-        nodes_to_update = _outdated_nodes(facts) or list(_reported_settings(facts))  # if none is known, name all
-        yield Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, nodes_to_update))
+def _differing_clients(facts: DoctorInput) -> list[Diagnosis]:
+    """Return the findings about nodes that lack clients, and about nodes that are outdated."""
+    with_tokens = [node for node, reported in _reported_settings(facts).items() if reported.clients]
+    outdated = _outdated_nodes(facts)
+    if not outdated:  # nothing shows which node is wrong, so the advice names all of them
+        return _missing_clients(facts, with_tokens, nodes_to_update=list(_reported_settings(facts)))
+
+    suspects = [node for node in with_tokens if not facts.uses_admins_tokens.get(node)]
+    about_missing = _missing_clients(facts, suspects, nodes_to_update=outdated)
+    revoked = sorted({client.name for client in _accepted_clients(facts) if client not in facts.own_clients})
+    if not about_missing:
+        return [_outdated_tokens(facts, outdated, revoked)]
+    if revoked and _is_any_node_up_to_date(facts):  # a revocation has reached only some nodes
+        return [*about_missing, _outdated_tokens(facts, outdated, revoked)]
+    return about_missing  # these findings already advise updating the outdated nodes
 
 
-def _nodes_by_missing_clients(facts: DoctorInput, all_clients: set[Client]) -> dict[tuple[str, ...], list[int]]:
-    """Group the nodes that require tokens by the clients that they lack. Each client is given as `NAME (ROLE)`."""
-    is_any_node_outdated = bool(_outdated_nodes(facts))
-    lacking: dict[tuple[str, ...], list[int]] = {}
-    for node, reported in _reported_settings(facts).items():
-        if not reported.clients:
-            continue
-        if is_any_node_outdated and facts.uses_admins_tokens.get(node):
-            continue  # the node is up to date, so any client that the node lacks was revoked
-        accepted_only_elsewhere = all_clients - {*reported.clients}
+def _missing_clients(facts: DoctorInput, nodes: Iterable[int], nodes_to_update: Sequence[int]) -> list[Diagnosis]:
+    """Return a finding for each group of `nodes` that lacks the same clients."""
+    findings = []
+    for missing, group in _nodes_by_missing_clients(facts, nodes).items():
+        evidence = f"{node_list(group, 'does', 'do')} not accept {listed(missing)}, but other nodes do"
+        findings.append(Diagnosis(Severity.WARN, evidence, _to_copy_tokens(facts, nodes_to_update)))
+    return findings
+
+
+def _nodes_by_missing_clients(facts: DoctorInput, nodes: Iterable[int]) -> dict[tuple[str, ...], list[int]]:
+    """Group `nodes` by the clients that only other nodes accept. Each client is given as `NAME (ROLE)`."""
+    settings = _reported_settings(facts)
+    all_clients = _accepted_clients(facts)
+    groups: dict[tuple[str, ...], list[int]] = {}
+    for node in nodes:
+        accepted_only_elsewhere = all_clients - set(settings[node].clients)
         missing = tuple(sorted(f"{client.name} ({client.role})" for client in accepted_only_elsewhere))
         if missing:
-            lacking.setdefault(missing, []).append(node)
-    return lacking
+            groups.setdefault(missing, []).append(node)
+    return groups
 
 
 def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence[str]) -> Diagnosis:
@@ -155,12 +152,13 @@ def _is_name_of_owner(name: str, domains: Container[str]) -> bool:
 
 
 def _admin(facts: DoctorInput) -> Iterator[Diagnosis]:
-    with_tokens = {node: one.clients for node, one in _reported_settings(facts).items() if one.clients}
-    without = [node for node, clients in with_tokens.items() if all(client.role != "admin" for client in clients)]
-    if without:
-        evidence = f"{node_list(without, 'has', 'have')} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
+    roles_by_node = {node: {client.role for client in one.clients} for node, one in _reported_settings(facts).items()}
+    without_admin = [node for node, roles in roles_by_node.items() if roles and "admin" not in roles]
+    if without_admin:
+        nodes_have = node_list(without_admin, "has", "have")
+        evidence = f"{nodes_have} no client with the role admin, so members cannot be changed and nodes cannot be rebuilt"
         create = in_folder(Command("token create", "admin", NAME), facts.certificate_folder)
-        fix = Advice(_to_copy_tokens(facts, without), "if that file has no admin, first run", create)
+        fix = Advice(_to_copy_tokens(facts, without_admin), "if that file has no admin, first run", create)
         yield Diagnosis(Severity.WARN, evidence, fix)
 
 
@@ -201,6 +199,19 @@ def _reported_settings(facts: DoctorInput) -> dict[int, NodeSettings]:
     return {node: one for node, one in facts.settings.items() if one is not None}
 
 
+def _accepted_clients(facts: DoctorInput) -> set[Client]:
+    """Return the clients that at least one node accepts."""
+    return {client for reported in _reported_settings(facts).values() for client in reported.clients}
+
+
+def _outdated_nodes(facts: DoctorInput) -> list[int]:
+    return [node for node, is_up_to_date in facts.uses_admins_tokens.items() if not is_up_to_date]
+
+
+def _is_any_node_up_to_date(facts: DoctorInput) -> bool:
+    return any(facts.uses_admins_tokens.values())
+
+
 def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int] = ()) -> Advice:
     """Return how the admin's tokens file reaches every node. Advice to copy it by hand names its path on `nodes`."""
     by_hand = f"copy {quoted(str(facts.certificate_folder / TOKENS_FILE))} to every node"
@@ -214,7 +225,7 @@ def are_services(facts: DoctorInput) -> bool:
         return True
     # Before 0.5.0, a node reports no deployment, and only the path of its tokens shows the shipped unit.
     token_paths = [reported.settings.get("security.tokens") for reported in _reported_settings(facts).values()]
-    return None in deployments and "/etc/raft/tokens" in token_paths
+    return None in deployments and _TOKENS_OF_SHIPPED_UNIT in token_paths
 
 
 def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[int] = ()) -> Advice:
@@ -227,7 +238,7 @@ def to_deliver(facts: DoctorInput, by_hand: str, setting: str, nodes: Iterable[i
     paths = {node: str(path) for node, one in _reported_settings(facts).items() if (path := one.settings.get(setting))}
     if are_services(facts):
         return Advice(in_folder(Command("cluster apply"), facts.certificate_folder))
-    if facts.now.is_in_pods or any(path.startswith("/etc/raft/secret/") for path in paths.values()):
+    if facts.now.is_in_pods or any(path.startswith(_CREDENTIALS_IN_POD) for path in paths.values()):
         return Advice(f"write the files in {facts.certificate_folder} to the Kubernetes secret ({pods.CREDENTIALS})")
     return Advice(by_hand, *(f"node {node} reads {quoted(paths[node])}" for node in nodes if node in paths))
 
