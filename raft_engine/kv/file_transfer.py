@@ -77,6 +77,7 @@ _COUNT_INTACT: Final = """
 
 `pages` lists the offsets of these pages. A page is intact if it is the lock page, or if its checksum (its last
 8 bytes) is valid and not all zeros. Without the last condition, a page of zeros would count as intact.
+`substr` counts from 1, so the page at offset `at` spans `at + 1` to `at + page_bytes`.
 """
 _SCHEMA: Final = (
     "SELECT CAST(type || name || tbl_name || coalesce(sql, '') AS BLOB) FROM sqlite_master "
@@ -102,16 +103,15 @@ class HeldDatabase:
     The transfer calls `size`, then `read` for each part, and then `close`. Meanwhile, the store's writing thread
     may call `switch_to_copy`. Several threads may use the object.
 
-    The sender always computes a digest of the state, in one pass over `for_digest`. That pass verifies the rows
-    and then the structure, so it is also the sender's check. When the transfer reaches the last part of the file,
-    `read` decides whether to wait for that check or to leave the check to the receiver.
+    The sender's check is a background pass over `for_digest`. It reads all rows, which gives the digest of the
+    state, and then verifies the structure. If the receiver takes over the check, the pass ends after the rows.
 
     Attributes:
         view: Keeps the file unchanged while it is sent.
         is_in_file: Whether the checkpoint before `view` was complete, so that the file has the whole state.
-        for_digest: A second view of the same state, through which the sender verifies it.
-        mark: Begins that pass over a view, and returns the digest that the pass will complete.
-        check: Begins a search for damage in the live store, for `close_rejected`. It is not the check of this file.
+        for_digest: A second view of the same state, for the background pass.
+        mark: Begins the background pass, and returns its handle.
+        check: Makes the store search itself for damage, after the receiver has rejected the file.
     """
 
     database: Database
@@ -147,81 +147,14 @@ class HeldDatabase:
                     self._use_copy(lambda path, _descriptor: pinned.copy_to(path))
         return self._size
 
-    def begin_digest(self) -> None:
-        """Begin the pass that computes the digest and checks the file, unless it has begun."""
-        with self._lock:
-            if self._digest is None and self.for_digest.is_open:
-                self._digest = self.mark(self.for_digest)
-
-    @property
-    def is_checking(self) -> bool:
-        return self._digest is not None and not self._digest.is_over
-
-    @property
-    def is_checked(self) -> bool:
-        """Whether all rows and the structure of the file are verified."""
-        if self._digest is None:
-            return False
-        value = self._digest.value
-        has_succeeded = value.done() and not value.cancelled() and value.exception() is None
-        return has_succeeded and self.for_digest.checks_structure
-
     def read(self, offset: int, count: int) -> bytes:
         """Return a part of the file, which may be shorter than `count`."""
         is_last_part = offset + count >= self._size
-        if not is_last_part:
-            return self._read_part(offset, count)
-        if self._checker is _Checker.UNDECIDED:
-            self._assign_check(self._faster_checker())
-        if self._checker is _Checker.SENDER and self.is_checking:
-            return self._read_last_part_slowly(offset, count)
-        return self._read_part(offset, count)
-
-    def _read_last_part_slowly(self, offset: int, count: int) -> bytes:
-        """Wait briefly for the sender's check. Return the whole part if the check has ended, and otherwise one byte.
-
-        The transfer then asks for the rest. So the wait goes on over many calls, while the receiver sees progress.
-        """
-        assert self._digest is not None, "the check has begun"
-        wait([self._digest.value], _WAIT_S)
-        has_bytes_to_hold_back = offset + 1 < self._size
-        if self.is_checking and has_bytes_to_hold_back:
-            return self._read_part(offset, 1)
-        return self._read_part(offset, count)
-
-    def _read_part(self, offset: int, count: int) -> bytes:
-        """Return these bytes, and begin the digest once enough has been sent."""
+        ready_bytes = self._wait_before_last_part(offset, count) if is_last_part else count
         with self._lock:
-            if offset + count >= self._digest_begins_at():
+            if self._is_digest_due(sent_bytes=offset + ready_bytes):
                 self.begin_digest()
-            return self._read_copy_or_live_file(offset, count)
-
-    def _faster_checker(self) -> _Checker:
-        """Return the side that would finish the check first.
-
-        The receiver would start from the beginning. So the sender is faster if it has at most half of the work
-        left, and does it at more than half speed.
-        """
-        if self._digest is None:
-            return _Checker.RECEIVER
-        if self._digest.is_over:
-            return _Checker.SENDER
-        if self.for_digest.share_read < _WORTH_WAITING_SHARE:
-            return _Checker.RECEIVER
-        pause_s_per_working_s = DEMAND.factor  # the check pauses between its steps while clients are served
-        return _Checker.SENDER if pause_s_per_working_s < 1 else _Checker.RECEIVER
-
-    def _assign_check(self, checker: _Checker) -> None:
-        """Give the check to one side for good. If that is the receiver, the sender's pass only completes the digest."""
-        self._checker = checker
-        if checker is _Checker.RECEIVER:
-            self.for_digest.checks_structure = False
-
-    def _digest_begins_at(self) -> int:
-        """Return after how many sent bytes the digest begins. The sender does not check a small file during the
-        transfer, so that file only gets a digest at the end.
-        """
-        return CHECKED_FROM_BYTES if self._size >= LARGE_FILE_BYTES else self._size
+            return self._read_copy_or_live_file(offset, ready_bytes)
 
     def _read_copy_or_live_file(self, offset: int, count: int) -> bytes:
         """Return a part of the copy if there is one, and otherwise of the database file. The lock must be held."""
@@ -241,14 +174,6 @@ class HeldDatabase:
         with suppress(RaftError):  # the store is closed or has failed
             self.check()
 
-    def switch_to_copy(self) -> None:
-        """Begin to copy the file, and release the view afterwards. Called by the writing thread."""
-        with self._lock:
-            is_prepared = self._size > 0
-            if self._copying is None and is_prepared and self.view.is_open:
-                self._copying = threading.Thread(target=self._copy_aside, name="kv-copy", daemon=True)
-                self._copying.start()
-
     def close(self) -> None:
         with self._lock:
             self.view.close()
@@ -259,6 +184,79 @@ class HeldDatabase:
         if copy is not None:
             with suppress(OSError):  # the file has no name, so nothing is left behind
                 free(self.files, copy)
+
+    # --- the sender's check -----------------------------------------------------------------------
+
+    def _is_digest_due(self, sent_bytes: int) -> bool:
+        """Return whether the background pass should begin: early for a large file, and at the end for a small one."""
+        if self._size >= LARGE_FILE_BYTES:
+            return sent_bytes >= CHECKED_FROM_BYTES
+        return sent_bytes >= self._size
+
+    def begin_digest(self) -> None:
+        """Begin the pass that computes the digest and checks the file, unless it has begun."""
+        with self._lock:
+            if self._digest is None and self.for_digest.is_open:
+                self._digest = self.mark(self.for_digest)
+
+    @property
+    def is_checking(self) -> bool:
+        """Whether the background pass is running."""
+        return self._digest is not None and not self._digest.is_over
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether all rows and the structure of the file are verified."""
+        if self._digest is None:
+            return False
+        value = self._digest.value
+        has_succeeded = value.done() and not value.cancelled() and value.exception() is None
+        return has_succeeded and self.for_digest.checks_structure
+
+    def _wait_before_last_part(self, offset: int, count: int) -> int:
+        """Give the sender's check time to end, if that pays. Return how many of the `count` bytes may be sent now.
+
+        While the transfer waits for the check, it sends one byte every `_WAIT_S`, so that the receiver sees progress.
+        """
+        if self._checker is _Checker.UNDECIDED:
+            self._choose_checker()
+        if self._checker is _Checker.RECEIVER or not self.is_checking:
+            return count
+        assert self._digest is not None, "the check has begun"
+        wait([self._digest.value], _WAIT_S)
+        unsent_bytes = self._size - offset
+        if unsent_bytes > 1 and self.is_checking:
+            return 1
+        return count
+
+    def _choose_checker(self) -> None:
+        if self._would_finish_before_receiver():
+            self._checker = _Checker.SENDER
+        else:
+            self._checker = _Checker.RECEIVER
+            self.for_digest.checks_structure = False
+
+    def _would_finish_before_receiver(self) -> bool:
+        """Return whether the sender's check would end before a check that the receiver begins now."""
+        if self._digest is None:
+            return False
+        if self._digest.is_over:
+            return True
+        if self.for_digest.share_read < _WORTH_WAITING_SHARE:
+            return False
+        # At most half of the work is left. So the sender wins unless its pauses for clients double the time.
+        pause_s_per_working_s = DEMAND.factor
+        return pause_s_per_working_s < 1
+
+    # --- sending a copy ---------------------------------------------------------------------------
+
+    def switch_to_copy(self) -> None:
+        """Begin to copy the file, and release the view afterwards. Called by the writing thread."""
+        with self._lock:
+            is_prepared = self._size > 0
+            if self._copying is None and is_prepared and self.view.is_open:
+                self._copying = threading.Thread(target=self._copy_aside, name="kv-copy", daemon=True)
+                self._copying.start()
 
     def _copy_aside(self) -> None:
         """Let the transfer continue from a copy. Without the space for one, the transfer goes on unchanged."""
@@ -302,12 +300,14 @@ class HeldDatabase:
             try:
                 fill(path, descriptor)
                 with self._lock:
-                    if self.view.is_open:
-                        self._size = files.size(descriptor)
-                        self._copy = descriptor
-                        is_copy_in_use = True  # `close` owns the descriptor from here on
-                        self.view.close()
-                        self.begin_digest()  # `for_digest` prevents checkpoints too, until its pass ends
+                    if not self.view.is_open:
+                        return
+                    self._size = files.size(descriptor)
+                    self._copy = descriptor
+                    is_copy_in_use = True  # `close` owns the descriptor from here on
+                    # Both views prevent checkpoints. The background pass closes `for_digest` when it ends.
+                    self.view.close()
+                    self.begin_digest()
             finally:
                 if not is_copy_in_use:
                     files.close(descriptor)
