@@ -1,14 +1,21 @@
 """The log on disk: append-only segments, with one write and one sync per batch.
 
-The newest segment is *active* and takes the appends; the others are *full*. A *seal* is a small record
-in a segment that says how much of the file was durable (`seal`). The *marks* are a small file beside the
-segments (`checks.Marks`).
+The log consists of these files:
 
-A purged segment's file may be *reused* without being zeroed. To tell new records from old ones, the seal
-before each batch in such a file also has a checksum of that whole batch (`covers_batches`).
+    active segment   The newest segment, which takes the appends.
+    full segments    All older segments.
+    index files      One for each full segment, so that a start need not decode its records (`index`).
+    spare            The file that becomes the next segment (`spare_segment`). It is either filled with
+                     zeros, or *reused*: a purged segment that still has its old records.
+    marks            A small file that says where the log begins and which segment is active (`checks.Marks`).
 
-The *spare* is the file that is kept ready for the next segment (`spare_segment`). An *outline* lists the leaders
-and memberships in a range of entries. The log has one for `state`, and the active segment has one for its index.
+Inside a segment, a *seal* stands before each batch and after the last sync (`seal`):
+
+    header | seal | records | seal | records | seal | unused space
+                                             ^ end                ^ size
+
+A seal says how many bytes of the file were durable. In a reused file, it also has a checksum of its
+batch (`covers_batches`), which tells new records from old ones.
 
 A segment's `end`, `durable` and `size` count bytes of its file, whereas the marks' `durable` is a log index.
 
@@ -20,9 +27,8 @@ Rules:
 - The marks durably record the last purged entry, the newest segment, and a truncation in progress.
   They are written before files are removed. So the next start completes an interrupted removal, and
   detects files that are missing for other reasons.
-- Every full segment has an index beside it (`index`). A start reads the indexes and decodes only
-  the records of the newest segment. It also verifies the checksums of the full segments, newest first,
-  up to `verified_bytes`. An index that is missing or damaged is rebuilt from the records.
+- A start decodes only the records of the active segment. It also verifies the checksums of the newest
+  full segments, up to `verified_bytes`, and rebuilds an index file that is missing or damaged.
 - After a failed call the content of the disk is unknown, so every later write fails too.
 Source: dissertation 11.7.3; etcd `server/storage/wal`; fsyncgate (2018); formats in
 `format` and `two_slots`.
@@ -181,6 +187,7 @@ class SegmentLog:
         self._before_first_segment = before_first_segment
         self._marks = Marks()
         self._segments: list[Segment] = []
+        """The segments, oldest first. `_reader` shares this list, so it is changed only in place."""
         self._reader = SegmentReader(self.directory, self._segments, self._files)
         self._verification = Verification(self._reader.verify)
         self._index_writer = IndexWriter(self._files, self._reader, in_background=prepare_ahead)
@@ -191,6 +198,7 @@ class SegmentLog:
         self._lent_tail: Tail | None = None
         """The end of the log while `lend_tail` has lent it out. Meanwhile its `last` takes the place of `_last`."""
         self._outline = Outline(LogIndex(0))
+        """The leaders and memberships of the whole log. The active segment has its own outline, for its index file."""
         with disk_errors("opening the log", self.directory):
             self._open(directory)
         if self._prepare_ahead and not self._segments:
@@ -292,13 +300,11 @@ class SegmentLog:
         """
         is_real_disk = type(self._files) is Files  # the tail would bypass a simulated disk
         has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
-        # While a retired log may be restored, each append has to call `forbid_restore`, which the tail does not do.
-        may_undo_wipe = self._hard_state.generations.retired
+        may_undo_wipe = self._hard_state.generations.retired  # the tail would skip `forbid_restore`
         if is_real_disk and has_entry_to_follow and not may_undo_wipe:
-            # The tail prepares no spare, so it must stop where the spare is due, or else where the segment is full.
             fill_limit = self._prepare_spare_if_due()
             self._lent_tail = Tail(self._segments[-1], self._last, fill_limit, self._reader.lock)
-        return self._lent_tail  # None between two loans
+        return self._lent_tail  # still None if nothing was lent
 
     @_fail_stop
     def append_lent(self, serve: Callable[[], tuple[str, int] | None]) -> None:
@@ -329,28 +335,31 @@ class SegmentLog:
         self._sync_all_and_seal()
         self._index_writer.wait()
 
-        # The segment with the entry `after` becomes the active one. The first segment stays, even if it becomes empty.
-        kept_count = max(1, bisect_right(self._segments, after, key=lambda segment: segment.first_index))
+        # 1. Find the segment with the entry `after`, which becomes the active one.
+        segments_with_kept_entries = bisect_right(self._segments, after, key=lambda segment: segment.first_index)
+        kept_count = max(1, segments_with_kept_entries)  # the first segment stays, even if it becomes empty
         new_active = self._segments[kept_count - 1]
         new_last = self._id_at(after)
         if new_active is not self._segments[-1]:
             self._reactivate(new_active)
 
-        # The marks announce the truncation before any entry is removed, so that a start can complete it.
+        # 2. Announce the truncation, so that a start can complete it after a crash.
         self._mark(newest=new_active.first_index, truncate_after=after, durable=after)
+
+        # 3. Forget the entries in memory.
         with self._reader.cutting():
             removed = self._segments[kept_count:]
             del self._segments[kept_count:]
-            old_data_end = new_active.end + new_active.seals.size  # including the seal after the last record
+            old_seal_end = new_active.end + new_active.seals.size
             new_active.cut(after + 1 - new_active.first_index)
         self._last = new_last
         self._outline.forget_after(after)
         new_active.outline.forget_after(after)
 
-        # Erase the entries on disk too, so that no start finds them again. Only then is the truncation over.
+        # 4. Erase the entries on disk, and withdraw the announcement.
         self._delete_now(removed)
         file_size = self._files.size(_descriptor_of(new_active))
-        self._zero_tail(new_active, min(old_data_end, file_size))
+        self._zero_tail(new_active, min(old_seal_end, file_size))
         self._mark(truncate_after=None, durable=after)
 
     @_fail_stop
@@ -413,25 +422,6 @@ class SegmentLog:
 
     # --- helpers for writing ----------------------------------------------------------------------
 
-    def _prepare_spare_if_due(self) -> int:
-        """Prepare the next segment once a quarter of the active segment is used.
-
-        That is early enough, and a log that stays small never prepares a segment. After `free_space`, the
-        next segment is due only when a quarter is left, so that the next write does not take the space again.
-
-        Returns:
-            The offset up to which the active segment may be filled without another call. `append` ignores
-            it, because it calls this method after every batch. A lent tail must stop there.
-        """
-        active = self._segments[-1]
-        quarter = active.size // 4
-        due_offset = (active.size - quarter) if self._spare.is_dropped else quarter
-        if active.end <= due_offset:
-            return due_offset
-        if self._prepare_ahead:
-            self._spare.prepare()
-        return active.size
-
     def _sync_all_and_seal(self) -> None:
         """Make the hard state and the active segment durable, and seal the segment."""
         self._hard_state.sync()
@@ -460,23 +450,6 @@ class SegmentLog:
         self._files.pwrite(_descriptor_of(segment), segment.seals.encode(segment.end, segment.end), segment.end)
         self._owes_seal = False
 
-    def _write(self, segment: Segment, records: list[bytes]) -> int:
-        """Write a seal and as many records as fit, at least one, and return the number of these records."""
-        # Record `n` lies between `offsets[n]` and `offsets[n + 1]`.
-        offsets = list(accumulate(map(len, records), initial=segment.end + segment.seals.size))
-        if offsets[-1] > segment.size:
-            fitting_count = bisect_right(offsets, segment.size) - 1
-            records = records[: max(1, fitting_count)]
-        count = len(records)
-        batch_bytes = offsets[count] - offsets[0]
-        checksums = checksums_of(records) if segment.seals.covers_batches else b""
-        seal = segment.seals.encode(segment.end, segment.durable, batch_bytes, checksums)
-        self._files.pwrite(_descriptor_of(segment), b"".join((seal, *records)), segment.end)
-        self._owes_seal = False
-        with self._reader.lock:
-            segment.add(offsets[:count], offsets[count])
-        return count
-
     def _segment_with_room(self, record_bytes: int) -> Segment:
         """Return the active segment if the record fits, and otherwise begin a new segment. An empty
         segment accepts one record of any size.
@@ -502,14 +475,14 @@ class SegmentLog:
         if self._marks.newest == _NO_SEGMENT:
             self._before_first_segment()
         salt = self._files.random_bits(32)
-        # The salt identifies this segment, and the *owner* identifies the whole log (`checks`). The header
-        # stores both in one field. A new log takes its first salt as its owner.
+        # The *owner* is a random number that identifies the whole log. A new log uses its first salt.
         owner = self._known_owner() or salt
+        owner_and_salt = owner << 32 | salt  # the header has one field for both
         with self._spare.lock:
             header = SegmentHeader(
                 first_index=LogIndex(self._last.index + 1),
                 previous=self._last,
-                salt=owner << 32 | salt,
+                salt=owner_and_salt,
                 is_reused=self._spare.is_reused,
             )
             path = self._segment_path(header.first_index)
@@ -520,7 +493,7 @@ class SegmentLog:
         self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
         if previous is not None:
             self._begin_index_file(previous, header)
-        self._reader.add(segment)
+        self._reader.add(segment)  # appends it to `_segments`
         return segment
 
     def _known_owner(self) -> int:
@@ -537,6 +510,41 @@ class SegmentLog:
         assert offsets is not None, "the active segment's table is in memory"
         segment.descriptor = None
         self._index_writer.begin(segment, segment.mark_full(following), descriptor, offsets)
+
+    def _write(self, segment: Segment, records: list[bytes]) -> int:
+        """Write a seal and as many records as fit, at least one, and return the number of these records."""
+        # Record `n` lies between `offsets[n]` and `offsets[n + 1]`.
+        offsets = list(accumulate(map(len, records), initial=segment.end + segment.seals.size))
+        if offsets[-1] > segment.size:
+            fitting_count = bisect_right(offsets, segment.size) - 1
+            records = records[: max(1, fitting_count)]
+        count = len(records)
+        batch_bytes = offsets[count] - offsets[0]
+        checksums = checksums_of(records) if segment.seals.covers_batches else b""
+        seal = segment.seals.encode(segment.end, segment.durable, batch_bytes, checksums)
+        self._files.pwrite(_descriptor_of(segment), b"".join((seal, *records)), segment.end)
+        self._owes_seal = False
+        with self._reader.lock:
+            segment.add(offsets[:count], offsets[count])
+        return count
+
+    def _prepare_spare_if_due(self) -> int:
+        """Prepare the next segment if the active one is full enough. A log that stays small never needs one.
+
+        Returns:
+            The offset at which a lent tail must stop and leave the work to `append`. That is where the
+            spare becomes due or, past that point, the end of the file.
+        """
+        active = self._segments[-1]
+        early_offset = active.size // 4
+        late_offset = active.size - early_offset
+        # If `free_space` has dropped the spare, the next write should not take that space again.
+        due_offset = late_offset if self._spare.is_dropped else early_offset
+        if active.end <= due_offset:
+            return due_offset
+        if self._prepare_ahead:
+            self._spare.prepare()
+        return active.size
 
     def _reactivate(self, segment: Segment) -> None:
         """Reopen a full segment for writing. The later segments are about to be removed."""
@@ -563,7 +571,7 @@ class SegmentLog:
         self._outline = Outline(upto.index)
 
     def _mark(self, *, durable: int, **changes: object) -> None:
-        """Change fields of the marks, durably. The caller must have made the entries up to `durable` durable."""
+        """Change fields of the marks, durably. `durable` is the index of an entry that the caller has synced."""
         marks = msgspec.structs.replace(self._marks, durable=LogIndex(durable), **changes)
         self._marks_file.write(msgspec.msgpack.encode(marks))
         self._marks_file.sync()
@@ -666,17 +674,6 @@ class SegmentLog:
             files.fsync_dir(directory)
             undo.pop_all()
 
-    def _remove_leftovers(self, on_disk: dict[LogIndex, Path], kept: list[Path]) -> None:
-        """Remove the segments whose removal a crash interrupted, and the index files that belong to
-        no full segment.
-        """
-        for path in sorted(set(on_disk.values()) - set(kept), reverse=True):
-            self._files.unlink(path)
-        wanted_indexes = {index_path(path).name for path in kept[:-1]}
-        for name in self._files.names(self.directory):
-            if name.endswith(INDEX_SUFFIX) and name not in wanted_indexes:
-                self._files.unlink(self.directory / name)
-
     def _load(self, on_disk: dict[LogIndex, Path]) -> None:
         """Check and load the segments that the marks name. `on_disk` has all segment files, by their first index."""
         marks = self._marks
@@ -703,6 +700,17 @@ class SegmentLog:
         if any(path.name == note.segment for path in paths):
             raise note.error(self.directory)
         self._files.unlink(self.directory / NOTE_NAME)
+
+    def _remove_leftovers(self, on_disk: dict[LogIndex, Path], kept: list[Path]) -> None:
+        """Remove the segments whose removal a crash interrupted, and the index files that belong to
+        no full segment.
+        """
+        for path in sorted(set(on_disk.values()) - set(kept), reverse=True):
+            self._files.unlink(path)
+        wanted_indexes = {index_path(path).name for path in kept[:-1]}
+        for name in self._files.names(self.directory):
+            if name.endswith(INDEX_SUFFIX) and name not in wanted_indexes:
+                self._files.unlink(self.directory / name)
 
     def _load_full_segments(self, segment_files: list[_SegmentFile]) -> None:
         """Add every segment but the last, and verify the newest of them as far as `verified_bytes` allows."""
@@ -765,16 +773,13 @@ class SegmentLog:
         self._finish_newest(segment, scan, data)
 
     def _finish_newest(self, segment: Segment, scan: Scan, data: bytes) -> None:
-        """Remove what a crash left after the last valid record, and make the rest durable.
-
-        The previous process may have been killed between a write and its sync: the data is in the
-        kernel's memory and readable, but a power failure would lose it. After a failed sync the
-        kernel even treats those pages as clean, and another sync has no effect. So everything that
-        no seal marks as durable is written again.
-        """
+        """Remove what a crash left after the last valid record, and make the rest durable."""
         _warn_of_incomplete_write(segment, scan)
         descriptor = _descriptor_of(segment)
         self._erase_after_last_record(segment, scan)
+
+        # Write again what no seal calls durable, because it may exist only in the kernel's memory.
+        # A sync alone is not enough: after a failed sync, the kernel treats those pages as clean.
         durable_end = max(scan.durable, SEGMENT_HEADER_BYTES)
         if durable_end < scan.end:
             self._files.pwrite(descriptor, data[durable_end : scan.end], durable_end)
