@@ -159,11 +159,15 @@ class Method(Generic[P, R]):
         self.signature = inspect.signature(method)
         parameters = [*self.signature.parameters.values()][1:]  # without `self`
         self.parameters = frozenset(parameter.name for parameter in parameters)
+
+        # How arguments can be passed without the slow `Signature.bind`.
         self.takes_names = _has_only(self.signature, inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
         """Whether all arguments can be passed by name, which is much faster."""
         are_all_ordinary = _has_only(self.signature, inspect.Parameter.POSITIONAL_OR_KEYWORD)
         self._by_position = [parameter.name for parameter in parameters] if are_all_ordinary else []
         """The names of the parameters in order, or none if only `Signature.bind` can match the arguments."""
+
+        # What happens if an argument is left out.
         self.required = frozenset(parameter.name for parameter in parameters if _is_required(parameter))
         self.mutable_defaults = {
             parameter.name: parameter.default
@@ -305,12 +309,9 @@ class Method(Generic[P, R]):
             return msgspec.msgpack.decode(data)
 
     def error_of(self, reply: Reply) -> Exception:
-        """Return the exception that a reply describes. The first of these that is possible is used:
+        """Return the exception that a reply describes, so that the caller can catch it by its type.
 
-        1. An exception of the reply's type, with the reply's text (`_error_of`).
-        2. An exception of a new subclass of that type, if the type does not take the text as it is
-           (`_error_of_subclass`).
-        3. A `RuntimeError`, if this process lacks the type or cannot create either exception.
+        If this process lacks the type or cannot create such an exception, the result is a `RuntimeError`.
 
         No module is imported for this. If the type's module is not loaded, the type is looked up by
         name in the module of the method. If the reply names no module, the built-in exceptions and
@@ -318,8 +319,8 @@ class Method(Generic[P, R]):
         """
         name = reply.error
         text = reply.text
-        module, _, path = reply.origin.partition(":")
-        loaded_type = _loaded_object(module, path)
+        module, _, qualified_name = reply.origin.partition(":")  # such as `shop:Cart.Full`, or empty
+        loaded_type = _loaded_object(module, qualified_name)
         is_outcome_unknown_by_name = not module and name == OutcomeUnknown.__name__
         if loaded_type is OutcomeUnknown or is_outcome_unknown_by_name:
             return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, text))

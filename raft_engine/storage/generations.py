@@ -91,8 +91,12 @@ def save_generations(path: Path, files: Files, **changes: str) -> None:
 def claim_log(path: Path, files: Files) -> None:
     """Check at a start that the log belongs to the vote.
 
-    If the retired log was moved back by hand, the node continues with it and keeps recovering. The log
-    that it has displaced becomes the retired one.
+    An existing log is accepted in three cases:
+
+    - The vote names this log. Nothing changes.
+    - The vote names no log yet, and takes this one.
+    - This is the retired log, moved back by hand. The node warns, continues with it and keeps recovering.
+      The log that it has displaced becomes the retired one.
 
     Raises:
         Damaged: The log does not belong to the vote.
@@ -102,18 +106,18 @@ def claim_log(path: Path, files: Files) -> None:
         if not _has_log(path, files):
             _name_next_log(path, files)
             return
-        of_log = read_generation(path, files)
-        with_vote = read_generations(path, files)
-        if not belongs(of_log, with_vote):
-            raise _foreign(path, of_log, with_vote)
-        if of_log == with_vote.generation:
+        log_generation = read_generation(path, files)
+        stored = read_generations(path, files)
+        if not belongs(log_generation, stored):
+            raise _foreign(path, log_generation, stored)
+        if log_generation == stored.generation:
             return
         _remove_wipe_note(path, files)
-        if not with_vote.generation:  # the vote names no log yet, so it takes this one
+        if not stored.generation:
             save_generations(path, files, generation=ensure_generation(path, files))
             return
         # The only other log that belongs to the vote is the retired one.
-        _adopt_restored_log(path, files, displaced=with_vote.generation)
+        _adopt_restored_log(path, files, displaced=stored.generation)
     _logger.warning(
         "the log that the last wipe put aside was moved back by hand (%s): the node continues with it and keeps recovering",
         path / LOG_DIRECTORY,

@@ -89,8 +89,10 @@ class TcpTransport:
         self.dropped_count = 0
         """Messages that were not sent: no connection, a full queue, or too large."""
         self._succession = succession or Succession()
-        own_id = cluster_id if callable(cluster_id) else lambda: cluster_id
-        self._identity = Identity(cluster, own_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind)
+        get_cluster_id = cluster_id if callable(cluster_id) else lambda: cluster_id
+        self._identity = Identity(
+            cluster, get_cluster_id, me, boots or Boots(), self._succession.replaces, tls or NodeTls(), kind
+        )
         self._moved = moved or {}
         self._backoff = Backoff(backoff_min_ms, backoff_max_ms)
         self._queue_bytes_max = queue_bytes_max
@@ -236,8 +238,8 @@ class TcpTransport:
         """Send `request` with `entries`, whose records are sent unchanged. The entries are sent at
         once, so that the target can work while the next request is prepared.
         """
-        found = self._links.get(target)
-        link = None if found is None else found[0]
+        link_and_task = self._links.get(target)
+        link = None if link_and_task is None else link_and_task[0]
         if link is None or link.connection is None:
             self.dropped_count += 1
             return
@@ -248,17 +250,18 @@ class TcpTransport:
             self._drop(target, error)
 
     def _outgoing(self, target: PeerId) -> tuple[Connection, FrameWriter] | None:
-        found = self._links.get(target)
-        if found is None:
+        link_and_task = self._links.get(target)
+        if link_and_task is None:
             return None
-        link, _ = found
+        link, _task = link_and_task
         return None if link.connection is None else (link.connection, link.writer)
 
     def _queue(self, connection: Connection, frame: bytes) -> None:
         """Send the first frame since the last `flush` at once, because it is usually the only one.
         Later frames share a system call.
         """
-        is_queued = connection.send(frame) if connection in self._to_flush else connection.send_now(frame)
+        is_first_frame = connection not in self._to_flush
+        is_queued = connection.send_now(frame) if is_first_frame else connection.send(frame)
         if is_queued:
             self._to_flush.add(connection)
         else:
