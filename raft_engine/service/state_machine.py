@@ -4,6 +4,7 @@ raftctl writes two kinds of entries into an application's log: writes of its own
 lock of the runbooks, and requests for a digest. The wrapper, `ServiceMachine`, applies these and hides
 them from the application. It also keeps reads apart from `apply`, and moves slow work off the event
 loop. `MachineMaker` provides an empty state machine each time that the node starts an engine.
+`ServedMachine`, at the end, lists the further hooks that the state machines of the recipes have.
 
 A snapshot consists of the application's chunks. If the cluster holds keys of raftctl, the snapshot
 begins with one more chunk: `MARK`, followed by those keys. docs/internals/formats.md has the
@@ -50,93 +51,6 @@ T = TypeVar("T")
 logger = logging.getLogger("raft_engine.node")
 
 
-class ServedMachine:
-    """The base class of a state machine that makes its own writes and answers other processes
-    (`recipes.Replicated`).
-
-    This is a kind of application, whereas `ServiceMachine` is the wrapper around every application.
-
-    These hooks are called only on subclasses, so any other state machine may use the same names for
-    its own purposes. The prefixes `raft_` and `_raft_` keep a hook apart from the names that an
-    application gives to its commands. The underscore does not mean private: other modules call both kinds.
-    Both prefixes exist only because a hook must not be renamed once it is released.
-
-    Two terms come from the recipes. A *program* describes one member's version of the class. An attribute is
-    *set aside* while another member's program lacks it: the changes that commands make to it are undone.
-    """
-
-    @abstractmethod
-    def opened(self, client: Any) -> None:
-        """Take the handle of the engine that runs this state machine."""
-
-    @abstractmethod
-    async def announce(self, raft: Any) -> None:
-        """Write this node's versions and program to the log. This runs on the engine's loop after
-        each start.
-        """
-
-    @abstractmethod
-    def raft_prepare(self) -> None:
-        """Check the state before the first entry.
-
-        Raises:
-            TypeError: The state cannot be replicated.
-        """
-
-    @abstractmethod
-    def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
-        """Return the bytes that the digest covers. Another thread reads the iterator while entries are applied.
-
-        Reading the iterator also fills `parts` with the digest of each attribute.
-        """
-
-    @abstractmethod
-    def raft_program(self) -> str:
-        """Return a fingerprint of the class. Digests are comparable only between nodes with the
-        same fingerprint.
-        """
-
-    @abstractmethod
-    def _raft_version(self) -> str:
-        """Return `raft_program` together with a fingerprint of the class's source."""
-
-    @abstractmethod
-    def _raft_why_log_is_safer(self) -> str:
-        """Return why the snapshot just taken may lack effects that a replay would restore, or an empty string."""
-
-    @abstractmethod
-    def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
-        """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
-
-    @abstractmethod
-    def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
-        """Return the commands that read each attribute (`Needs.readers`). Call this while no entry is applied."""
-
-    @abstractmethod
-    async def _raft_check_removal(self, raft: Any) -> None:
-        """Stop the engine and raise `ConfigError` if the class lacks an attribute that other members need."""
-
-    @abstractmethod
-    def raft_is_upgrading(self) -> bool:
-        """Return whether the next entries may convert the whole state, which takes long."""
-
-    @abstractmethod
-    def raft_application(self, raft: Any) -> Application:
-        """Return the object that carries out the calls of other processes through the handle `raft`."""
-
-    @abstractmethod
-    def _raft_forwarded(self, data: bytes) -> bytes:
-        """Return the data to write for a write that another node has forwarded."""
-
-    @abstractmethod
-    def raft_query(self, data: bytes, members: Collection[int] = ()) -> Reply:
-        """Run an encoded query, inside `raft.read`.
-
-        Raises:
-            Rejected: The query is not valid.
-        """
-
-
 def _never() -> bool:
     return False
 
@@ -162,12 +76,21 @@ class ServiceMachine:
     """The application's state machine in `inner`, and raftctl's keys in `keys`.
 
     Both the event loop and threads use the application's state, one at a time, under a lock called the *gate*.
-    The loop should neither do slow work nor block on the gate. Work moves to a thread in three ways:
+    The loop should neither do slow work nor block on the gate. What may move to a thread depends on what the
+    application passed to `open_raft`:
 
-    - The engine asks `may_take_long` before it applies entries. With `has_own_loop`, that is true while `is_slow`.
-    - With `may_use_threads`, `apply` and `snapshot` raise `NeedsThread` on the loop if they foresee a delay.
-      They have changed nothing by then, and the engine repeats the call in a thread.
-    - `look`, which serves the reads, chooses a thread by itself.
+        passed                                  may_use_threads   has_own_loop
+        an object                               no                no
+        an object with `snapshot_in_thread`     yes               no
+        a class or function                     yes               yes
+
+    With `may_use_threads`, `apply` and `snapshot` raise `NeedsThread` on the loop if they foresee a delay.
+    They have changed nothing by then, and the engine repeats the call in a thread.
+
+    With `has_own_loop`, a slow batch also sends the next batches to a thread: `may_take_long`, which the engine
+    asks before it applies entries, is true while `is_slow`.
+
+    In all three cases, `look` chooses the thread for each read.
     """
 
     def __init__(
@@ -213,29 +136,19 @@ class ServiceMachine:
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
         """
-        self._applies_in_thread: Callable[[], bool] = _never
-        """Returns whether the engine would apply entries in a thread now."""
-        self._offer_optional_methods(has_own_loop=has_own_loop)
 
-    def _offer_optional_methods(self, *, has_own_loop: bool) -> None:
-        """Give the wrapper the optional methods of a state machine that the engine should find on it."""
+        # These methods are optional, so the engine must find them on the wrapper only if they have work to do.
         for name in ("watch_failure", "check"):
-            method = getattr(self.inner, name, None)
+            method = getattr(inner, name, None)
             if callable(method):
                 setattr(self, name, method)
-        may_take_long = self._choose_may_take_long(has_own_loop=has_own_loop)
-        if may_take_long is not None:
-            self.may_take_long = may_take_long
-            self._applies_in_thread = may_take_long
-
-    def _choose_may_take_long(self, *, has_own_loop: bool) -> Callable[[], bool] | None:
-        """Return the wrapper's `may_take_long`, or None if it needs none."""
-        of_application: Callable[[], bool] | None = getattr(self.inner, "may_take_long", None)
-        if not has_own_loop:
-            return of_application if callable(of_application) else None
-        if callable(of_application):
-            return lambda: self.is_slow or of_application()
-        return lambda: self.is_slow
+        inner_may_take_long: Callable[[], bool] | None = getattr(inner, "may_take_long", None)
+        if has_own_loop and callable(inner_may_take_long):
+            self.may_take_long: Callable[[], bool] = lambda: self.is_slow or inner_may_take_long()
+        elif has_own_loop:
+            self.may_take_long = lambda: self.is_slow
+        elif callable(inner_may_take_long):
+            self.may_take_long = inner_may_take_long
 
     @property
     def is_slow(self) -> bool:
@@ -321,19 +234,19 @@ class ServiceMachine:
 
         The function runs on the event loop, unless it needs a thread or another thread is using the state.
         """
-        if not isinstance(function, InThread):
-            # An ordinary read is expected to be as fast as the state machine's commands.
-            needs_thread = self.is_slow
-        elif function.unless():
-            # This read may rely on the loop's thread, as commands may. So it leaves the loop only if they do.
+        if isinstance(function, InThread):
+            prefers_loop = function.unless()
+            if not prefers_loop:
+                return await self._look_in_thread(function)
+            # The read leaves the loop only if commands do. A thread that holds the gate is waited for.
             needs_thread = self.is_slow and self._applies_in_thread()
-            if self._gate.locked():  # for example by a snapshot, which is no reason for this read to leave the loop
+            if self._gate.locked():
                 await self._wait_for_gate()
         else:
-            # This read may take long, and may run in any thread.
-            needs_thread = True
+            needs_thread = self.is_slow  # an ordinary read is expected to be as fast as the commands
         if needs_thread:
             return await self._look_in_thread(function)
+
         has_gate = self._gate.acquire(blocking=False)
         if not has_gate:
             return await self._look_in_thread(function)
@@ -341,6 +254,10 @@ class ServiceMachine:
             return function(self.inner)
         finally:
             self._gate.release()
+
+    def _applies_in_thread(self) -> bool:
+        """Return whether the engine would apply entries in a thread now."""
+        return hasattr(self, "may_take_long") and self.may_take_long()
 
     async def _wait_for_gate(self) -> None:
         """Wait until the present holder of the gate has released it, without blocking the loop."""
@@ -481,12 +398,12 @@ class MachineMaker:
         self._directory = directory
         self._results = results
         self._was_given_instance = is_object(source)
-        self._kept: StateMachine | None = None
-        """The object that all engines share, if the application may hold a reference to it."""
+        self._kept: StateMachine | None = self._source if self._was_given_instance else None
+        """The object that all engines share because the application holds it: its own object, or a `ServedMachine`."""
         self._empty_snapshot: list[bytes] | None = None
         """A snapshot of that object from before its first engine, or None if none could be taken."""
         self._previous_wrapper: ServiceMachine | None = None
-        """The wrapper that was made for the previous engine."""
+        """The wrapper that was made for the previous engine, or None before the first engine."""
 
     def make(self) -> ServiceMachine:
         """Return the state machine for an engine that will start.
@@ -495,18 +412,29 @@ class MachineMaker:
             ConfigError: The object still has the state of the previous engine and cannot be
                 emptied.
         """
-        if self._kept is not None:
-            inner = self._kept
-        elif self._was_given_instance:
-            inner = self._source
-        else:
-            inner = self._source(*self._prepare_arguments())
-        application_may_hold_it = self._was_given_instance or isinstance(inner, ServedMachine)
-        if application_may_hold_it:
-            self._kept = inner
-            self._prepare_kept(inner)
-        self._previous_wrapper = self._wrapped(inner)
+        self._previous_wrapper = self._wrapped(self._next_machine())
         return self._previous_wrapper
+
+    def _next_machine(self) -> StateMachine:
+        """Return the application's state machine for the next engine, which is a new one unless one is kept."""
+        if self._kept is None:
+            created: StateMachine = self._source(*self._prepare_arguments())
+            if not isinstance(created, ServedMachine):
+                return created
+            self._kept = created
+        self._prepare_kept(self._kept)
+        return self._kept
+
+    def _prepare_arguments(self) -> tuple[Path, ...]:
+        """Return the arguments for the class or function. If it takes a directory, create that directory."""
+        try:
+            parameters = inspect.signature(self._source).parameters.values()
+        except ValueError:  # a class of an extension module has no signature
+            return ()
+        if not any(_is_required_positional(parameter) for parameter in parameters):
+            return ()
+        self._directory.mkdir(mode=0o700, exist_ok=True)
+        return (self._directory,)
 
     def _prepare_kept(self, inner: StateMachine) -> None:
         """Make sure that the kept object holds no entries that the new engine will apply again."""
@@ -537,22 +465,11 @@ class MachineMaker:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         keys_file = self._directory / KEYS_FILE
         wrapper = DurableServiceMachine if isinstance(inner, DurableStateMachine) else ServiceMachine
-        if self._results is None:
+        if self._results is None:  # no engine will use it, so there is no event loop to protect
             return wrapper(inner, keys_file)
         has_own_loop = not self._was_given_instance  # an object runs on the application's event loop
         may_use_threads = has_own_loop or getattr(inner, "snapshot_in_thread", False)
         return wrapper(inner, keys_file, self._results, has_own_loop=has_own_loop, may_use_threads=may_use_threads)
-
-    def _prepare_arguments(self) -> tuple[Path, ...]:
-        """Return the arguments for the class or function. If it takes a directory, create that directory."""
-        try:
-            parameters = inspect.signature(self._source).parameters.values()
-        except ValueError:  # a class of an extension module has no signature
-            return ()
-        if not any(_is_required_positional(parameter) for parameter in parameters):
-            return ()
-        self._directory.mkdir(mode=0o700, exist_ok=True)
-        return (self._directory,)
 
 
 def _is_required_positional(parameter: inspect.Parameter) -> bool:
@@ -566,3 +483,90 @@ def _snapshot_or_none(machine: StateMachine) -> list[bytes] | None:
         return list(machine.snapshot())
     except Exception:  # noqa: BLE001 (only needed if the engine starts again, and then it is reported)
         return None
+
+
+class ServedMachine:
+    """The base class of a state machine that makes its own writes and answers other processes
+    (`recipes.Replicated`).
+
+    This is a kind of application, whereas `ServiceMachine` is the wrapper around every application.
+
+    These hooks are called only on subclasses, so any other state machine may use the same names for
+    its own purposes. The prefixes `raft_` and `_raft_` keep a hook apart from the names that an
+    application gives to its commands. The underscore does not mean private: other modules call both kinds.
+    Both prefixes exist only because a hook must not be renamed once it is released.
+
+    Two terms come from the recipes. A *program* describes one member's version of the class. An attribute is
+    *set aside* while another member's program lacks it: the changes that commands make to it are undone.
+    """
+
+    @abstractmethod
+    def opened(self, client: Any) -> None:
+        """Take the handle of the engine that runs this state machine."""
+
+    @abstractmethod
+    async def announce(self, raft: Any) -> None:
+        """Write this node's versions and program to the log. This runs on the engine's loop after
+        each start.
+        """
+
+    @abstractmethod
+    def raft_prepare(self) -> None:
+        """Check the state before the first entry.
+
+        Raises:
+            TypeError: The state cannot be replicated.
+        """
+
+    @abstractmethod
+    def raft_content(self, parts: dict[str, str] | None = None) -> Iterator[bytes]:
+        """Return the bytes that the digest covers. Another thread reads the iterator while entries are applied.
+
+        Reading the iterator also fills `parts` with the digest of each attribute.
+        """
+
+    @abstractmethod
+    def raft_program(self) -> str:
+        """Return a fingerprint of the class. Digests are comparable only between nodes with the
+        same fingerprint.
+        """
+
+    @abstractmethod
+    def _raft_version(self) -> str:
+        """Return `raft_program` together with a fingerprint of the class's source."""
+
+    @abstractmethod
+    def _raft_why_log_is_safer(self) -> str:
+        """Return why the snapshot just taken may lack effects that a replay would restore, or an empty string."""
+
+    @abstractmethod
+    def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
+        """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
+
+    @abstractmethod
+    def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
+        """Return the commands that read each attribute (`Needs.readers`). Call this while no entry is applied."""
+
+    @abstractmethod
+    async def _raft_check_removal(self, raft: Any) -> None:
+        """Stop the engine and raise `ConfigError` if the class lacks an attribute that other members need."""
+
+    @abstractmethod
+    def raft_is_upgrading(self) -> bool:
+        """Return whether the next entries may convert the whole state, which takes long."""
+
+    @abstractmethod
+    def raft_application(self, raft: Any) -> Application:
+        """Return the object that carries out the calls of other processes through the handle `raft`."""
+
+    @abstractmethod
+    def _raft_forwarded(self, data: bytes) -> bytes:
+        """Return the data to write for a write that another node has forwarded."""
+
+    @abstractmethod
+    def raft_query(self, data: bytes, members: Collection[int] = ()) -> Reply:
+        """Run an encoded query, inside `raft.read`.
+
+        Raises:
+            Rejected: The query is not valid.
+        """
