@@ -44,6 +44,7 @@ from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 
 _RENEW_AFTER_S: Final = TTL_S / 4
+_RETRY_AFTER_S: Final = _RENEW_AFTER_S / 10
 _CLUSTER_UNWRITABLE: Final = frozenset(
     {
         "no_leader",
@@ -104,7 +105,7 @@ class StoredLock(msgspec.Struct, frozen=True):
             if is_running(file.path):
                 return Advice("wait for the run, which is in progress on this machine")
             return either("the run's process is gone, so resume the run", file.next_commands)
-        if stage is None:
+        if stage is None:  # the lock shows no progress, so only the machine with the journal can continue the run
             return Advice(
                 "wait for the run",
                 either("if the run's process is gone, run on the machine that started it", _continuing(run)),
@@ -176,7 +177,8 @@ def is_over(run_id: str) -> bool:
         run = find_run(run_id)
     except CtlError:
         return False
-    return bool(run.records) and run.broken_at is None and run.outcome not in RESUMABLE
+    is_journal_intact = bool(run.records) and run.broken_at is None
+    return is_journal_intact and run.outcome not in RESUMABLE
 
 
 class _Write(NamedTuple):
@@ -216,8 +218,9 @@ class ClusterLock:
         """Tells the writes of this process from all others, also from those of an earlier process of the run."""
         self._revision: int | None = None
         """The revision of the lock's key, or None while this run does not hold the lock."""
-        self._renewed_at = 0.0
-        """The monotonic time from which the interval to the next renewal counts. `_renew_soon` backdates it."""
+        self._last_attempt_at = 0.0
+        self._pause_s = _RENEW_AFTER_S
+        """How long after the last attempt to write the lock the next renewal is due."""
         self._predecessor = predecessor
         self._dead_runs = dead
         self._stage: Stage | None = None
@@ -330,15 +333,16 @@ class ClusterLock:
                 return _Write(is_confirmed=False)
             raise
         self._revision = reply.revision
-        self._renewed_at = begun
+        self._last_attempt_at = begun
+        self._pause_s = _RENEW_AFTER_S
         self._must_publish_stage = False
         return _Write(is_confirmed=True)
 
     def set_stage(self, stage: Stage, *, can_wait: bool = False) -> None:
         """Set the progress that the lock shows.
 
-        `take` or the next `keep` writes the progress. With `can_wait`, the progress waits for the next
-        regular renewal.
+        `take` or the next `keep` writes the progress. A run that has stopped the cluster's writes passes
+        `can_wait`. All progress that is not written yet then waits for the next regular renewal.
         """
         if can_wait:
             self._must_publish_stage = False
@@ -357,7 +361,7 @@ class ClusterLock:
             self.renew()
 
     def _is_renewal_due(self) -> bool:
-        return time.monotonic() - self._renewed_at >= _RENEW_AFTER_S
+        return time.monotonic() - self._last_attempt_at >= self._pause_s
 
     def renew(self) -> None:
         """Renew the lock now.
@@ -365,50 +369,45 @@ class ClusterLock:
         Raises:
             CtlError: `lock_lost` if the run has lost the lock.
         """
-        self._must_publish_stage = False
+        self._must_publish_stage = False  # if this attempt fails, the stage waits for the next renewal
         try:
-            self._write_or_take()
+            is_confirmed = self._put(self._revision).is_confirmed if self.is_held else self._take_late()
+            if not is_confirmed:
+                self._resolve_unconfirmed()
         except CtlError as error:
             if error.code not in _CLUSTER_UNWRITABLE and not error.outcome_unknown:
                 raise
             self._renew_soon()  # nothing shows that the lock is lost, so the run continues (rule 2)
 
-    def _write_or_take(self) -> None:
-        """Write the lock again, or take it if `take` found that the cluster accepted no writes.
+    def _take_late(self) -> bool:
+        """Try to take the lock for a run that began while the cluster accepted no writes. Return whether it is held."""
+        with ignoring("locked"):
+            self._take(force=False, resuming=True)
+        return self.is_held
+
+    def _resolve_unconfirmed(self) -> None:
+        """Read the key after an attempt that was refused or got no reply, and continue if this process wrote the key.
 
         Raises:
             CtlError: `lock_lost`, or an error of the cluster.
         """
-        if self.is_held:
-            has_succeeded = self._put(self._revision).is_confirmed
-        else:
-            with ignoring("locked"):
-                self._take(force=False, resuming=True)
-            has_succeeded = self._revision is not None
-        if has_succeeded:
-            return
-
-        # The write was refused, or its outcome is unknown. The key shows whether the lock is still ours.
         stored = self._read()
         if stored is None or not self._is_of_this_process(stored.holder):
             raise self._lost_to(stored)
-        self._adopt(stored)
+        self._revision = stored.revision
+        self._renew_soon()  # the key was written at an unknown time
+        is_progress_outdated = stored.holder.stage != self._stage
+        if is_progress_outdated:
+            self._put(stored.revision)
 
     def _lost_to(self, stored: StoredLock | None) -> CtlError:
         hint = either("when that run has ended", _continuing(self._run_id))
         message = f"this run lost the cluster lock, which is held by {stored or 'an unknown run'}"
         return CtlError("lock_lost", message, hint=hint, rule_ids=["no-lock"])
 
-    def _adopt(self, stored: StoredLock) -> None:
-        """Continue with a value that this process has written, although no reply has confirmed the write."""
-        self._revision = stored.revision
-        self._renew_soon()  # the key was written at an unknown time
-        if stored.holder.stage != self._stage:  # the value is from an older write, so its progress is out of date
-            self._put(stored.revision)
-
     def _renew_soon(self) -> None:
-        """Make the next renewal due after a tenth of the usual interval, by counting nine tenths as passed."""
-        self._renewed_at = time.monotonic() - _RENEW_AFTER_S * 0.9
+        self._last_attempt_at = time.monotonic()
+        self._pause_s = _RETRY_AFTER_S
 
     def release(self) -> None:
         """Release the lock if it is still ours. If the release fails, the lock expires."""
