@@ -35,6 +35,9 @@ _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
 
+_BatchSize = tuple[int, int]
+"""How many keys of a batch the database has, and the bytes of those keys and their values."""
+
 
 class Span(msgspec.Struct, frozen=True):
     """The keys that begin with `prefix`, from `start` on, as one read transaction sees them.
@@ -71,9 +74,10 @@ class Span(msgspec.Struct, frozen=True):
         size = 0
         for row in rows:
             if len(page) == limit or size >= PAGE_BYTES:
-                return page, page[-1][0]
+                last_key = page[-1][0]
+                return page, last_key
             page.append(row)
-            size += len(row[0]) + len(row[1])
+            size += len(row[0]) + len(row[1])  # the key and the value
         return page, None
 
     def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
@@ -161,19 +165,19 @@ class Span(msgspec.Struct, frozen=True):
         return stored + added_keys
 
 
-def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[tuple[int, int]]:
+def _stored_sizes(connection: apsw.Connection, keys: Sequence[bytes]) -> list[_BatchSize]:
     """Return, for each batch of `keys`, how many of them the database has, and their size."""
     return [size_of(connection, keys[at : at + ROWS_PER_STATEMENT]) for at in range(0, len(keys), ROWS_PER_STATEMENT)]
 
 
-def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[tuple[int, int]]) -> tuple[int, int]:
+def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[_BatchSize]) -> tuple[int, int]:
     """Return by how many keys and bytes `changes` enlarge the database, which may already contain some of them.
 
     Every stored row of a changed key is subtracted, and every new row is added. So a change that is stored
     already counts as zero.
 
     Args:
-        stored_sizes: Pairs of a number of keys and their bytes, from `_stored_sizes` for the changed keys.
+        stored_sizes: What the database has of the changed keys.
     """
     new_sizes = [len(key) + len(item[0]) for key, item in changes.items() if item is not None]
     old_keys = sum(count for count, _ in stored_sizes)

@@ -59,7 +59,12 @@ class AwaitedPool:
     async def request(
         self, url: str, target: str, headers: Mapping[str, str], body: bytes, connect_s: float, reply_s: float
     ) -> Response:
-        """Send a POST like `BlockingPool.request`. aiohttp never repeats a POST."""
+        """Send a POST like `BlockingPool.request`. aiohttp never repeats a POST.
+
+        Raises:
+            NotSentError: No connection was made, so the request has had no effect.
+            NoResponseError: The request may have arrived, but no complete response came.
+        """
         session = await self._session()
         # aiohttp wants a large body as a file. `sock_read` does not limit the time for sending, so such a body
         # also gets a total timeout.
@@ -68,7 +73,8 @@ class AwaitedPool:
         total_s = 2 * reply_s if is_large else None
         # aiohttp rounds a timeout above `ceil_threshold` up to a whole second.
         timeout = aiohttp.ClientTimeout(total=total_s, connect=connect_s, sock_read=reply_s, ceil_threshold=math.inf)
-        transports: list[asyncio.Transport] = []
+
+        transports: list[asyncio.Transport] = []  # `_Connector.connect` adds each connection that it tries
         _TRANSPORTS_OF_REQUEST.set(transports)
         try:
             async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
@@ -85,8 +91,9 @@ class AwaitedPool:
             # raised below, outside this block, where it gets no `__context__`.
             error_name = type(error).__name__
         finally:
+            # An orderly close waits for the server, and could outlast the event loop. So it is cut short.
             for transport in transports:
-                if transport.is_closing():  # an orderly close waits for the server, and could outlast the event loop
+                if transport.is_closing():
                     with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
                         transport.abort()
         raise NoResponseError(error_name)  # only the last `except` gets here
@@ -197,7 +204,8 @@ class _Connector(aiohttp.TCPConnector):
                 continue
             kept_socket = transport.get_extra_info("socket")
             is_open = kept_socket is not None and kept_socket.fileno() >= 0
-            if is_open and not connections.is_readable(kept_socket.fileno()):
+            is_usable = is_open and not connections.is_readable(kept_socket.fileno())
+            if is_usable:
                 return connection
             connection.close()
 

@@ -65,7 +65,9 @@ class Contents:
     """What a value contains, at any depth. Equal contents mean an unchanged value.
 
     Attributes:
-        outline: The scalars, the addresses of the tools, and the shapes of the objects around them.
+        outline: The scalars, the addresses of the tools, and the shapes of the objects around them. A shape
+            is the class, the names of the fields and the number of parts. So the outline of `[7, lock]` is
+            `[(list, [], 2), ("tool", id(lock)), (int, 7)]`. Outlines are only compared.
         tools: The tools, by address.
         has_data: Whether there is a scalar other than None and the keys of dicts. So a table of
             callbacks has no data.
@@ -87,8 +89,7 @@ def contents_of(value: object) -> Contents | None:
 def _taken_apart(value: object) -> Contents | None:
     """Walk through a value, and return its contents, or None at the first opaque part."""
     contents = Contents()
-    # For each address, the serial number of the visit and the object. The outline records a second reference to an
-    # object by that number. Holding the object keeps its address from being reused.
+    # The serial number and the object at each address. Holding the object keeps its address from being reused.
     visited: dict[int, tuple[int, object]] = {}
     # Each part comes with whether it is the key of a dict or inside one, because keys do not count as data.
     todo: list[tuple[Any, bool]] = [(value, False)]
@@ -98,7 +99,7 @@ def _taken_apart(value: object) -> Contents | None:
         if cls in SCALARS:
             contents.outline.append((cls, part))
             contents.has_data |= part is not None and not is_key
-        elif id(part) in visited:
+        elif id(part) in visited:  # a second reference to an object, or a cycle
             serial, _ = visited[id(part)]
             contents.outline.append(("same", serial))
         elif _is_tool(part):
@@ -109,7 +110,8 @@ def _taken_apart(value: object) -> Contents | None:
         elif hasattr(cls, "__del__"):
             return None  # the finaliser of a copy would release the original's resource
         else:
-            visited[id(part)] = len(visited), part
+            serial = len(visited)
+            visited[id(part)] = serial, part
             fields = fields_of(part)
             inner = [(item, is_key) for item in fields.values()]
             if isinstance(part, dict):

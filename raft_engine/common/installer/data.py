@@ -190,28 +190,28 @@ def put_data(request: Request, settings: Settings, changes: Changes, cleanup: Ex
     if _needs_link(path):
         changes.add(f"link {path} to {target}", partial(link, path, target))
 
-    source = _callers_data_directory(request)
+    callers_directory = _callers_data_directory(request)
     target_has_data = _has_data(request, target)
-    foreground_data = None if target_has_data else _find_foreground_data(request, source)
+    foreground_data = None if target_has_data else _find_foreground_data(request, callers_directory)
     changes.report.has_data = target_has_data or foreground_data is not None
-    if not is_new:
+    if not is_new:  # an existing service keeps its directory as it is
         if foreground_data is not None:
             raise _cannot_move(foreground_data, target)
         return
 
     is_move_interrupted = (target / _INCOMING).exists()
     if foreground_data is not None:
-        belongs_to_caller = foreground_data == source
+        belongs_to_caller = foreground_data == callers_directory
         if not belongs_to_caller or not _is_empty_except_incoming(target):
             raise _cannot_move(foreground_data, target)
-        require_space(target, _SPACE_BYTES + _size_of(source))
-        _lock(source, cleanup)
-        changes.add(f"move the data from {source} to {target}", partial(_move, source, target))
-    elif is_move_interrupted:  # the data has left `source`, but `_finish_move` has not run to its end
+        require_space(target, _SPACE_BYTES + _size_of(callers_directory))
+        _lock(callers_directory, cleanup)
+        changes.add(f"move the data from {callers_directory} to {target}", partial(_move, callers_directory, target))
+    elif is_move_interrupted:  # all data has reached the target, but some may still be in `.incoming`
         changes.report.has_data = True
         require_space(target, _SPACE_BYTES)
-        changes.add(f"move the data from {source} to {target}", partial(_finish_move, target))
-    else:
+        changes.add(f"move the data from {callers_directory} to {target}", partial(_finish_move, target))
+    else:  # there is nothing to move
         require_space(target, _SPACE_BYTES)
         _refuse_foreign_files(request, target)
     put_access(target, changes)

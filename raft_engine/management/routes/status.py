@@ -97,17 +97,18 @@ def _known_etag(call: Call) -> str | None:
     since = call.query.get("since")
     if since is not None:
         return parse_text(since, "since").removeprefix("W/").strip('"')
-    wanted = read_preconditions(call.fields)
-    if wanted is None:
+    conditions = read_preconditions(call.fields)
+    if conditions is None:
         return None
     present = call.context.etag()
-    if not wanted.match(present.encode()):
+    passes_if_match = conditions.match(present.encode())  # also true without that header
+    if not passes_if_match:
         detail = f"the status is {present}"
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, detail, headers=((b"etag", b'"%b"' % present.encode()),))
-    if wanted.if_none_match is None:
+    if conditions.if_none_match is None:
         return None
-    client_has_present = not wanted.none_match(present.encode())
-    return present if client_has_present else _OUTDATED
+    are_all_tags_outdated = conditions.none_match(present.encode())
+    return _OUTDATED if are_all_tags_outdated else present
 
 
 @routes.add(
