@@ -1,27 +1,29 @@
 """backup restore on etcd: give all members the data of one snapshot, as a new cluster.
 
-Every data directory is made on this machine before a member is stopped, so the other machines need no
-etcdutl. The revision goes up and is marked as compacted: a client that watches must list again. The old data
-is renamed, and is put back if the run is undone. An undo is possible until a majority of the restored members
-runs.
+    snapshot   Save the current data, if a member answers.
+    build      Make every data directory on this machine, so the other machines need no etcdutl. The revision goes
+               up and is marked as compacted, so a client that watches must list again.
+    stop       Stop all members.
+    load       Rename each member's old data, and put the new data in its place.
+    start      Start all members.
+    prove      Compare their data.
 
-A member is *driven* if raftctl stops and starts it without a person. For any other member, raftctl prints the
-commands that a person must run. A member is *given up* if the restore leaves it out or moves it to other addresses.
-A member has *returned* if it answers for any cluster but the new one after the step `stop`.
+An undo puts the old data back. It is possible until a majority of the restored members runs.
 
-A *sighting* is a note that a URL has answered for a cluster id. While a restore is unfinished, every command on this
-machine records its sightings (`client/etcd/sightings.py`). A *stranger* is a member that the run has started, and has
-stopped again because it answered for the wrong cluster.
+A member is *driven* if raftctl stops and starts it. For any other member, raftctl prints commands that a person runs
+*by hand*. A member is *given up* if the restore leaves it out or moves it to other addresses.
 
-Machines that were off may return at any time, and their old cluster may then acknowledge writes. So once a member
-has answered for any cluster other than the new one, the run neither loads a member nor tells a person to load one.
+The rules guard against three dangers:
 
-Members that are already down are stopped first, so a machine that is off ends the run before a working member
-is stopped. If the old cluster had no quorum at the plan, it may regain one. So before each stop, the run checks
-that the quorum is still lost, and that the cluster has accepted no writes since.
+- The old cluster regains its quorum after the plan. So if the plan saw no quorum, the run checks before each stop
+  that the quorum is still lost, and that the cluster has accepted no writes since.
+- A machine that was off comes back after the step `stop`, and its old cluster acknowledges writes. A member that then
+  answers for any cluster but the new one has *returned*, and no further member is loaded. Answers to other commands
+  on this machine count too. They are recorded as *sightings* (`client/etcd/sightings.py`).
+- The run is resumed after another restore, its *successor*, has replaced the data. The run then leaves the members
+  alone, even in an undo.
 
-A run may be resumed long after another restore, its *successor*, has replaced the members' data. The run then leaves the
-members alone, even in an undo. `EtcdRestoreState` in `restore_plan.py` describes the fields of the state.
+`EtcdRestoreState` in `restore_plan.py` describes the fields of the state.
 
 Source: etcd's guide to disaster recovery.
 """
@@ -33,8 +35,9 @@ import shutil
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -81,31 +84,6 @@ _SERVES: Final = "the restored cluster may have accepted writes"
 
 _Answers = Mapping[int, str]
 """For each member that answers a poll, the id of the cluster for which it answers."""
-
-
-class _ChangedByHand(NamedTuple):
-    """The silent members that a person may have loaded, and those that a person may have stopped."""
-
-    loaded: list[int]
-    stopped: list[int]
-
-
-class _UndoPlan(NamedTuple):
-    """What an undo has to do with which members.
-
-    Attributes:
-        driven_stopped: The driven members that the run has stopped, and that no earlier attempt has put back.
-        driven_to_restore: Those of them that may have the new data.
-        by_hand_to_restore: The other members that may have the new data.
-        to_start: The stopped members that ran at the plan, or have returned since.
-        left_to_person: The members for which a person has to finish the undo.
-    """
-
-    driven_stopped: list[int]
-    driven_to_restore: list[int]
-    by_hand_to_restore: list[int]
-    to_start: list[int]
-    left_to_person: set[int]
 
 
 class EtcdRestore(Runbook):
@@ -170,9 +148,12 @@ class EtcdRestore(Runbook):
             try_drivers(run, [self._driver(run, node).machine for node in self._nodes], self._needs)
 
     def _check_old_cluster_stopped(self, run: Run) -> None:
-        """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep."""
+        """End the run without an undo if the old cluster is back. The operator must choose which cluster to keep.
+
+        This precheck comes before `_rules_to_load`, whose refusal would start an undo.
+        """
         if self._successor(run) is None:  # otherwise the rule `latest-restore` refuses the step
-            self._act_on_answers(run, self._ask_cluster_ids(run))
+            self._check_members(run)
 
     def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
@@ -200,12 +181,6 @@ class EtcdRestore(Runbook):
 
     def _rules_to_prove(self, run: Run, _observed: Observation) -> list[Finding]:
         return [self._latest_restore_rule(run)]
-
-    def _rules_to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
-        """Return the rule that stops an undo if the new cluster forms while the members are being put back."""
-        if not self._has_begun_to_put_back:
-            return [_not_serving(has_formed=False)]  # whether an undo may begin is for `why_no_undo` to decide
-        return [_not_serving(has_formed=self._new_cluster_id in self._ask_cluster_ids(run).values())]
 
     def _latest_restore_rule(self, run: Run) -> Finding:
         successor = self._successor(run)
@@ -235,13 +210,13 @@ class EtcdRestore(Runbook):
 
         A restore from another machine has no journal here, so it shows only in this way.
         """
-        sighted = self._sighted(run)
-        if not self.state.old_id:
-            return None  # any other cluster may be the old one
         old_and_new = {self.state.old_id, self._new_cluster_id}
+        strangers = self.state.strangers  # this run has itself started these members in a wrong cluster
         members_by_cluster = Counter(
-            cluster for node, cluster in sighted if cluster not in old_and_new and node not in self.state.strangers
+            cluster for node, cluster in self._sighted(run) if cluster not in old_and_new and node not in strangers
         )
+        if not self.state.old_id:
+            return None  # any of these clusters may be the old one
         for cluster, count in members_by_cluster.items():
             if count >= majority(len(self._nodes)):
                 return cluster
@@ -353,12 +328,7 @@ class EtcdRestore(Runbook):
 
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
-        if self.state.serves:
-            answers = self._ask_cluster_ids(run)
-            self._act_on_answers(run, answers)
-            waiting = self._not_in_new_cluster(answers)
-        else:
-            waiting = self._nodes
+        waiting = self._check_members(run) if self.state.serves else self._nodes
         driven = self._driven(run)
         for node in driven:
             if node in waiting:
@@ -383,9 +353,7 @@ class EtcdRestore(Runbook):
 
         A resumed run loads its driven members again first, because anything may have happened to them meanwhile.
         """
-        answers = self._ask_cluster_ids(run)
-        self._act_on_answers(run, answers)
-        waiting = self._not_in_new_cluster(answers)
+        waiting = self._check_members(run)
         driven = self._driven(run)
         self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
         to_start = [node for node in waiting if node in driven]
@@ -397,13 +365,7 @@ class EtcdRestore(Runbook):
             self._act(run, node, "start")
         for node in by_hand:
             self._act(run, node, "stop load start", "stop it, load its data, and start it")
-
-        def still_waiting() -> list[int]:
-            latest = self._ask_cluster_ids(run)
-            self._act_on_answers(run, latest, started=to_start)
-            return self._not_in_new_cluster(latest)
-
-        self._await(run, "running with the new data", waiting, still_waiting)
+        self._await(run, "running with the new data", waiting, lambda: self._check_members(run, started=to_start))
         return f"all members belong to the new cluster {self._new_cluster_id}"
 
     def _prove(self, run: Run) -> str:
@@ -446,29 +408,32 @@ class EtcdRestore(Runbook):
     def why_no_undo(self, run: Run) -> str | None:
         """Return a reason if any member has answered for the restored cluster.
 
-        A running member does not answer until it first reaches a quorum, so the method waits for an election.
-
         Raises:
             CtlError: A login did not finish, so it is unknown which cluster a member serves.
         """
         if self._successor(run) is not None or not run.has_begun("start"):
             return None
+        if self._serves_after_election(run):
+            return _SERVES
+        # A member whose login does not finish seems silent, although it may serve. `check_login` raises in that case.
+        call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
+        return None
+
+    def _serves_after_election(self, run: Run) -> bool:
+        """Return whether the new cluster serves, waiting for as long as its first election may be in progress.
+
+        A running member does not answer until it first reaches a quorum.
+        """
         again = run.poll(_ELECTS_S, every_s=0.5)
         while True:
             answers = self._ask_cluster_ids(run)
             self._note_serving(run, answers)
             if self.state.serves:
-                return _SERVES
-            if not self._may_elect(answering=answers) or not again():
-                break
-        # A member whose login does not finish seems silent, although it may serve. `check_login` raises in that case.
-        call_all(run.session.etcd.check_login, [member.client_urls[0] for member in self.params.members.values()])
-        return None
-
-    def _may_elect(self, answering: Collection[int]) -> bool:
-        """Return whether a majority of the members runs without answering, and so may be about to elect a leader."""
-        running_silently = [node for node in listening(self.params.members) if node not in answering]
-        return len(running_silently) >= majority(len(self._nodes))
+                return True
+            running_silently = [node for node in listening(self.params.members) if node not in answers]
+            may_elect = len(running_silently) >= majority(len(self._nodes))
+            if not may_elect or not again():
+                return False
 
     def _put_back(self, run: Run) -> None:
         """Give each member its old data back, and start the members that ran before. Continue past a member that fails.
@@ -482,42 +447,37 @@ class EtcdRestore(Runbook):
         if (successor := self._successor(run)) is not None:
             run.note(f"the members are left as they are, because {successor} has replaced this restore")
             return
-        self._has_begun_to_put_back = True  # from here on, `_rules_to_put_back` asks the members
-        plan = self._undo_plan(run, driven, answers)
-        failed = self._carry_out_undo(run, plan)
-        state.back = [*state.back, *(node for node in plan.driven_stopped if node not in failed)]
-        run.save()
-        self._report_put_back(run, failed, left_to_person=plan.left_to_person)
+        self._has_begun_to_put_back = True
 
-    def _undo_plan(self, run: Run, driven: Sequence[int], answers: _Answers) -> _UndoPlan:
-        """Sort the members for an undo."""
-        state = self.state
         should_run = {*state.running, *self._returned(run, answers)}
-        driven_stopped = [node for node in driven if node in state.stopping and node not in state.back]
-        by_hand = self._changed_by_hand(run, answering=answers)
-        by_hand_to_start = [node for node in by_hand.stopped if node in should_run]
-        driven_to_start = [node for node in driven_stopped if node in should_run]
-        return _UndoPlan(
-            driven_stopped=driven_stopped,
-            driven_to_restore=driven_stopped if run.has_begun("load") else [],
-            by_hand_to_restore=by_hand.loaded,
-            to_start=[*driven_to_start, *by_hand_to_start],
-            left_to_person={*by_hand.loaded, *by_hand_to_start},
-        )
+        # `state.back` has the members that an earlier attempt has already put back.
+        stopped_by_run = [node for node in driven if node in state.stopping and node not in state.back]
+        stopped_by_hand = self._possibly_stopped_by_hand(run, answering=answers)
+        # The run loads data in the step `load`, whereas a person does so in the step `start`.
+        loaded_by_run = stopped_by_run if run.has_begun("load") else []
+        loaded_by_hand = stopped_by_hand if run.has_begun("start") else []
+        to_start = [node for node in (*stopped_by_run, *stopped_by_hand) if node in should_run]
 
-    def _changed_by_hand(self, run: Run, answering: Collection[int]) -> _ChangedByHand:
-        """Infer what a person may have done, which no journal records.
+        failed = self._carry_out_undo(run, loaded_by_run, loaded_by_hand, to_start)
+        state.back = [*state.back, *(node for node in stopped_by_run if node not in failed)]
+        run.save()
+        left_to_person = [node for node in stopped_by_hand if node in loaded_by_hand or node in to_start]
+        self._report_put_back(run, failed, left_to_person=left_to_person)
+
+    def _possibly_stopped_by_hand(self, run: Run, answering: Collection[int]) -> list[int]:
+        """Return the members that a person may have stopped, which no journal records.
 
         An undo begins only if no member has answered for the new cluster. So a member that answers needs no undo.
         """
         driven = self._driven(run)
         silent = [node for node in self._nodes if node not in driven and node not in answering]
-        if run.has_begun("start"):  # that step asks a person to stop, load and start
-            return _ChangedByHand(loaded=silent, stopped=silent)
-        not_listening = [node for node in silent if not self._driver(run, node).machine.listens()]
-        return _ChangedByHand(loaded=[], stopped=not_listening)
+        if run.has_begun("start"):
+            return silent  # a member that listens may have been restarted with the new data
+        return [node for node in silent if not self._driver(run, node).machine.listens()]
 
-    def _carry_out_undo(self, run: Run, plan: _UndoPlan) -> dict[int, CtlError]:
+    def _carry_out_undo(
+        self, run: Run, loaded_by_run: Sequence[int], loaded_by_hand: Sequence[int], to_start: Sequence[int]
+    ) -> dict[int, CtlError]:
         """Stop, restore and start the members, and return those that failed. A member is left alone once it fails.
 
         Raises:
@@ -525,25 +485,34 @@ class EtcdRestore(Runbook):
         """
         old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
         request = "stop it, and put its old data back"
+        actions: list[tuple[int, Callable[[], None]]] = []
+        actions += [(node, self._driver(run, node).stop) for node in loaded_by_run]
+        actions += [(node, partial(self._act, run, node, "restore")) for node in loaded_by_run]
+        actions += [(node, partial(self._act, run, node, "stop restore", request)) for node in loaded_by_hand]
+        actions += [(node, partial(self._driver(run, node).start_as_before, old_initial_cluster)) for node in to_start]
+
         failed: dict[int, CtlError] = {}
-
-        def for_each(nodes: Sequence[int], act: Callable[[int], object]) -> None:
-            for node in nodes:
-                if node in failed:
-                    continue
-                try:
-                    act(node)
-                except CtlError as error:
-                    if "not-serving" in error.rule_ids:  # a driver checks `_rules_to_put_back` before it stops or restores
-                        self._note_serving(run, self._ask_cluster_ids(run))
-                        raise point_of_no_return(_SERVES) from error
-                    failed[node] = error
-
-        for_each(plan.driven_to_restore, lambda node: self._driver(run, node).stop())  # they may run with the new data
-        for_each(plan.driven_to_restore, lambda node: self._act(run, node, "restore"))
-        for_each(plan.by_hand_to_restore, lambda node: self._act(run, node, "stop restore", request))
-        for_each(plan.to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster))
+        for node, action in actions:
+            if node in failed:
+                continue
+            try:
+                action()
+            except CtlError as error:
+                if "not-serving" in error.rule_ids:
+                    self._note_serving(run, self._ask_cluster_ids(run))
+                    raise point_of_no_return(_SERVES) from error
+                failed[node] = error
         return failed
+
+    def _rules_to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
+        """Return the rule `not-serving`, which a driver checks before each stop and each restore of the undo.
+
+        The rule passes until `_put_back` has begun, because `why_no_undo` decides whether an undo may begin.
+        """
+        has_formed = self._has_begun_to_put_back and self._new_cluster_id in self._ask_cluster_ids(run).values()
+        wanted = "the restored cluster has not formed"
+        measured = "the restored cluster answers" if has_formed else wanted
+        return [finding("not-serving", not has_formed, measured, wanted)]
 
     def _report_put_back(self, run: Run, failed: Mapping[int, CtlError], *, left_to_person: Collection[int]) -> None:
         if self.state.backup:  # without a quorum, a restarted member cannot send another snapshot
@@ -587,9 +556,9 @@ class EtcdRestore(Runbook):
         return [node for node in self._nodes if not self._driver(run, node).machine.needs_person]
 
     def _await(
-        self, run: Run, goal: str, acted_on: list[int], missing: Callable[[], list[int]], *, guarded: bool = False
+        self, run: Run, goal: str, acted_on: list[int], poll_pending: Callable[[], list[int]], *, guarded: bool = False
     ) -> None:
-        """Wait until `missing()` returns no member.
+        """Wait until `poll_pending()` returns no member.
 
         If the time runs out or Ctrl-C is pressed, the outcome depends on the members that are still pending:
         - If all of them are driven, the step fails as usual, and the run is undone if possible.
@@ -598,7 +567,7 @@ class EtcdRestore(Runbook):
         Args:
             goal: The goal as it appears in the error message, such as "stopped".
             acted_on: The members just stopped or started. If a person operates one of them, the wait is announced.
-            missing: Returns the members that have not reached the goal yet.
+            poll_pending: Returns the members that have not reached the goal yet.
             guarded: As for `Run.poll`.
         """
         again = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded)
@@ -613,9 +582,9 @@ class EtcdRestore(Runbook):
         try:
             if needs_person(acted_on):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
-            pending = missing()
+            pending = poll_pending()
             while pending and again():
-                pending = missing()
+                pending = poll_pending()
         except KeyboardInterrupt:
             if needs_person(pending):
                 raise _left_to_operator(pending, goal) from None
@@ -625,6 +594,26 @@ class EtcdRestore(Runbook):
         if pending:
             message = f"{node_list(pending, 'is', 'are')} not {goal} after {limit}"
             raise CtlError("not_observed", message, hint=READ_THE_LOG)
+
+    # -- which cluster answers ---------------------------------------------------------------------
+
+    def _check_members(self, run: Run, started: Sequence[int] = ()) -> list[int]:
+        """Check that no member answers for a wrong cluster, and return those that do not serve the new one yet.
+
+        The first answer for the new cluster switches the context to that cluster.
+
+        Args:
+            started: The members that this process has started with the new data.
+
+        Raises:
+            CtlError: `needs_operator` if the old cluster is back; `needs_attention` if a member in `started`
+                belongs to the old cluster.
+        """
+        answers = self._ask_cluster_ids(run)
+        self._note_serving(run, answers)
+        self._check_started_members(run, answers, started)
+        self._refuse_if_old_cluster_is_back(run, answers)
+        return [node for node in self._nodes if answers.get(node) != self._new_cluster_id]
 
     def _ask_cluster_ids(self, run: Run, members: Mapping[int, Member] | None = None) -> _Answers:
         """Return the id of the cluster for which each member answers. By default, the restored members are asked.
@@ -636,6 +625,31 @@ class EtcdRestore(Runbook):
         with _explaining_old_passwords(run):
             cluster_ids = call_all(run.session.etcd.cluster_at, [member.client_urls[0] for member in members.values()])
         return {node: cluster for node, cluster in zip(members, cluster_ids, strict=True) if cluster is not None}
+
+    def _note_serving(self, run: Run, answers: _Answers) -> None:
+        """Set `state.serves`, and switch the context to the new cluster, once any member has answered for it."""
+        answered = {*answers.values(), *(cluster for _node, cluster in self._sighted(run))}
+        if self._new_cluster_id in answered and not self.state.serves:
+            self.state.serves = True
+            run.save()
+            self._switch_to_new_cluster(run)
+
+    def _check_started_members(self, run: Run, answers: _Answers, started: Sequence[int]) -> None:
+        """Fail if a started member has exited. Stop a member that answers for another cluster, and fail too."""
+        for node in started:
+            driver = self._driver(run, node)
+            driver.check_still_running()
+            if node in answers and answers[node] != self._new_cluster_id:
+                driver.stop_stranger(f"for the cluster {answers[node]}, so its data was not replaced")
+
+    def _refuse_if_old_cluster_is_back(self, run: Run, answers: _Answers) -> None:
+        """Record the members that have returned. If there are any, stop for the operator, unless the rule is overridden."""
+        self.state.returned = self._returned(run, answers)
+        run.save()
+        rule = old_cluster_stopped(self.state.returned, run.run_id, can_undo=not self.state.serves)
+        if rule.verdict.refuses and rule.rule not in run.overrides:
+            message = f"{rule.measured}. Do not run any command that was printed earlier"
+            raise CtlError(AWAITS_OPERATOR, message, hint=rule.hint, rule_ids=[rule.rule])
 
     def _returned(self, run: Run, answers: _Answers) -> list[int]:
         """Return the members that answer for a cluster other than the new cluster, or have done so since the stop."""
@@ -649,52 +663,12 @@ class EtcdRestore(Runbook):
     def _sighted(self, run: Run) -> set[tuple[int, str]]:
         """Return the members that any command of this machine has seen answering, each with the id of the cluster."""
         if not run.run_id or not run.has_begun("build"):
-            return set()  # `sightings.seen` would start a recording, which only the undo of `build` or the last step ends
+            return set()  # `sightings.seen` creates a file, and an undo before `build` would not delete that file
         members = [*self.params.members.items(), *self.params.given_up.items()]
         seen = sightings.seen(run.run_id)
         return {(node, cluster) for cluster, url in seen for node, member in members if url in member.client_urls}
 
-    def _note_serving(self, run: Run, answers: _Answers) -> None:
-        """Set `state.serves`, and switch the context to the new cluster, once any member has answered for it."""
-        answered = {*answers.values(), *(cluster for _node, cluster in self._sighted(run))}
-        if self._new_cluster_id in answered and not self.state.serves:
-            self.state.serves = True
-            run.save()
-            self._switch_to_new_cluster(run)
-
-    def _act_on_answers(self, run: Run, answers: _Answers, started: Sequence[int] = ()) -> None:
-        """Switch to the new cluster if a member answers for it, and halt the run if a member answers for another cluster.
-
-        Args:
-            started: The members that this process has started with the new data.
-
-        Raises:
-            CtlError: `needs_operator` if the old cluster is back; `needs_attention` if a member in `started`
-                belongs to the old cluster.
-        """
-        self._note_serving(run, answers)
-        self._check_started_members(run, answers, started)
-        self._refuse_if_old_cluster_is_back(run, answers)
-
-    def _check_started_members(self, run: Run, answers: _Answers, started: Sequence[int]) -> None:
-        """Fail if a started member has exited. Stop a member that answers for another cluster, and fail too."""
-        for node in started:
-            driver = self._driver(run, node)
-            driver.check_still_running()
-            if node in answers and answers[node] != self._new_cluster_id:
-                driver.stop_stranger(f"for the cluster {answers[node]}, so its data was not replaced")
-
-    def _not_in_new_cluster(self, answers: _Answers) -> list[int]:
-        return [node for node in self._nodes if answers.get(node) != self._new_cluster_id]
-
-    def _refuse_if_old_cluster_is_back(self, run: Run, answers: _Answers) -> None:
-        """Record the members that have returned. If there are any, stop for the operator, unless the rule is overridden."""
-        self.state.returned = self._returned(run, answers)
-        run.save()
-        rule = old_cluster_stopped(self.state.returned, run.run_id, can_undo=not self.state.serves)
-        if rule.verdict.refuses and rule.rule not in run.overrides:
-            message = f"{rule.measured}. Do not run any command that was printed earlier"
-            raise CtlError(AWAITS_OPERATOR, message, hint=rule.hint, rule_ids=[rule.rule])
+    # -- receipt -----------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:  # noqa: ARG002 (the state is sufficient)
         state = self.state
@@ -738,11 +712,6 @@ def _latest_revision(run: Run, observed: Observation) -> int:
 
 def _left_to_operator(pending: list[int], goal: str) -> CtlError:
     return CtlError(AWAITS_OPERATOR, f"{node_list(pending, 'is', 'are')} not {goal} yet", hint=TYPE_THEM)
-
-
-def _not_serving(*, has_formed: bool) -> Finding:
-    wanted = "the restored cluster has not formed"
-    return finding("not-serving", not has_formed, "the restored cluster answers" if has_formed else wanted, wanted)
 
 
 def _archives(run: Run) -> Path:
