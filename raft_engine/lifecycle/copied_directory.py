@@ -95,6 +95,7 @@ class CopiedDirectory:
     def excluded(self) -> str:
         """Why the node is excluded, or an empty string if the node participates."""
         identity = self._data_dir.identity
+        # `identity.fenced` is the reason for the fence, or empty if there is no fence.
         if identity.superseded_by:
             return identity.fenced
         if identity.fenced:
@@ -251,8 +252,8 @@ class CopiedDirectory:
         configurations = self.configurations(metrics)
         guide_addresses = self._met_peers(metrics)
         addresses = guide_addresses | _addresses(configurations)  # a configuration's address takes precedence
-        wanted = voters_to_ask(self.me, configurations, {}) | also_ask
-        to_ask = wanted | set(guide_addresses)
+        whose_answers_count = voters_to_ask(self.me, configurations, {}) | also_ask
+        to_ask = whose_answers_count | set(guide_addresses)
         asked: set[PeerId] = set()
         answers: dict[PeerId, Recollection] = {}
         while to_ask:
@@ -260,9 +261,9 @@ class CopiedDirectory:
             asked |= to_ask
             _add_missing_addresses(addresses, answers)
             named_voters = voters_to_ask(self.me, configurations, answers)
-            wanted |= named_voters
+            whose_answers_count |= named_voters
             to_ask = named_voters - asked
-        return {peer: answer for peer, answer in answers.items() if peer in wanted}
+        return {peer: answer for peer, answer in answers.items() if peer in whose_answers_count}
 
     async def _ask_each(
         self, peers: list[PeerId], addresses: Mapping[PeerId, str], claimed_boot: Boot | None

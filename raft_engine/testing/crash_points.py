@@ -164,6 +164,9 @@ class _Exploration(Generic[S, V]):
 
     `legal` lists the contents that the store may show, `where` describes the crash point for the message
     of a failure, and `kind` is the name under which a check is counted in the report.
+
+    The check of power losses has two depths. `_judge_loss` starts the store, and sometimes adds a second fault.
+    `_check_after_loss` only starts the store and compares its content, so it serves for the last fault of a series.
     """
 
     def __init__(self, subject: Subject[S, V], script: Script[S, V], effort: Effort, starts: Starts[V]) -> None:
@@ -389,7 +392,7 @@ class _Exploration(Generic[S, V]):
         def is_sampled(_loss_number: int) -> bool:
             return self._count_and_sample("went on, then power lost", self._effort.losses_every)
 
-        replica = recording.start
+        replica = recording.start  # a copy of the disk from before the further calls
         stages_of_opening = recording.stages[0]
         content_at_start = stages_of_opening[-1]
         for steps_done, step in enumerate(recording.journal, 1):
@@ -447,6 +450,7 @@ class _Exploration(Generic[S, V]):
             is_still_starting = steps_done < len(steps)
             if is_still_starting:
                 self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
+        # The start is complete.
         self._check_losses(replica, is_extreme_or_sampled, [shown], kind, f"{where}; recovery cut after step {len(steps)}")
 
     def _record_start(self, disk: SimDisk, legal: list[V], where: str) -> tuple[list[Step], V]:

@@ -196,6 +196,7 @@ def _plan_changes(
 def _write_machines(session: Session, folder: CertificateFolder, name: str, typed: Sequence[Machine], admin: Wanted) -> None:
     """Bring the directories and the context in line with the `typed` machines, and show the result."""
     creates_ca = not folder.certificate("ca").exists()
+    # The block only collects files. At its end, the callbacks in `before_writing_files` run, and the files are written.
     with folder.together() as before_writing_files:
         present = machines_of(folder)
         is_new_cluster = not present
@@ -212,8 +213,7 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
             folder.put_machine(name, one, admin.days)
         if changes.to_write:
             ignore_secrets(folder, name)
-        # The calls above only collect files, which are written when the block ends. The context is saved just before
-        # that, so that no file is written if it cannot be saved.
+        # If the context cannot be saved, no file is written.
         before_writing_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
     if is_new_cluster:
         _warn_of_variable(session)

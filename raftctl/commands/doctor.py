@@ -55,7 +55,7 @@ from raftctl.views import cluster
 from raftctl.views.etcd_vitals import vitals_view
 
 _POLL_AGAIN_S = 0.5
-"""The time budget of the pause between the two polls, in which repeated elections become visible. The pause uses half."""
+"""The two polls are half of this time apart, so that repeated elections become visible."""
 _SECOND_POLL_NEEDS_S = 0.75
 """A second poll is made only if more time than this is left, for the pause and the poll together."""
 
@@ -358,7 +358,7 @@ def _backup_problem(session: Session, observed: Observation) -> str:
 def _second_poll(session: Session) -> Observation | None:
     """Return a second poll of all nodes, None if there was no time for it."""
     if session.deadline.left_s > _SECOND_POLL_NEEDS_S:
-        Deadline(_POLL_AGAIN_S).again(every_s=_POLL_AGAIN_S)  # sleeps for half of the budget
+        Deadline(_POLL_AGAIN_S).again(every_s=_POLL_AGAIN_S)  # `again` sleeps for half of the time that is left
         observed = session.client.observe()
         if not any(node.is_unknown for node in observed.nodes):
             return observed

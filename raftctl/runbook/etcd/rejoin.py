@@ -364,9 +364,9 @@ class EtcdRejoin(Runbook):
         """Poll the cluster, and return what a wipe could lose now."""
         observed = run.client.observe(full_timeout_for=ALL_NODES)
         members = run.session.etcd.listed_members().values()
-        is_listed_without_name = any(self.state.is_new(member) and not member.name for member in members)
-        if not is_listed_without_name:
-            return _AtStake.ENTRIES
+        is_waiting_to_join = any(self.state.is_new(member) and not member.name for member in members)
+        if not is_waiting_to_join:
+            return _AtStake.ENTRIES  # the member has joined, or the list does not show it
         if observed.leader is None:
             return _AtStake.A_VOTE  # the member may have started and voted, but needs a leader to publish its name
         return _AtStake.NOTHING
