@@ -7,19 +7,15 @@ temporary file, so memory does not grow with the number of keys, and the backup 
 A recovery keeps the log of the survivors, and so may lose writes that only a lost node had. If that node's disk is
 found, `--after` copies these writes from a backup of the disk. That is a *replay*.
 
-A revision is a log index. The end of a disk's log may be uncommitted, and the cluster may have other entries at the
-same indexes. So `History` (see `backup_history.py`) has five limits, with which a key's revisions are compared:
+A key's revision is the log index of its last write. `History` (`backup_history.py`) has the limits with which
+revisions are compared. For example, a replay treats the writes on a disk with 100 entries like this:
 
-    confirmed   The backup's writes up to here were committed.
-    possible    Its further writes up to here may have been, and need `--unconfirmed`. Later ones were discarded.
-    applied     The cluster has had every write up to here, so a replay skips those.
-    shared      The cluster's writes up to here were in the backup's log too.
-    newer       The cluster's writes after this are newer than the backup, so a replay keeps them.
+    revisions   up to the limit       these writes                 the replay
+    1 to 80     `History.applied`     are in the cluster's log     skips them
+    81 to 90    `History.confirmed`   were committed               copies them
+    91 to 100   `History.possible`    may have been committed      copies them only with `--unconfirmed`
 
-For example, the logs fork after entry 80. The disk knew of commits up to 90 and ends at 100, and the log that the
-recovery kept ends at 85, in an earlier term. Then `applied` and `shared` are 80, `confirmed` is 90, and `possible` and
-`newer` are 100. A replay copies the writes 81 to 90, or 81 to 100 with `--unconfirmed`. It leaves out each key that the
-cluster has written after 100.
+A replay does not overwrite a key that the cluster has written since the backup (`History.newer`).
 
 Two kinds of disk are special:
 
@@ -138,40 +134,35 @@ def fate_of(change: Change, request: Request, history: History, last_index: int)
 
     `last_index` is the last log index of the backup.
     """
-    is_in_cluster = change.revision is not None
-    if request.missing and is_in_cluster:
+    backup_revision = change.saved  # None if the backup lacks the key
+    cluster_revision = change.revision  # None if the cluster lacks the key
+    if request.missing and cluster_revision is not None:
         return None
-    backup_revision = change.saved
-    cluster_revision = change.revision or 0  # a key that the cluster lacks counts as older than any write
     if backup_revision is None:
-        return _fate_of_extra_key(cluster_revision, request, history, last_index)
+        return _fate_of_extra_key(cluster_revision or 0, request, history, last_index)
 
     if request.is_replay:
         if backup_revision <= _replay_begins_after(request, history):
             return None
-        has_cluster_newer_write = cluster_revision > history.newer
-        if has_cluster_newer_write:
+        if cluster_revision is not None and cluster_revision > history.newer:
             return Fate.CLUSTER_IS_NEWER
-    was_discarded = backup_revision > history.possible
-    if was_discarded:
+    if backup_revision > history.possible:
         return Fate.ABANDONED
-    is_known_committed = backup_revision <= history.confirmed
-    if not is_known_committed and not request.unconfirmed:
+    if backup_revision > history.confirmed and not request.unconfirmed:
         return Fate.UNCONFIRMED
-    return Fate.REPLACED if is_in_cluster else Fate.ADDED
+    return Fate.ADDED if cluster_revision is None else Fate.REPLACED
 
 
 def _fate_of_extra_key(cluster_revision: int, request: Request, history: History, last_index: int) -> Fate | None:
     """Return what happens to a key that the cluster has, but the backup lacks."""
     if not request.is_replay:
         return Fate.DELETED if request.deletes else Fate.NOT_DELETED
+    if cluster_revision > _replay_begins_after(request, history):
+        return None  # a replay deletes only keys that the cluster has left unchanged since that revision
+    if cluster_revision > history.shared:
+        return None  # the disk may never have had this key
 
-    # Either the disk's log has deleted the key, or the cluster has written it on its own. A deletion is certain only
-    # if the disk had the cluster's last write of the key. That write must also precede the range that is replayed.
-    precedes_replay = cluster_revision <= _replay_begins_after(request, history)
-    was_written_in_both_logs = cluster_revision <= history.shared
-    if not (precedes_replay and was_written_in_both_logs):
-        return None
+    # The disk once had the key, so its log has deleted it.
     if not request.deletes:
         return Fate.NOT_DELETED
     # A deletion leaves no revision, so it counts as committed only if the disk's whole log does.
@@ -344,7 +335,10 @@ def _in_words(effect: Effect) -> str:
 
 
 def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
-    """Yield the changes that turn the `present` rows into the `wanted` rows. Both are sorted by key."""
+    """Yield the changes that turn the `present` rows into the `wanted` rows. Both are sorted by key.
+
+    Each is a `Change(key, wanted value, present revision, wanted revision)`, with None for a side that lacks the key.
+    """
     wanted_row = next(wanted, None)
     present_row = next(present, None)
     while wanted_row is not None and present_row is not None:
