@@ -1,41 +1,40 @@
 """Encodes and decodes calls and results.
 
-From version 4 of the recipes (state.py) on, arguments and results use the exact encoding of snapshots.
-The plain form of earlier versions is still read, and is written for members and clients that know only
-that form. Callers also send it to a cluster that keeps plain calls (see state.py), and for arguments
-that only the plain form can hold.
+There are two forms. The *exact* form keeps the Python types, and the older *plain* form is ordinary msgpack.
+The exact form is the default from version 4 of the recipes on (state.py lists the versions). The plain form is
+always read, but written only for:
 
-**The plain form**
-
-The plain form is the msgpack array `[name, time in ms, {argument: value}]`. An entry with an
-empty name and the arguments `{node, version}` is a *report*, in which a node states a version that it
-supports. If the first argument is the node's id, the version is that of the application's commands. If
-it is the negated id, the version is that of the recipes' format.
-
-**Sessions**
-
-From version 2 on, a command is a numbered write of a session: `f1a75e5510a1d3c9`, then session, number
-and floor with 8 bytes each, then the command. The floor is the number below which the client has
-received every result. An entry that consists of only the first 8 bytes opens a session. Such entries,
-and the command `lock_queue`, are only written once every member has reported version 2.
+- members and clients that know no other form,
+- a cluster that keeps plain calls (see state.py),
+- arguments that the exact form cannot hold.
 
 **The exact form**
 
-An exact call is `c1 04`, then the msgpack array `[name, [parameter, …], frames, time in ms, program id,
-wants plain, [attribute, …]]`. The frames have one value for each parameter. The member that receives
-the call sets the time and the id of its own program. If an older client sends a plain call, the
-receiving member converts it to an exact call and sets `wants plain`, so that the client gets its result
-in the plain form.
+Values are encoded as in snapshots, in pieces called *frames* (values/exact.py).
 
-The last item of the array lists the attributes that some other member lacks. The command sees the
-initial values of those attributes, and cannot change them. The command also cannot change an attribute
-that the receiving member's version of the class lacks.
+    call     `c1 04`, then a msgpack array with the fields of `ExactCall`, in their order
+    result   `c1 04`, then frames with one value
 
-An exact result is `c1 04`, then frames with one value.
+**The plain form**
 
-A query has no program id. If it has the word `columns` in that place, its result may have the form of
-values/columns.py. With the word `watched`, a lease counts as expired only once the log says so.
-Members before 0.5.0 ignore both words.
+    call     the msgpack array `[name, time in ms, {argument: value}]`
+    report   a call with an empty name and the arguments `{node, version}`
+
+In a *report*, a node states a version that it supports. For example, node 3 reports the version of the
+application's commands with `node` = 3, and the version of the recipes with `node` = -3.
+
+**Sessions**
+
+From version 2 on, a command is a numbered write of a session:
+
+    8 bytes   `f1a75e5510a1d3c9`
+    8 bytes   the session
+    8 bytes   the number of the write
+    8 bytes   the floor: the client has received every result below this number
+    the rest  the command
+
+An entry that consists of only the first 8 bytes opens a session. Such entries, and the command `lock_queue`,
+are only written once every member has reported version 2.
 """
 
 from __future__ import annotations
@@ -83,20 +82,26 @@ from raft_engine.types.reply import Reply
 EXACT_MARK: Final = MARK + bytes([RECORDED])
 """The first bytes of a call or a result in the exact encoding."""
 WANTS_COLUMNS: Final = "columns"
+"""The option of a query whose result may have the form of values/columns.py. Members before 0.5.0 ignore it."""
 WATCHED: Final = "watched"
+"""The option of a query for which a lease expires only once the log says so. Members before 0.5.0 ignore it."""
 
 
 class ExactCall(msgspec.Struct, frozen=True, array_like=True):
     """An encoded command or query.
 
+    The member that receives a command sets its time and its program. A *program* describes one member's version
+    of the application's class (program.py).
+
     Attributes:
-        values: The arguments in the exact encoding, one for each of `parameters`.
-        now_ms: The wall clock of the member that wrote the entry. In a query, this is 0 or a random
-            ticket (see slow_queries.py).
-        program: The id of that member's program, which the arguments are known to fit. In a query,
-            this is empty, `WANTS_COLUMNS` or `WATCHED`.
-        wants_plain: Whether the caller reads only plain results.
-        without: The attributes of that program which another member lacks.
+        values: The frames of the arguments, with one value for each of `parameters`.
+        now_ms: The wall clock of the receiving member. In a query, this is 0 or a random ticket (see slow_queries.py).
+        program: The id of that member's program. The arguments are known to fit that program, and the command can
+            change only its attributes. A query has an option here instead: `WANTS_COLUMNS`, `WATCHED` or "".
+        wants_plain: Whether the caller reads only plain results. A member sets this when it converts an older
+            client's plain call.
+        without: The attributes that some other member lacks. The command sees their initial values, and cannot
+            change them.
     """
 
     name: str
@@ -149,7 +154,7 @@ class Neutral:
     """The arguments of a call, decoded without any class of the application.
 
     Each object of the application is left as a `Foreign`, which only describes its class and holds its contents.
-    So the call can be checked against any member's *program*, the description of its class (program.py).
+    So the call can be checked against any member's program.
     """
 
     def __init__(self, call: ExactCall, state: State) -> None:
@@ -258,8 +263,10 @@ class Codec:
             TypeError, OverflowError: An argument cannot be encoded.
         """
         types = method.types
-        # The fast path: every argument is a scalar that needs no conversion.
-        if all(type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()):
+        are_fitting_scalars = all(
+            type(value) in SCALARS and types.get(name, Any) in (type(value), Any) for name, value in arguments.items()
+        )
+        if are_fitting_scalars:  # they need neither a conversion nor a `Writer`
             return ExactCall(method.name, [*arguments], frame_of([*arguments.values()]), program=query_option)
         writer = Writer(self._call_catalog, Purpose.CALL)
         kept_alive = []  # the writer knows objects by their addresses, so they must live until `finish`
@@ -320,30 +327,35 @@ class Codec:
             self._got_exact = is_exact
         if not is_exact:
             return method.decode_plain_result(data)
+
         frames = data[len(EXACT_MARK) :]
-        values = scalars_in(frames)
-        if not values:  # the fast path for scalars does not apply
+        if scalars := scalars_in(frames):
+            (result,) = scalars
+        else:
             reader = _ResultReader(self.state, method)
-            values = [*reader.read([frames])]
+            (result,) = [*reader.read([frames])]
             if reader.has_columns and reader.has_met_known_and_unknown_classes():
-                # Columns change the order of the classes, which must not change the reader's guesses.
-                by_rows = self._recoded_by_rows(frames)
-                values = [*_ResultReader(self.state, method).read([by_rows])]
-        (result,) = values
+                result = self._decode_in_row_order(method, frames)
 
         if is_command and is_own:
             return result
-        if not is_command and method.is_built_in and _is_flat(result):
+        is_built_in_query = not is_command and method.is_built_in
+        if is_built_in_query and _is_flat(result):  # a conversion would change nothing
             return result
         try:
             return conformed(result, method.types.get("return", Any), Role.RESULT)
         except RecursionError:  # the result is too deep to convert
             return result
 
-    def _recoded_by_rows(self, by_columns: bytes) -> bytes:
-        """Return the frames of the same result without columns. No object is built, so each class keeps its name."""
+    def _decode_in_row_order(self, method: Method[..., Any], by_columns: bytes) -> Any:
+        """Decode a result as if it had been sent without columns.
+
+        Columns change the order in which classes appear, and the guesses of `_ResultReader` depend on that order.
+        """
         (without_classes,) = ColumnReader(_NO_CLASSES).read([by_columns])
-        return self.encode_result(without_classes)[len(EXACT_MARK) :]
+        by_rows = self.encode_result(without_classes)[len(EXACT_MARK) :]
+        (result,) = [*_ResultReader(self.state, method).read([by_rows])]
+        return result
 
 
 def _is_flat(result: Any) -> bool:
@@ -393,11 +405,10 @@ class Request:
             if fallback is None:
                 raise
             self.data = fallback
-        if codec.has_exact_calls:
-            return
-        # The plain form may be needed. The caller may change a mutable argument before it awaits the call, so that
-        # form is cached at once.
-        if not SCALARS.issuperset(map(type, arguments.values())):
+
+        may_need_plain = not codec.has_exact_calls
+        if may_need_plain and not SCALARS.issuperset(map(type, arguments.values())):
+            # Cache the plain form at once, because the caller may change a mutable argument before it awaits the call.
             with suppress(Exception):  # an error matters only if the sender asks for this form
                 self.plain()
 
