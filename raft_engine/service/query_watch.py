@@ -43,6 +43,8 @@ whenever a timed query has answered a caller. So a lock can pass from holder to 
 """
 RUNS_MAX: Final = 65_536
 """The most queries whose latest run is remembered."""
+_LONG_AGO: Final = 0.0
+"""The beginning of the monotonic clock."""
 
 _Outcome = Reply | Exception | None
 """What ends a caller's wait: a new result, the query's error, or `_NO_NEWS`."""
@@ -79,39 +81,38 @@ class _Result(NamedTuple):
 
 
 class _Throttle:
-    """The pause that the watch owes for its work. Idle time pays in advance, up to `CREDIT_S`.
+    """Adds up the pauses that the watch owes for its work.
 
-    For example, after a quiet time a pause counts as begun 20 ms ago. A charge of 15 ms has then already
-    ended, and a second one of 15 ms ends in 10 ms.
+    Up to `CREDIT_S` of the idle time before the work counts towards the pause. For example, a watch that was idle
+    and is then charged 30 ms sleeps for only 10 ms.
     """
 
     def __init__(self) -> None:
-        self.pause_ends_at = 0.0
-        """On the monotonic clock. If this moment is in the past, the time since then is the credit."""
+        self._pause_ends_at = _LONG_AGO
 
     def charge(self, pause_s: float) -> None:
-        begins_at = max(self.pause_ends_at, time.monotonic() - CREDIT_S)
-        self.pause_ends_at = begins_at + min(pause_s, PAUSE_MAX_S)
+        earliest_begin = time.monotonic() - CREDIT_S
+        begins_at = max(self._pause_ends_at, earliest_begin)
+        self._pause_ends_at = begins_at + min(pause_s, PAUSE_MAX_S)
 
     async def pause(self) -> None:
         """Sleep for the time that is owed. If none is owed, only let other tasks run."""
-        await asyncio.sleep(self.pause_ends_at - time.monotonic())
+        await asyncio.sleep(self._pause_ends_at - time.monotonic())
 
     def give_full_credit(self) -> None:
-        self.pause_ends_at = 0.0
+        self._pause_ends_at = _LONG_AGO
 
 
 class QueryWatch:
     """Runs waiting queries in one task, each once for all its callers. Used on the engine's event loop.
 
     Each caller of `changed` waits for a future, which the task settles. The first caller starts the task, and
-    the last one to leave cancels it. `is_timed` makes these differences:
+    the last one to leave cancels it.
 
-                                 timed                      not timed
-        a query runs             in every pass              unless all its callers have the latest result
-        without new entries      passes go on               a new leader, or a caller without that result, begins a pass
-        the task pauses          after the whole pass       after each query
-        at a caller's timeout    the caller leaves          the caller first waits for a run in progress
+    An ordinary query changes its result only with an entry. So it is skipped while all its callers have the latest
+    result. It may be slow, so the task pauses after each query.
+
+    A timed query is never skipped, and its passes go on even without entries.
     """
 
     def __init__(self, raft: Raft, machine: Callable[[], ServiceMachine], results: LocalResults, *, is_timed: bool) -> None:
@@ -197,11 +198,9 @@ class QueryWatch:
         """Return whether the caller has the result of the latest run, and no entry was applied since that run."""
         if self._is_timed:  # the result may have changed without an entry
             return False
-        return self._latest_runs.get(hash(query)) == (self._applied(), hash(caller.fingerprint))
-
-    def _stalest_first(self) -> list[bytes]:
-        """Return the waiting queries: first those without a known run, then the others by the applied index of their run."""
-        return sorted(self._waiting, key=lambda query: self._latest_runs.get(hash(query), _NEVER_RUN))
+        latest = self._latest_runs.get(hash(query))
+        applied = self._applied()
+        return latest is not None and latest.applied == applied and latest.result_hash == hash(caller.fingerprint)
 
     async def _pass_forever(self) -> None:
         """Pass over the waiting queries whenever their results may have changed, until the task is cancelled."""
@@ -210,11 +209,12 @@ class QueryWatch:
             woken = self._results.watch()  # before the pass, so that an entry during the pass is not missed
             leader = self._leader()
             spent_s = await self._pass_over_queries()
-            check_every_s = min(max(CHECK_S, spent_s * IDLE_PAUSE), PAUSE_MAX_S)
-            await self._until_pass_is_due(woken, leader, check_every_s)
+            await self._until_pass_is_due(woken, leader, spent_s)
 
-    async def _until_pass_is_due(self, woken: asyncio.Event, leader_before: NodeId | None, check_every_s: float) -> None:
-        """Wait for an entry, a new caller or a new leader. Timed queries are due at the first check in any case."""
+    async def _until_pass_is_due(self, woken: asyncio.Event, leader_before: NodeId | None, last_pass_s: float) -> None:
+        """Wait for an entry, a new caller or a new leader. Timed queries wait only until the first check."""
+        idle_pause_s = max(CHECK_S, last_pass_s * IDLE_PAUSE)
+        check_every_s = min(idle_pause_s, PAUSE_MAX_S)
         while not await wait_set(woken, check_every_s):
             if self._is_timed or self._leader() != leader_before:
                 return
@@ -231,6 +231,10 @@ class QueryWatch:
         self._throttle.charge(PAUSE_MIN_S)
         return spent_s
 
+    def _stalest_first(self) -> list[bytes]:
+        """Return the waiting queries: first those without a known run, then the others by the applied index of their run."""
+        return sorted(self._waiting, key=lambda query: self._latest_runs.get(hash(query), _NEVER_RUN))
+
     async def _answer(self, query: bytes) -> float:
         """Run a query if its result may have changed, and answer its callers. Return the time that this took."""
         callers = dict(self._waiting.get(query, {}))
@@ -241,8 +245,10 @@ class QueryWatch:
             return 0.0
         may_take_long = any(caller.may_take_long for caller in callers.values())
         result = await self._run_and_remember(query, members, applied, may_take_long=may_take_long)
-        thread_change_s = PAUSE_MIN_S if may_take_long else 0
-        self._throttle.charge(result.spent_s * BUSY_PAUSE + thread_change_s)
+        pause_s = result.spent_s * BUSY_PAUSE
+        if may_take_long:
+            pause_s += PAUSE_MIN_S  # for the switch to another thread, which `spent_s` does not include
+        self._throttle.charge(pause_s)
         self._settle_callers(callers, applied, result)
         return result.spent_s
 
