@@ -16,9 +16,11 @@ a failed start of an engine depends on the error:
     damage that a rebuild repairs         no retry: the member has the alarm `cannot_start`, and *waits for a rebuild*
     any other error                       no retry: the failure is *final*
 
-`start_or_stay` follows this table for the first start, and raises a final failure. `_handle_failed_restart`
-follows it for the starts that no caller waits for, and reports a final failure through `on_failure`. `start_raft`
-raises every error to its caller, and plans no retry.
+Who acts on the error depends on the kind of start:
+
+- The first start (`start_or_stay`) follows the table, and raises a final failure.
+- A start in the background (`_replace_engine`) follows the table, and reports a final failure through `on_failure`.
+- A requested start (`start_raft`) raises every error to its caller, and plans no retry.
 
 Source: docs/internals/design.md; docs/rejoin.md.
 """
@@ -132,39 +134,43 @@ class Member:
     status: StatusSource | None = None
 
     def __post_init__(self) -> None:
+        # The engine.
         self.raft: Raft | None = None
         self.last_metrics: RaftMetrics | None = None
         """The last metrics of a stopped engine."""
+        self.engine_starts = 0
+        """The number of engine starts in this process. With the boot counter it identifies a run of the engine."""
+        self._lock = asyncio.Lock()
+        """Held while the engine is started or stopped, and while its data is moved."""
+        self._tasks = Tasks()
+        self._is_closing = False
+
+        # Failures and retries.
         self._error: Exception | None = None
         """The value of `error` while no engine runs."""
         self._retry: asyncio.Task[None] | None = None
         """The next start of a failed engine. An operator's stop or wipe calls it off."""
         self.pauses = Pauses()
-        self.engine_starts = 0
-        """The number of engine starts in this process. With the boot counter it identifies a run of the engine."""
+        self._rebuild_alarm: Alarm | None = None
+        """The alarm about the damage that made the last start fail, until the files are replaced."""
+
+        # Connections to peers.
         self.kind = KindGuard(self.data_dir)
         self._moved: dict[NodeId, str] = {}
         """Raft addresses that override the configuration; shared with the transport."""
-        self._lock = asyncio.Lock()
-        """Held while the engine is started or stopped, and while its data is moved."""
         self._connected_peers: Callable[[], set[PeerId]] = set
         """Returns the peers that the engine is connected to: an empty set before the first start."""
-        self._stopped_status = StoppedStatus(
-            lambda: TcpTransport(
-                self.identity.cluster,
-                lambda: self.identity.cluster_id,
-                self.me,
-                self.listen_raft,
-                status=self.status,
-                tls=self.tls,
-                status_only=True,
-            )
-        )
+        self._stopped_status = StoppedStatus(self._new_status_transport)
         """Listens at the raft address while no engine runs, and reports this node's status to other members."""
+
+        # Forming or joining a cluster.
+        self._data_elsewhere = ""
+        """A sentence that says where the data of this empty node seems to be, or ""."""
+        self._cluster_ids: dict[NodeId, str] = {}
+        """The cluster ids reported by peers while this node had none."""
         self._responder = BootstrapResponder(
             lambda: self.data_dir.identity, self.data_dir.save_identity, self._on_start_request
         )
-        self._tasks = Tasks()
         self._forming_restart: asyncio.Task[None] | None = None
         """The restart of the engine that follows the forming of the cluster."""
         self.first = FirstMembers(
@@ -178,23 +184,15 @@ class Member:
         )
         """Forms the cluster from its configured initial members."""
 
-        # Peers can get this node fenced. They compare boots to find an older copy of its directory (`_fence`), and
+        # Fencing. Peers compare boots to find an older copy of this node's directory (`_fence`), and
         # they report if a new cluster has replaced this one (`_supersede`).
+        self._is_boot_named = False
+        """Whether this start of the process (its boot) has stored the random name by which peers know it."""
         self._starts = KnownStarts(self.data_dir, self._tasks.start)
         self._boots = self._starts.boots
         self._copy = CopiedDirectory(self.data_dir, self._boots, self._ask)
         self._boots.on_refused = lambda _peer, why: self._fence(why)
         self._replaced = ReplacedClusters(self.data_dir, self._tasks.start, self._supersede)
-
-        self._rebuild_alarm: Alarm | None = None
-        """The alarm about the damage that made the last start fail, until the files are replaced."""
-        self._data_elsewhere = ""
-        """A sentence that says where the data of this empty node seems to be, or ""."""
-        self._is_closing = False
-        self._is_boot_named = False
-        """Whether this start of the process (its boot) has stored the random name by which peers know it."""
-        self._cluster_ids: dict[NodeId, str] = {}
-        """The cluster ids reported by peers while this node had none."""
 
     @property
     def identity(self) -> Identity:
@@ -464,7 +462,7 @@ class Member:
     async def _start(self) -> None:
         """Start the engine unless it runs. The caller holds the lock.
 
-        A failed start always raises. Unless the failure may pass, it also calls off the planned retry.
+        A failed start always raises. If a restart finds damage that a rebuild repairs, it also sets `_rebuild_alarm`.
         """
         if self.raft is not None:
             return
@@ -473,16 +471,14 @@ class Member:
                 self._rebuild_alarm = None
                 await self._start_engine()
         except RaftError as error:
-            if not may_pass(error):
-                self._end_retries()
-                if not self._is_first_start:  # at the first start, the caller decides whether the process goes on at all
-                    self._alarm_and_raise_if_rebuildable(error)
-            raise
-
-    def _alarm_and_raise_if_rebuildable(self, error: RaftError) -> None:
-        """If a rebuild is the remedy for `error`, begin to wait for one, and raise the error with that advice."""
-        damage = self._as_rebuildable_damage(error)
-        if damage is not None:
+            if may_pass(error):
+                raise
+            self._end_retries()
+            if self._is_first_start:  # the caller decides whether the process goes on at all
+                raise
+            damage = self._as_rebuildable_damage(error)
+            if damage is None:
+                raise
             self._set_rebuild_alarm(damage)
             raise damage from error
 
@@ -516,11 +512,8 @@ class Member:
 
     async def _start_engine(self) -> None:
         """Open the stores, and start an engine on them."""
-        if not self._is_boot_named:
-            await in_thread(self.data_dir.name_boot, secrets.token_hex(8))
-            self._is_boot_named = True
-        is_empty = self.bootstrap_state is BootstrapState.BLANK and not bootstrap.waits_to_join(self.identity)
-        self._data_elsewhere = await in_thread(self.first.data_elsewhere, is_member=True) if is_empty else ""
+        await self._name_boot_once()
+        self._data_elsewhere = await self._look_for_data_elsewhere()
         moved = await in_thread(read_moved, self.data_dir.path, Files())
         self._moved = {node_id: address.raft for node_id, address in moved.items()}
         await in_thread(self._open_stores)
@@ -552,6 +545,17 @@ class Member:
         self.started(raft)
         self._start_tasks(raft, moved)
 
+    async def _name_boot_once(self) -> None:
+        if not self._is_boot_named:
+            await in_thread(self.data_dir.name_boot, secrets.token_hex(8))
+            self._is_boot_named = True
+
+    async def _look_for_data_elsewhere(self) -> str:
+        """Return a sentence that says where the data of a blank node seems to be, or ""."""
+        if self.bootstrap_state is not BootstrapState.BLANK or bootstrap.waits_to_join(self.identity):
+            return ""
+        return await in_thread(self.first.data_elsewhere, is_member=True)
+
     def _new_transport(self) -> TcpTransport:
         return TcpTransport(
             self.identity.cluster,
@@ -569,6 +573,17 @@ class Member:
             moved=self._moved,
             backoff_min_ms=self.config.reconnect_backoff_min_ms,
             backoff_max_ms=self.config.reconnect_backoff_max_ms,
+        )
+
+    def _new_status_transport(self) -> TcpTransport:
+        return TcpTransport(
+            self.identity.cluster,
+            lambda: self.identity.cluster_id,
+            self.me,
+            self.listen_raft,
+            status=self.status,
+            tls=self.tls,
+            status_only=True,
         )
 
     def _start_tasks(self, raft: Raft, moved: Mapping[NodeId, NodeAddress]) -> None:
@@ -603,6 +618,7 @@ class Member:
         return {peer: membership.nodes[peer.node_id].raft for peer in membership.voters() if peer.node_id != self.me.node_id}
 
     def _open_stores(self) -> None:
+        """Open the log and the snapshots. Check the stored vote, even if they are damaged."""
         self.data_dir.check_in_place()
         try:
             self.data_dir.open_stores()
@@ -612,9 +628,9 @@ class Member:
             raise
         with on_error(self.data_dir.close_stores):
             self.data_dir.check_vote()
-            self.data_dir.log.sign_votes(self.identity.incarnation)
+            self.data_dir.log.sign_votes(self.identity.incarnation)  # later hard states name this incarnation as their owner
             self.data_dir.ensure_first_entry()
-            self.data_dir.keep_spare_point()
+            self.data_dir.keep_spare_point()  # keeps the file `log/point` in step with the newest snapshot
 
     def _close_stores(self) -> None:
         try:
