@@ -18,28 +18,33 @@ checksums, and the check of the structure covers it. The content of a free page 
 no query or write uses it.
 
 **Gaps.** The checksum VFS leaves the following gaps, which were observed with APSW 3.55. `tests/kv` has
-a test for each gap. Each item gives the gap, and then the store's defence.
+a test for each gap.
 
 - At a start, SQLite drops every commit from a damaged frame on. A checkpoint may already have copied some of
-  their pages, so the file can mix two states. If a commit was dropped, the starting node therefore checks
-  the whole database, and that no row is newer than the last applied entry.
-- At a start, SQLite applies any intact write-ahead log, even that of another node. Each commit writes
-  tags into page 1 that tie the log to its file (`kv/wal_owner.py`). A start and `inspect` check them.
-- Byte 20 of the header turns verification off. Every new connection and every checkpoint checks that
-  `PRAGMA checksum_verification` is on.
-- A page of zeros has a valid checksum. SQLite refuses such a page in a tree, and the row's CRC catches
-  it inside a value. But the index may keep the end of a key of 480 bytes or more on an overflow page, and zeros
-  there can make a lookup miss the key. So if such a key is not found, the rows before and after it are verified.
-- SQLite pads a page that is cut short with zeros, and the VFS does not verify a short read, so a truncated
-  file can make keys seem absent. The size of the file is checked after each lookup that finds no key, after
-  each listing of keys, and before each commit.
-- The checksum does not cover a page's position, so a misplaced page passes. Every scan therefore verifies
-  the order and the count of the keys.
-- SQLite reports a failed read (`EIO`) as corruption. The store tells the two apart by `errno`.
-- Loading the VFS makes it APSW's default. The store restores the previous default, and each connection
-  names its VFS. The store also works with an application's `connection_hooks`.
-- An APSW that was built from source may lack the VFS. The node refuses to open a database of format 2,
-  creates new databases in format 1, and raises the alarm `state_unchecked`.
+  their pages, so the file can mix two states.
+  Defence: after a dropped commit, the node checks the whole database, and that no row is newer than the last
+  applied entry.
+- At a start, SQLite applies any intact write-ahead log, even that of another node.
+  Defence: each commit writes tags into page 1 that tie the log to its file (`kv/wal_owner.py`). A start and
+  `inspect` check them.
+- Byte 20 of the header turns verification off.
+  Defence: every new connection and every checkpoint checks that `PRAGMA checksum_verification` is on.
+- A page of zeros has a valid checksum. SQLite refuses such a page in a tree, and the row's CRC catches it inside
+  a value. But on an overflow page of the index, zeros can hide a key of 480 bytes or more from a lookup.
+  Defence: if such a key is not found, the rows before and after it are verified.
+- A truncated file can make keys seem absent. SQLite pads a short page with zeros, and the VFS does not verify it.
+  Defence: the size of the file is checked after each lookup that finds no key, after each listing of keys, and
+  before each commit.
+- The checksum does not cover a page's position, so a misplaced page passes.
+  Defence: every scan verifies the order and the count of the keys.
+- SQLite reports a failed read (`EIO`) as corruption.
+  Defence: the store tells the two apart by `errno`.
+- Loading the VFS makes it APSW's default.
+  Defence: the store restores the previous default, and each connection names its VFS. The store also works with
+  an application's `connection_hooks`.
+- An APSW that was built from source may lack the VFS.
+  Defence: the node refuses to open a database of format 2, creates new databases in format 1, and raises the
+  alarm `state_unchecked`.
 
 **What remains.** A read does not detect the following damage at once.
 

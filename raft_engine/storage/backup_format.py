@@ -84,7 +84,8 @@ class LeftOut(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, keys: Collection[bytes], unnamed: int) -> LeftOut:
         names = sorted(keys)
-        sizes_so_far = list(accumulate(len(name) + 4 for name in names))
+        overhead_bytes = 4  # an allowance for the quotes and the comma of each name in JSON
+        sizes_so_far = list(accumulate(len(name) + overhead_bytes for name in names))
         fit = bisect(sizes_so_far, LEFT_OUT_BYTES_MAX)
         return cls(len(names) + unnamed, tuple(names[:fit]))
 
@@ -325,7 +326,7 @@ class BackupReader:
         """Return `count` bytes at `offset` within the snapshot, although the backup cannot be read backwards.
 
         The snapshot's reader goes back only once: it reads the start of the trailer, and then the whole
-        trailer. For that, the last piece is kept in `_last_piece`.
+        trailer. That second read gets the start from `_last_piece`, and only the rest from the backup.
         """
         first_unread = self._checksum.size_bytes - self._snapshot_at  # an offset within the snapshot too
         goes_back = offset < first_unread

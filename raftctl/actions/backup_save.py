@@ -280,6 +280,9 @@ class Saver:
     def _finish_or_discard(self, file: UnfinishedFile, source: Source, *, is_resumed: bool) -> _Download | None:
         """Finish a download. If it fails and the caller should start over, remove the file and return None.
 
+        Starting over helps if the node has failed. It also helps if a resumed file is damaged, because the damage
+        may be in the bytes that the earlier command left.
+
         Raises:
             CtlError: Any other failure. Unless the file is damaged, it is left for a later command to resume.
         """
@@ -455,6 +458,7 @@ class Saver:
         - A node that fails, or is busy with another backup, is skipped.
         - When only busy nodes are left, wait, and then give every node a new chance.
         - A missing quorum is not the node's fault. So skip no node, and retry for `_QUORUM_WITHIN_S`.
+        - After a busy node, the next one is asked at once. Any other retry follows a short pause.
 
         Raises:
             CtlError: No node can make the backup in time, or there is no quorum.
@@ -477,7 +481,8 @@ class Saver:
                         raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
                 else:
                     raise
-                if error.code != "busy":  # after a busy node, the next one is asked at once
+                needs_pause = error.code != "busy"
+                if needs_pause:
                     has_time_after_pause = self._session.deadline.again(every_s=0.5)
                     if not has_time_after_pause:
                         raise

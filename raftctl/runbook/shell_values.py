@@ -107,7 +107,8 @@ def _fill_words(words: Sequence[str], values: Mapping[str, object], quoter_of_sc
     remote_words = words[remote_from:]
     remote_quoter = quoter_of_script(" ".join(remote_words))
     for word in remote_words:
-        # The quoter must also read the space that will join this word to the next, as a backslash may escape it.
+        # ssh joins the words with spaces. The quoter gets that space too, because a backslash at the end of a word
+        # escapes the space, and not the next word.
         with_space = remote_quoter.fill(word + " ", values)
         filled.append(with_space[:-1])
     return filled
@@ -248,9 +249,9 @@ class _ParameterQuoter(_Quoter):
         super().__init__(text)
         self._where = where
         self._is_one_parameter = _PLACEHOLDER.fullmatch(text) is not None
-        """Whether the whole script is one parameter, which then runs as it was given.
+        """Whether the script is one parameter, as in `sh -c {script}`. That parameter runs as it was given.
 
-        The script of `ssh` includes the host, so `fill_parameters` handles that case.
+        This is false for `ssh HOST {script}`, where `text` includes the host. `fill_parameters` handles that form.
         """
 
     def _for_two_shells(self, name: str, value: str) -> str:

@@ -98,7 +98,7 @@ def _record_while_writing(record: Record, restored: Settings) -> Record:
 
 def _record_after_rollback(record: Record, previous: Previous, restored: Settings) -> Record:
     """Return the record in which the `restored` values count as installed, and nothing is left to apply or roll back."""
-    # An empty `sent` marks a machine that was set up by hand, and must stay empty.
+    # `sent` has the settings that were installed last. It is empty on a machine that was set up by hand, and must stay so.
     sent = overlaid(record.sent, restored) if record.sent else {}
     return replace(record, sent=sent, pending={}, previous=None, outdated=previous.outdated)
 
@@ -140,6 +140,7 @@ def _plan_software_rollback(request: Request, previous: Previous, settings: Sett
     if environment != current_environment() and (why := _why_unfit(request, previous, settings)):
         report.problems.append(f"the new software stays, because {why}")
     else:
+        # Even if the previous software is still current, a killed switch may have changed some of its links.
         switch(wanted=environment, built=environment, changes=changes, repairs_half_switch=True)
 
 
