@@ -233,6 +233,7 @@ class Writer:
         if self._purpose is Purpose.CALL and (type(value) in SCALARS or is_plain(value)):
             self._tokens.append(value if type(value) in SCALARS else (PLAIN, value))
             return
+
         # This is a depth-first walk. Each iterator has the remaining items of one open object, the innermost last.
         stack: list[Iterator[Any]] = [iter((value,))]
         while stack:
@@ -276,12 +277,24 @@ class Writer:
         if kind is None or isinstance(value, type) or is_unnamed_pattern:
             self._add_name_or_refuse(value)
             return None
-        if has_identity(cls):
-            is_repeat = self._refer_or_number(value)
-            if is_repeat:
-                return None
+        if has_identity(cls) and (earlier_number := self._record_occurrence(value)) is not None:
+            self._tokens.append((SAME, earlier_number))
+            return None
         fields = {} if cls is dict or cls is list else fields_of(value)
         return self._begin_object(self._shape_number(cls, kind, fields), chain(fields.values(), kind.parts(value)))
+
+    def _begin_foreign(self, value: Foreign) -> Iterator[Any] | None:
+        if isinstance(value.shape, str):
+            self._tokens.append((NAMED, value.shape))
+            return None
+        if value.shape.has_identity and (earlier_number := self._record_occurrence(value)) is not None:
+            self._tokens.append((SAME, earlier_number))
+            return None
+        key = (value.shape,)
+        shape_number = self._shape_numbers.get(key)
+        if shape_number is None:
+            shape_number = self._define_shape(key, value.shape)
+        return self._begin_object(shape_number, iter(value.parts))
 
     def _add_name_or_refuse(self, value: object) -> None:
         """Add a value that cannot be taken apart. A class or function is written as its name.
@@ -296,6 +309,18 @@ class Writer:
             raise error
         self._tokens.append((NAMED, self._name(value)))
 
+    def _record_occurrence(self, value: object) -> int | None:
+        """Return the number of an object that has occurred before. Give a new object the next number, and return None."""
+        address = id(value)
+        numbers_nearby = self._object_numbers[address >> 20]  # one dict for each MiB of addresses
+        if address not in numbers_nearby:
+            numbers_nearby[address] = self._next_object_number
+            self._next_object_number += 1
+            return None
+        number = numbers_nearby[address]
+        self.repeated.add(number)
+        return number
+
     def _shape_number(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
         """Return the number of an object's shape, which is defined at its first use."""
         marks = marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
@@ -306,38 +331,13 @@ class Writer:
             shape_number = self._define_shape(key, Shape(kind, name, [*fields], has_identity(cls), marks))
         return shape_number
 
-    def _begin_foreign(self, value: Foreign) -> Iterator[Any] | None:
-        if isinstance(value.shape, str):
-            self._tokens.append((NAMED, value.shape))
-            return None
-        if value.shape.has_identity:
-            is_repeat = self._refer_or_number(value)
-            if is_repeat:
-                return None
-        key = (value.shape,)
-        shape_number = self._shape_numbers.get(key)
-        if shape_number is None:
-            shape_number = self._define_shape(key, value.shape)
-        return self._begin_object(shape_number, iter(value.parts))
-
-    def _refer_or_number(self, value: object) -> bool:
-        """If an object was written before, add a token that refers to it and return True. Otherwise give it a number."""
-        address = id(value)
-        numbers_nearby = self._object_numbers[address >> 20]  # one dict for each MiB of addresses
-        number = numbers_nearby.setdefault(address, self._next_object_number)
-        is_new = number == self._next_object_number
-        if is_new:
-            self._next_object_number += 1
-            return False
-        self.repeated.add(number)
-        self._tokens.append((SAME, number))
-        return True
-
     def _define_shape(self, key: tuple[Any, ...], shape: Shape) -> int:
         """Add the token that defines a shape, and return the number of the shape."""
         marks = [shape.marks] if shape.marks else []
         self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *marks))
-        return self._shape_numbers.setdefault(key, len(self._shape_numbers))
+        shape_number = len(self._shape_numbers)
+        self._shape_numbers[key] = shape_number
+        return shape_number
 
     def _begin_object(self, shape_number: int, items: Iterator[Any]) -> Iterator[Any] | None:
         """Add the token that begins an object, and return the items that are left to write.
@@ -356,6 +356,19 @@ class Writer:
             return iter(first_slice)
         return self._add_slices_and_yield_others(first_slice, items)
 
+    def _add_slices_and_yield_others(self, batch: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
+        """Go through an object's items in slices, of which `batch` is the first.
+
+        A slice that fits into one token is added here, and the items of any other slice are yielded for `write` to add.
+        For example, a long list of numbers with one dict becomes runs, and only the slice with the dict is yielded.
+        """
+        while batch:
+            if self._try_add_slice(batch):
+                self._end_frame()
+            else:
+                yield from batch
+            batch = [*islice(rest, SLICE)]
+
     def _try_add_slice(self, batch: list[Any]) -> bool:
         """Add some items of an object as one token, and return True. Return False if that is not possible.
 
@@ -367,19 +380,6 @@ class Writer:
         self._frame_weight += weight
         self._tokens.append((RUN, batch))
         return True
-
-    def _add_slices_and_yield_others(self, batch: list[Any], rest: Iterator[Any]) -> Iterator[Any]:
-        """Go through an object's items in slices, of which `batch` is the first.
-
-        A slice that fits into one token is added here. The items of any other slice are yielded, and `write` adds
-        them one by one. This generator runs only while `write` asks it for an item, so the tokens stay in order.
-        """
-        while batch:
-            if self._try_add_slice(batch):
-                self._end_frame()
-            else:
-                yield from batch
-            batch = [*islice(rest, SLICE)]
 
     def _name(self, definition: Any) -> str:
         name = self.names.name_of(definition)
@@ -520,18 +520,18 @@ class Reader:
             for token in _decode(frame):
                 if type(token) is not list:
                     items.append(token)
-                elif token[0] == WHOLE:
-                    shape, value, number = self._begin_value(token[1])
-                    items.append(self._complete_value(shape, value, number, token[2]))
-                elif token[0] == BEGIN:
-                    shape, value, number = self._begin_value(token[1])
-                    stack.append((shape, value, number, items))
+                elif token[0] == WHOLE:  # [WHOLE, shape number, items]
+                    shape, empty, number = self._begin_value(token[1])
+                    items.append(self._complete_value(shape, empty, number, token[2]))
+                elif token[0] == BEGIN:  # [BEGIN, shape number]
+                    shape, empty, number = self._begin_value(token[1])
+                    stack.append((shape, empty, number, items))
                     items = []
                     if len(stack) >= self._depth_max:
                         raise RecursionError
                 elif token[0] == END:
-                    shape, value, number, outer_items = stack.pop()
-                    outer_items.append(self._complete_value(shape, value, number, items))
+                    shape, empty, number, outer_items = stack.pop()
+                    outer_items.append(self._complete_value(shape, empty, number, items))
                     items = outer_items
                 else:
                     items += self._read_rare_token(token)
@@ -545,33 +545,43 @@ class Reader:
 
     def _read_rare_token(self, token: list[Any]) -> list[Any]:
         """Return the values of one of the rarer tokens."""
-        if token[0] == RUN:
-            return list(token[1])
-        if token[0] == PLAIN:
-            if self._has_depth_limit and not is_plain(token[1]):  # decoded msgpack fails only by its depth
+        tag = token[0]
+        if tag == RUN:
+            scalars = token[1]
+            return list(scalars)
+
+        if tag == PLAIN:
+            plain = token[1]
+            if self._has_depth_limit and not is_plain(plain):  # decoded msgpack is plain unless it is nested too deeply
                 raise RecursionError
-            return [token[1]]
-        if token[0] == SAME:
-            value = self._object_by_number[token[1]]
+            return [plain]
+
+        if tag == SAME:
+            number = token[1]
+            value = self._object_by_number[number]
             if value is _UNFINISHED:
                 raise ValueError("a msgspec.Struct contains itself; use a dataclass")
             if type(value) is Foreign and isinstance(value.shape, Shape):
                 # List it again, because a caller may clear `foreign` between two values that share the object.
                 self.foreign.append((value, value.shape.problem))
             return [value]
-        if token[0] == NAMED:
-            named = self._names.find(token[1])
-            if named is None and not self._is_lenient:
-                named = Foreign(token[1], [])
-                self.foreign.append((named, f"the application no longer defines {token[1]}"))
-            return [named]
-        if token[0] != SHAPE:
-            raise ValueError(f"unknown token {token[0]!r}")
-        kind = BY_NAME[token[1]]
-        shape = Shape(kind, *token[2:6])  # the class name, the fields, `has_identity` and the marks, if any
-        self._assign_class(shape)
-        self.shapes.append(shape)
-        return []
+
+        if tag == NAMED:
+            name = token[1]
+            definition = self._names.find(name)
+            if definition is not None or self._is_lenient:
+                return [definition]
+            missing = Foreign(name, [])
+            self.foreign.append((missing, f"the application no longer defines {name}"))
+            return [missing]
+
+        if tag == SHAPE:  # [SHAPE, kind, class name, fields, has identity, marks if any], in the order of `Shape`
+            shape = Shape(BY_NAME[token[1]], *token[2:6])
+            self._assign_class(shape)
+            self.shapes.append(shape)
+            return []
+
+        raise ValueError(f"unknown token {tag!r}")
 
     def _assign_class(self, shape: Shape) -> None:
         """Set the class to use for the objects of a shape. If there is none, set the shape's `problem` instead."""
@@ -586,15 +596,13 @@ class Reader:
             return
         assert kind is not None, "it equals a kind"
 
-        is_built_in = shape.name is None
-        if not is_built_in:
+        if shape.name is not None:  # a class of the application, whose fields may have changed
             shape.dropped, shape.is_simple = _match_fields(cls, kind, shape)
-        lost_fields = _dropped_with_data(shape) if shape.dropped else []
-        minds_loss = not self._is_lenient
-        if lost_fields and minds_loss:  # the second row of the class's table
-            shape.problem = f"{cls.__name__} no longer has the field {lost_fields[0]}, which holds data"
-            if not self._is_old:
-                return  # without a class, its objects become `Foreign`
+        if shape.dropped and not self._is_lenient:
+            shape.problem = _why_data_is_lost(cls, shape)
+        if shape.problem and not self._is_old:
+            return  # without a class, the objects become `Foreign`, and so keep their data
+        if shape.problem:
             warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
         shape.cls = cls
         shape.kind = kind
@@ -603,39 +611,41 @@ class Reader:
         """Begin a value, so that its own items can refer to it.
 
         Returns:
-            The shape, the value so far, and the object's number. The value is an empty instance of the class,
-            an empty stand-in if there is no class (see `_stand_in`), or `_UNFINISHED` if an instance cannot exist
+            The shape, the empty object, and the object's number. The empty object is an instance of the class,
+            a stand-in if there is no class (see `_stand_in`), or `_UNFINISHED` if an instance cannot exist
             without its items. The number is None if no later token can refer to the object.
         """
         shape = self.shapes[shape_number]
-        value: Any
+        empty: Any
         if shape.cls is None:
-            value = {} if self._is_lenient else Foreign(shape, [])
+            empty = {} if self._is_lenient else Foreign(shape, [])
         elif shape.kind.fill is not None:  # the built-in base creates the object, so no code of the application runs
-            value = BUILT_IN.get(shape.kind.name, object).__new__(shape.cls)  # type: ignore[call-overload]
+            empty = BUILT_IN.get(shape.kind.name, object).__new__(shape.cls)  # type: ignore[call-overload]
         else:
-            value = _UNFINISHED
+            empty = _UNFINISHED
 
         if not shape.has_identity:
-            return shape, value, None
+            return shape, empty, None
         number = self._next_object_number
         self._next_object_number += 1
         if self._is_only_checking and number not in self._repeated_numbers:
-            return shape, value, None
-        self._object_by_number[number] = value
-        return shape, value, number
+            return shape, empty, None
+        self._object_by_number[number] = empty
+        return shape, empty, number
 
-    def _complete_value(self, shape: Shape, value: Any, number: int | None, items: list[Any]) -> Any:
-        """Finish a value that `_begin_value` has begun, now that its items are read."""
+    def _complete_value(self, shape: Shape, empty: Any, number: int | None, items: list[Any]) -> Any:
+        """Return the finished object: either `empty` from `_begin_value` with the items put in, or a new object."""
+        value: Any
         if shape.is_simple:
-            vars(value).update(zip(shape.fields, items, strict=False))
+            vars(empty).update(zip(shape.fields, items, strict=False))
+            value = empty
         elif shape.cls is None:  # no class can hold the object
-            value = self._stand_in(shape, value, items, shape.problem)
+            value = self._stand_in(shape, empty, items, shape.problem)
         elif shape.name is None and not shape.fields:  # a built-in class, whose items are only its parts
-            value = _built_in_object(shape, value, items)
+            value = _built_in_object(shape, empty, items)
         else:
             try:
-                value = _application_object(shape, value, items, is_old=self._is_old)
+                value = _application_object(shape, empty, items, is_old=self._is_old)
             except (ValueError, KeyError) as error:  # the class cannot hold this object's data
                 empty_stand_in: dict[str, Any] | Foreign = {} if self._is_lenient else Foreign(shape, [])
                 value = self._stand_in(shape, empty_stand_in, items, str(error))
@@ -676,10 +686,13 @@ def _match_fields(cls: Any, kind: Kind, shape: Shape) -> tuple[tuple[str, ...], 
     return dropped, is_simple
 
 
-def _dropped_with_data(shape: Shape) -> list[str]:
-    """Return the dropped fields whose data is lost, because they are not marked as having their default."""
+def _why_data_is_lost(cls: Any, shape: Shape) -> str:
+    """Return a sentence about the first dropped field that holds data, or "" if all are marked as having their default."""
     marks = dict(zip(shape.fields, shape.marks, strict=False))
-    return [name for name in shape.dropped if marks.get(name) != DEFAULT]
+    for name in shape.dropped:
+        if marks.get(name) != DEFAULT:
+            return f"{cls.__name__} no longer has the field {name}, which holds data"
+    return ""
 
 
 def _thin_out(shape: Shape, items: list[Any]) -> None:
@@ -704,16 +717,16 @@ def _plain_stand_in(shape: Shape, fields: dict[str, Any], items: list[Any]) -> A
     return tuple(parts) if parts else fields
 
 
-def _built_in_object(shape: Shape, value: Any, parts: list[Any]) -> Any:
-    """Return an object of a built-in class. Its kind either builds it from the parts, or fills the empty `value`."""
+def _built_in_object(shape: Shape, empty: Any, parts: list[Any]) -> Any:
+    """Return an object of a built-in class. Its kind either builds it from the parts, or fills `empty`."""
     if shape.kind.build is not None:
         return shape.kind.build(shape.cls, parts)
     assert shape.kind.fill is not None, "a kind has one of the two"
-    shape.kind.fill(value, parts)
-    return value
+    shape.kind.fill(empty, parts)
+    return empty
 
 
-def _application_object(shape: Shape, value: Any, items: list[Any], *, is_old: bool) -> Any:
+def _application_object(shape: Shape, empty: Any, items: list[Any], *, is_old: bool) -> Any:
     """Return an instance of a class of the application.
 
     Raises:
@@ -729,8 +742,7 @@ def _application_object(shape: Shape, value: Any, items: list[Any], *, is_old: b
     is_named_tuple = shape.kind.name == "tuple" and hasattr(cls, "_fields")
     if is_named_tuple and len(parts) != len(cls._fields):
         parts = _resized_for_named_tuple(cls, parts, is_old=is_old)
-    if shape.kind.build is not None:
-        value = shape.kind.build(cls, parts)
+    value = empty if shape.kind.build is None else shape.kind.build(cls, parts)
     set_fields(value, fields, is_old=is_old)
     if shape.kind.fill is not None:
         shape.kind.fill(value, parts)
