@@ -21,7 +21,7 @@ Source: docs/rejoin.md.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -43,7 +43,7 @@ from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
 from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_answering
 from raftctl.runbook.drivers.selection import driver_of
 from raftctl.runbook.framework import Plan, Run
-from raftctl.runbook.journal import RunFile, has_journal
+from raftctl.runbook.journal import has_journal
 from raftctl.runbook.lock import visible_lock
 from raftctl.runbook.past_runs import not_taken_over
 from raftctl.runbook.registry import runbook_of
@@ -85,8 +85,7 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     requested = admitting if params.blank else keeping_vote
     # Dead runs are this machine's unfinished runs whose process is gone. `goals` covers the runs of both procedures.
     dead_runs = runner.dead_runs(session, requested)
-    open_journals = not_taken_over(dead_runs.files, dead_runs.past)
-    unfinished = _latest_unfinished_run(session, observed, requested.goals, open_journals)
+    unfinished = _latest_unfinished_run(session, observed, requested.goals, dead_runs)
 
     if _must_start_first(observed, params, start_driver, unfinished.progress):
         starting = _StartFirst(replace(params, driver=start_driver))
@@ -98,25 +97,12 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     if _may_have_been_rebuilt(params, unfinished, has_dead_run=bool(dead_runs.files)):
         doubt = printable(_examine_earlier_rebuild(session, observed, params, unfinished.progress))
 
-    if params.blank:
-        must_admit = True
-    elif unfinished.goal == admitting.goal and not doubt:
-        must_admit = _must_continue_admission(observed, node, unfinished.progress)
-    else:
-        must_admit = _needs_new_admission(observed, node, unfinished.progress)
+    # A run whose result is in doubt is not continued, so it does not decide the procedure.
+    is_being_admitted = unfinished.goal == admitting.goal and not doubt
+    must_admit = params.blank or _needs_admission(observed, node, unfinished.progress, is_being_admitted=is_being_admitted)
     runbook = admitting if must_admit else keeping_vote
-    runbook.doubt = doubt  # a doubt about the earlier rebuild makes either runbook start anew
+    runbook.doubt = doubt
     runner.start(session, runbook, dead_runs._replace(observed=observed))
-
-
-def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, *, has_dead_run: bool) -> bool:
-    """Return whether the node's data may be the result of an earlier run, which then has to be checked."""
-    if unfinished.progress.undoing:  # a run that is being rolled back has no result
-        return False
-    if unfinished.goal or has_dead_run:
-        return True
-    # `--blank` never wipes a node that has data. But the command may repeat one that has already admitted the node.
-    return params.blank
 
 
 def _observe(session: Session, node: int, start_driver: str) -> Observation:
@@ -138,13 +124,14 @@ def _observe(session: Session, node: int, start_driver: str) -> Observation:
 
 
 def _latest_unfinished_run(
-    session: Session, observed: Observation, goals: Collection[str], open_journals: Sequence[RunFile]
+    session: Session, observed: Observation, goals: Collection[str], dead_runs: runner.DeadRuns
 ) -> _UnfinishedRun:
     """Return the latest unfinished run on the node.
 
     A run whose journal is not on this machine is known only from the cluster's lock. Otherwise the run is the
-    first of `open_journals`, which belong to the dead runs that no later run has taken over.
+    latest dead run that no later run has taken over.
     """
+    open_journals = not_taken_over(dead_runs.files, dead_runs.past)
     held = visible_lock(session, observed)
     if held is not None and not has_journal(held.holder.run):
         stage = held.holder.stage
@@ -168,6 +155,23 @@ def _must_start_first(observed: Observation, params: RejoinParams, start_driver:
     return _is_down(observed, params.node) and not is_stopped_by_run
 
 
+def _is_down(observed: Observation, node: int) -> bool:
+    """Return whether nothing answers at the node's endpoint, and the leader does not hear from the node either."""
+    report = observed.report(node)
+    is_silent = report is not None and report.error is not None and report.error.code == "unreachable"
+    return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
+
+
+def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, *, has_dead_run: bool) -> bool:
+    """Return whether the node's data may be the result of an earlier run, which then has to be checked."""
+    if unfinished.progress.undoing:  # a run that is being rolled back has no result
+        return False
+    if unfinished.goal or has_dead_run:
+        return True
+    # `--blank` never wipes a node that has data. But the command may repeat one that has already admitted the node.
+    return params.blank
+
+
 def _examine_earlier_rebuild(session: Session, observed: Observation, params: RejoinParams, progress: RunProgress) -> str:
     """Return why an earlier rebuild of the node cannot be trusted, or an empty string. The check only reads.
 
@@ -185,28 +189,38 @@ def _examine_earlier_rebuild(session: Session, observed: Observation, params: Re
         return "the node has failed since"
     if not observed.is_up(node):
         return ""
-    return _read_log_and_data(session, params)
+    return _doubt_about_log(session, params) or _doubt_about_data(session, node)
 
 
-def _read_log_and_data(session: Session, params: RejoinParams) -> str:
-    """Make the node read its whole log and all its data. Return what is wrong with them, or an empty string.
+def _doubt_about_log(session: Session, params: RejoinParams) -> str:
+    """Make the node read its whole log. Return what is wrong with the log, or an empty string.
 
     Raises:
         CtlError: The node could not be checked.
     """
-    node = params.node
     try:
-        problems = session.engine.check_log(node, wait_s=_READ_S)
+        problems = session.engine.check_log(params.node, wait_s=_READ_S)
     except CtlError as error:
-        problems = [_reported_fault(node, error)]
+        problems = [_reported_fault(params.node, error)]
+    if problems is None:  # the node's version has no such check
+        # An unchecked log is a reason to wipe the node again. `--blank` never wipes, so it accepts such a log.
+        return "" if params.blank else "its version cannot check its log"
     if problems:
         return f"its log fails a check: {problems[0]}"
-    is_log_unchecked = problems is None
-    # An unchecked log is a reason to wipe the node again. `--blank` never wipes, so it accepts such a log.
-    if is_log_unchecked and not params.blank:
-        return "its version cannot check its log"
-    digest = session.client.digests([node], None, wait_s=_READ_S)[node]
-    return f"its data fails a check: {_reported_fault(node, digest)}" if isinstance(digest, CtlError) else ""
+    return ""
+
+
+def _doubt_about_data(session: Session, node: int) -> str:
+    """Make the node read all its data for a digest. Return what is wrong with the data, or an empty string.
+
+    Raises:
+        CtlError: The node could not be checked.
+    """
+    reply = session.client.digests([node], None, wait_s=_READ_S)[node]
+    if isinstance(reply, CtlError):
+        fault = _reported_fault(node, reply)
+        return f"its data fails a check: {fault}"
+    return ""
 
 
 def _reported_fault(node: int, error: CtlError) -> str:
@@ -221,33 +235,23 @@ def _reported_fault(node: int, error: CtlError) -> str:
     raise error
 
 
-def _is_down(observed: Observation, node: int) -> bool:
-    """Return whether nothing answers at the node's endpoint, and the leader does not hear from the node either."""
-    report = observed.report(node)
-    is_silent = report is not None and report.error is not None and report.error.code == "unreachable"
-    return is_silent and not observed.is_misplaced(node) and not observed.answers_only_leader(node)
+def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, is_being_admitted: bool) -> bool:
+    """Return whether the node needs `RejoinBlank`. Its vote decides, unless the unfinished run explains its state.
 
-
-def _must_continue_admission(observed: Observation, node: int, admission: RunProgress) -> bool:
-    """Return whether a node with an unfinished admission stays with that procedure."""
+    Args:
+        progress: The progress of the unfinished run, which is empty if there is no such run.
+        is_being_admitted: Whether that run is an admission that can be continued.
+    """
     status = observed.status(node)
     if status is None:
-        return True  # nothing shows that the other procedure is needed
-    if admission.undoing:
+        return is_being_admitted  # a silent node gives no reason to begin an admission, or to give one up
+    if is_being_admitted and progress.undoing:
         return True  # the rollback must be finished
-    if _has_incarnation_of_run(status, admission):
-        return True  # if the node has a vote by now, this admission has given it that vote
-    return has_lost_vote(observed, node)
-
-
-def _needs_new_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
-    """Return whether the node shows that it has lost its vote. `progress` is that of the unfinished run, or empty."""
-    status = observed.status(node)
-    if status is None:
-        return False
-    is_recovering_or_rolling_back = status.recovering is not None or progress.undoing
-    if is_recovering_or_rolling_back and _has_incarnation_of_run(status, progress):
-        return False  # the run's own wipe keeps the vote, although the leader may fence the node like an older copy
+    if _has_incarnation_of_run(status, progress):
+        if is_being_admitted:
+            return True  # if the node has a vote by now, this admission has given it that vote
+        if status.recovering is not None or progress.undoing:
+            return False  # the run's own wipe keeps the vote, although the leader may fence the node like an older copy
     return has_lost_vote(observed, node)
 
 
@@ -290,7 +294,11 @@ class _StartFirst(Rejoin):
         if missing != [node] or not observed.quorum.is_lost:
             return rules
         hint = for_needed_voter(observed, node, is_local=self.params.driver == "local")
-        return [replace(one, hint=hint) if one.rule == "one-leader" and one.verdict.refuses else one for one in rules]
+        findings = []
+        for finding in rules:
+            lacks_leader = finding.rule == "one-leader" and finding.verdict.refuses
+            findings.append(replace(finding, hint=hint) if lacks_leader else finding)
+        return findings
 
     def _driver(self, run: Run) -> Driver:
         """Return a driver that need not be able to wipe. A dry run checks it."""
