@@ -168,7 +168,7 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
     _raise_if_newer_format(report)
     beginning = _best_beginning(continuable, log_end, report, skip_damaged=skip_damaged)
 
-    # 3. Load it in `scratch`, and apply the rest of the log.
+    # 3. Load it in `scratch`. `reached` is the last entry that the loaded state includes.
     gaps = _copy_files(path, scratch, beginning.origin, report)
     with kind.open(scratch) as machine:
         if beginning.origin is _Origin.SNAPSHOT:
@@ -181,6 +181,8 @@ def replayed(path: Path, kind: StateKind, scratch: Path, files: Files, *, skip_d
             reached = machine.applied()
             if reached < purged:  # the files hold less than their point says, and the log lacks the rest
                 raise older_than_point(reached, beginning.entry, path)
+
+        # 4. Apply the rest of the log.
         # Entries go to a salvaged database through `gaps`, because they may write a missing key or depend on one.
         apply = machine.apply if gaps is None else partial(gaps.apply, cast("KeyValueStore", machine))
         term_ends = _apply(apply, reached, _entries_after(path, reached, purged, files))
@@ -220,12 +222,14 @@ def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report
 
     intact = [beginning for beginning in beginnings if beginning.origin is not _Origin.SALVAGED]
     allowed = beginnings if skip_damaged else intact
-    would_skipping_help = len(allowed) < len(beginnings)
-    damage_hint = SKIP_DAMAGED_HINT if would_skipping_help else REBUILD_NODE_HINT
+
+    has_excluded_salvage = len(allowed) < len(beginnings)
+    damage_hint = SKIP_DAMAGED_HINT if has_excluded_salvage else REBUILD_NODE_HINT
     if not allowed:
         _raise_if_damaged(report, damage_hint)
         message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"
         raise Damaged(message, path=report["path"], hint=REBUILD_NODE_HINT)
+
     best = max(allowed, key=rank)
     if reach(best) == BEFORE_LOG:  # the empty state is accepted only from an undamaged directory
         _raise_if_damaged(report, damage_hint)

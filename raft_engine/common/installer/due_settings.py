@@ -50,6 +50,8 @@ def plan_settings(
 ) -> tuple[Settings, Record]:
     """Add the change of node.toml that is due. Return the settings and the record that the machine then has.
 
+    If node.toml has a faulty edit, cannot be edited, or would be empty, `present` and `record` are returned unchanged.
+
     Raises:
         InstallError: The node would not start, or would not find its data, and the request is at fault.
     """
@@ -166,7 +168,8 @@ def _put_edited_file(
         report.problems.append(data_problem)
 
     can_start = software.starts and not data_problem
-    precedes_start = request.switches or service.is_to_start(request)
+    is_restart_next = request.switches
+    precedes_start = is_restart_next or service.is_to_start(request)
     if can_start and precedes_start:
         written = wanted
         moves_directory = directory_of(present) != directory_of(wanted)
@@ -192,7 +195,8 @@ def _without_restart(request: Request, present: Settings, wanted: Settings) -> S
     environment = current_environment()
     if not reloaded or not environment:  # nothing to check, or no software that could object
         return with_reloaded
-    if not why_invalid(with_reloaded, intended(request, with_reloaded), environment):
+    is_accepted = not why_invalid(with_reloaded, intended(request, with_reloaded), environment)
+    if is_accepted:
         return with_reloaded
     if "tls.cert" not in present:  # without TLS, there is no certificate to lock out
         return present

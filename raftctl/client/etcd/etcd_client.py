@@ -167,17 +167,18 @@ class EtcdClient:
 
         A member whose hash cannot be compared with the others has an error. The comparison is then tried again.
 
-        `at` is the revision to hash, or `_AT_LOWEST_REVISION`. If `at` is None, the attempts alternate between two
-        revisions, because each can fail:
+        `at` is the revision to hash, or `_AT_LOWEST_REVISION`, or None to let this method choose. The attempts then
+        alternate between two revisions:
 
-        - The present revision gives comparable hashes only while nothing is written. It is tried first if the
-          members are *at rest*, which means that all have committed and applied the same entry. A member that skipped
-          or repeated the last entries still has the right hash at earlier revisions, so only the present one exposes it.
-        - The lowest revision of the members works under load. But etcd cannot reliably hash the revision at which it
-          last compacted: it has that hash only if it was cached before the compaction, and loses it at a restart.
+        - The present revision is the stricter test: it alone exposes a member that skipped or repeated the last entries.
+          But its hashes are comparable only while nothing is written.
+        - The lowest revision of the members works under load. But it may fail if etcd last compacted at that revision:
+          etcd has that hash only if it was cached before the compaction, and loses it at a restart.
+
+        The present revision comes first if the members are *at rest*: all have committed and applied the same entry.
         """
         positions = self._positions(nodes)
-        prefers_present = positions.is_at_rest
+        prefers_present = positions.is_at_rest  # matters only if `at` is None
         hashes = self._ask_for_hashes(nodes, at, positions, wait_s, prefers_present=prefers_present)
         for _retry in range(_TRIES_MAX - 1):
             if not any(map(_is_unavailable, hashes.values())):
@@ -264,6 +265,7 @@ class EtcdClient:
         leader = self._leader()
         wait_for_retry = poll(_SETTLED_S, every_s=1.0)
         members = self.members()
+        # Send the request until the learner is listed. A temporary error is raised only once the time is up.
         while (added := _member_at(peer_url, members)) is None:
             try:
                 self.add_urls([peer_url], as_learner=True)

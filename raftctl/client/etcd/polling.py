@@ -185,13 +185,14 @@ class Poller:
 
     def _conclude(self, answers: _Answers, listed: Sequence[Member]) -> Observation:
         """Remember what a finished poll has found, and return it as an observation. `listed` is the newest member list."""
-        split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and len(listed) > 1}
+        has_several_members = len(listed) > 1  # in a cluster of one, it is normal to be alone
+        split_off = {reply.member_id: reply for reply in answers.own if reply.is_alone and has_several_members}
         in_cluster = [reply for reply in answers.own if reply.member_id not in split_off]
         reply_by_id = _best_replies(in_cluster)
 
         number_of_id = self.numbering.of(listed)
         self._remember_members(listed, number_of_id, reply_by_id)
-        # A member is shown with its first client URL. `urls_of` puts the URL first that was just remembered.
+        # A member is shown with its first client URL. After `_remember_members`, that is the one at which it answered.
         shown_members = [msgspec.structs.replace(member, client_urls=self.urls_of(member)) for member in listed]
 
         view = _view(in_cluster, shown_members, number_of_id)
@@ -263,7 +264,8 @@ class Poller:
         numbers = self.numbers
         node_at_url = {url: numbers[member.id] for member in members for url in member.client_urls}
         peer_urls_of_voters = {numbers[member.id]: member.peer_urls for member in members if not member.is_learner}
-        revisions = {numbers[one.header.member]: one.header.revision for one in statuses if one.header.member in numbers}
+        headers = [status.header for status in statuses]
+        revisions = {numbers[header.member]: header.revision for header in headers if header.member in numbers}
         # A leader that has applied all that it has committed shows that no member has a higher revision.
         is_latest = any(one.leads and one.applied >= one.committed for one in statuses)
         return self.identity.learn(node_at_url, peer_urls_of_voters, revisions, is_latest=is_latest)
@@ -292,7 +294,7 @@ class Poller:
         results = ask_each(lambda url: self._reply_at(url, within_s), [*dict.fromkeys(urls)])
         replies = [result for result in results.values() if isinstance(result, Reply)]
         failed = {
-            url: NodeError(result.code, result.message, result.hint, str(result.measured.get("cause", "")))
+            url: NodeError(result.code, result.message, result.hint, cause=str(result.measured.get("cause", "")))
             for url, result in results.items()
             if isinstance(result, CtlError)
         }
