@@ -20,7 +20,8 @@ that is certainly earlier. It knows two such moments, and uses the later one:
 
 1. The moment at which it first sent the request that put it into the queue. That request renewed the
    lease, so the granted lease is no older. This also holds if the request was retried.
-2. The moment at which a waiter of its line sent a read that did not see the lease yet (`Line.mark`).
+2. The moment at which a waiter of its line sent a read that did not see the lease yet. For example, if a
+   read saw no lease of this lock beyond entry 40, the lease of entry 41 began after that read was sent.
 
 These rules keep the hand-over safe:
 
@@ -116,12 +117,11 @@ class Holder:
 
     def __init__(self, shared: SharedState, name: str, ttl_ms: int) -> None:
         self.owner = f"{_PROCESS.get()}.{secrets.token_hex(8)}{READS_GRANTS}"
+        """The name of this use in the cluster. Its last letter asks the members to report grants."""
         self.token = 0
         self.held_until = 0.0
         self.is_over = False
-        """Whether this use has ended. That is so once it begins to leave, after a release or a loss. It is
-        also so if the first request has certainly failed, and there is then nothing to leave.
-        """
+        """Whether this use has ended: it has begun to leave, or it never got into the queue."""
         self.was_replaced = False
         """Whether a renewal has found that the lock has another owner or another token."""
         self.client: Watcher = shared.raft_client
@@ -221,9 +221,10 @@ class Holder:
             try:
                 token = await self._ask(expired_lease)
             except RaftError as error:
-                # If the only request has certainly failed, the caller has no place that `acquire` would have to leave.
-                self.is_over = is_first_request and not isinstance(error, OutcomeUnknown)
-                if is_first_request or not isinstance(error, Refused) or time.monotonic() >= deadline:
+                may_be_queued = not is_first_request or isinstance(error, OutcomeUnknown)
+                self.is_over = not may_be_queued
+                may_retry = not is_first_request and isinstance(error, Refused) and time.monotonic() < deadline
+                if not may_retry:
                     raise
                 await self._style.sleep(RETRY_S)
                 continue
@@ -240,7 +241,7 @@ class Holder:
 
             place.renewed_at = asked_at
             outcome = await self._wait_in_queue(place, deadline, queued_at=lease_from)
-            if outcome is None:
+            if outcome is None:  # the deadline has passed
                 return False
             if isinstance(outcome, _AskAgain):
                 expired_lease = outcome.expired_lease
@@ -261,22 +262,27 @@ class Holder:
         Returns:
             The fencing token, or `_QUEUED`.
         """
-        shared = self._shared
-        client = self._shared.raft_client
-        arguments = (self.name, self.owner, self._ttl_ms, expired_lease)
         if self._places_have_leases:
             try:
-                if expired_lease != _NO_LEASE:
-                    # Replace the holder in an entry of its own. A lease is identified by its index,
-                    # so one entry must not start both the next holder's lease and that of this place.
-                    await self._style.result(shared.lock_queue(*arguments))
-                return int(await self._style.result(shared._lock_wait(self.name, self.owner, self._ttl_ms, _NO_LEASE)))
+                return await self._ask_with_leased_place(expired_lease)
             except NotYetSupported:
                 self._places_have_leases = False
+        return await self._ask_older_members(expired_lease)
+
+    async def _ask_with_leased_place(self, expired_lease: int) -> int:
+        if expired_lease != _NO_LEASE:
+            # Replace the expired holder in a separate entry. A lease is identified by its index,
+            # so the next holder's lease and the lease on this place need different entries.
+            await self._style.result(self._shared.lock_queue(self.name, self.owner, self._ttl_ms, expired_lease))
+        return int(await self._style.result(self._shared._lock_wait(self.name, self.owner, self._ttl_ms, _NO_LEASE)))
+
+    async def _ask_older_members(self, expired_lease: int) -> int:
+        """Ask members that have no leases on places, and perhaps no queue."""
+        client = self._shared.raft_client
         # The queue came in the same version as sessions. A client of `connect` cannot write without a session.
         has_queue = not isinstance(client, MemberClient) or client.all_know_sessions
-        command = shared.lock_queue if has_queue else shared.lock_take
-        state: LockState = await self._style.result(command(*arguments))
+        command = self._shared.lock_queue if has_queue else self._shared.lock_take
+        state: LockState = await self._style.result(command(self.name, self.owner, self._ttl_ms, expired_lease))
         return state.token if state.owner == self.owner else _QUEUED
 
     async def _wait_in_queue(self, place: Place, deadline: float, queued_at: float) -> _FreshGrant | _AskAgain | None:
@@ -294,14 +300,9 @@ class Holder:
                 return None
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
-            renews_places = self._places_have_leases and place.is_first
-            period_s = self._ttl_ms / 1000 / RENEWALS if renews_places else math.inf
-            is_renewal_due = place.renewed_at + period_s <= time.monotonic() < deadline
-            if is_renewal_due:
-                place.renewed_at = time.monotonic()
-                await soon_after(deadline, self._style, self._renew_places(self.owner))
+            next_renewal_at = await self._renew_places_if_due(place, deadline)
             read_at = self.now()
-            reply = await self._read_turn(watch, place, period_s, deadline)
+            reply = await self._read_turn(watch, place, next_renewal_at, deadline)
             if not isinstance(reply, Turn):
                 return await self._receive_grant(reply, place, queued_at, read_at)
             if reply.must_ask:
@@ -312,14 +313,21 @@ class Holder:
             if time.monotonic() >= deadline:
                 return None
 
-    async def _read_turn(self, watch: Watch, place: Place, period_s: float, deadline: float) -> Grant | Turn:
-        """Read the lock. The first waiter in the line waits for a change, until the deadline or its next renewal.
+    async def _renew_places_if_due(self, place: Place, deadline: float) -> float:
+        """Renew the places of the line if it is time. Return when this caller must renew them next, which may be never."""
+        if not (self._places_have_leases and place.is_first):
+            return math.inf
+        period_s = self._ttl_ms / 1000 / RENEWALS
+        due_at = place.renewed_at + period_s
+        if due_at <= time.monotonic() < deadline:
+            place.renewed_at = time.monotonic()
+            await soon_after(deadline, self._style, self._renew_places(self.owner))
+        return place.renewed_at + period_s
 
-        Args:
-            period_s: The time between two renewals of the places.
-        """
+    async def _read_turn(self, watch: Watch, place: Place, next_renewal_at: float, deadline: float) -> Grant | Turn:
+        """Read the lock. The first waiter in the line waits for a change, until the deadline or its next renewal."""
         if place.is_first and time.monotonic() < deadline:
-            until = min(deadline, place.renewed_at + period_s)
+            until = min(deadline, next_renewal_at)
             reading = soon_after(deadline, self._style, watch.next(until))
         else:
             reading = watch.now()
@@ -351,30 +359,27 @@ class Holder:
         if not self._places_have_leases:  # with such members, a grant is never used
             return _AskAgain()
         token, lease_index, newest_index = grant
-        # Choose between the two moments of "Hand-over". A read that was sent at `marked_at` saw no lease beyond
-        # `marked_index`, so a lease with a higher index began after `marked_at`.
-        marked_index, marked_at = place.line.mark
-        began_after_mark = lease_index > marked_index
-        lease_from = max(queued_at, marked_at) if began_after_mark else queued_at
-
-        fresh_s = min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S)
-        is_fresh = self.now() - lease_from < fresh_s
-        if is_fresh:
+        lease_from = _earliest_start_of_lease(lease_index, place, queued_at)
+        if self.now() - lease_from < self._fresh_s:
             return _FreshGrant(token, lease_from)
-
-        # The other waiters in the line share this lease, so their grants would be too old as well. They would count
-        # a renewed lease from `read_at`. So it is renewed only if more than half of its fresh time would be left.
-        is_worth_renewing = self.now() - read_at < fresh_s / 2
-        if is_worth_renewing:
-            await self._renew_for_line(place, newest_index, read_at)
+        await self._renew_for_line(place, newest_index, read_at)
         return _AskAgain()
 
+    @property
+    def _fresh_s(self) -> float:
+        """How long a lease is fresh."""
+        return min(self._ttl_ms / 1000 * FRESH_SHARE, FRESH_MAX_S)
+
     async def _renew_for_line(self, place: Place, newest_index: int, read_at: float) -> None:
-        """Renew the lease of the other waiters in the line, after a read that saw no lease beyond `newest_index`."""
+        """Give the other waiters in the line a new lease, so that their grants can be fresh.
+
+        They will count it from `read_at`, because that read saw no lease beyond `newest_index`.
+        """
+        if self.now() - read_at >= self._fresh_s / 2:  # the new lease would not stay fresh for long enough
+            return
         last_waiter = place.last_name()
         if last_waiter == self.owner:  # nobody waits behind this caller
             return
-        # The renewal gets a higher index than that read saw, so the next waiter may count from `read_at`.
         place.line.mark = newest_index, read_at
         await self._renew_places(str(last_waiter))
 
@@ -442,6 +447,14 @@ class Holder:
         UNRELEASED.discard(self)
         was_taken_away = not was_holder and self.now() < self.held_until
         return not was_taken_away
+
+
+def _earliest_start_of_lease(lease_index: int, place: Place, queued_at: float) -> float:
+    """Return the moment from which a waiter counts a granted lease. See "Hand-over" in the module's docstring."""
+    seen_upto, read_at = place.line.mark
+    if lease_index > seen_upto:  # the lease began after that read
+        return max(queued_at, read_at)
+    return queued_at
 
 
 class _Interruption:
@@ -624,25 +637,27 @@ class SharedLock(Recipe[Owner_co]):
         if holder is None or not self._is_entered:
             raise RuntimeError(f"the lock {self.name!r} is not taken by this object")
         self._is_entered = False
-        if holder.is_inherited or (holder.is_over and sys.is_finalizing()):
+        if holder.is_inherited:  # the lock belongs to the parent process
+            return
+        if holder.is_over and sys.is_finalizing():  # leaving.py releases the lock at exit
             return
         with self._place_in_line:  # at the end of this block, the next user of this object gets its turn
             was_held = holder.is_held
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
-            if was_held and leaving_with in _INTERRUPTS:
-                await withdraw(holder)
-                return
-            if was_held:  # only the cluster's answer can still reveal a loss
-                was_taken_away = not await holder.release()
-            else:  # the loss is known, so the caller need not wait for the cluster
+            if not was_held:  # the loss is known, so the caller need not wait for the cluster
                 holder.leave_later()
                 was_taken_away = holder.was_replaced
+            elif leaving_with in _INTERRUPTS:
+                await withdraw(holder)
+                return
+            else:
+                was_held_to_the_end = await holder.release()
+                if was_held_to_the_end:
+                    return
+                was_taken_away = True
 
-        was_lost = was_taken_away or not was_held
-        if not was_lost:
-            return
         if not _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
             return
         if was_taken_away:
