@@ -119,6 +119,7 @@ def run(options: argparse.Namespace) -> int:
         if directory.was_interrupted:
             say(f"completed an interrupted command first (data that it moved aside: {directory.retired or 'none'})")
 
+        # Check a plan or a join first, so that it is refused before the operator is asked. The change comes last.
         replace_data: Callable[[], _Replaced]
         if plan is not None:
             check_plan(site, plan, identity)
@@ -194,7 +195,8 @@ def _restore(
 ) -> _Replaced:
     """Begin a cluster with a backup, and say what to do next."""
     check = partial(refuse_second_cluster, site, identity, tls=_tls_of(config))
-    with nullcontext(sys.stdin.buffer.read) if backup == "-" else opened(Path(backup)) as read_bytes:
+    is_standard_input = backup == "-"
+    with nullcontext(sys.stdin.buffer.read) if is_standard_input else opened(Path(backup)) as read_bytes:
         begun = begin_with_backup(site, kind, read_bytes, backup, identity, replaces=replaces, check=check)
     about = begun.description
     say(

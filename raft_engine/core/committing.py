@@ -63,14 +63,17 @@ def on_applied(state: RaftState, upto: LogId, results: list[object], out: Outbox
     state.applied = upto
     leader = state.leader
     if leader is not None:
+        # `unapplied` holds (last index, bytes), in the order of the log.
         while leader.unapplied and leader.unapplied[0][0] <= upto.index:
             _last_index, size = leader.unapplied.popleft()
             leader.unapplied_bytes -= size
     if state.apply_submitted < state.committed:
         apply_ready(state, out)
+
     writes = state.writes  # (index, ticket), in the order of the log
     if not writes or writes[0][0] > upto.index:
         return
+    # `results` and `log_ids` both end at `upto`, but `log_ids` begins at the first write that has a waiting caller.
     results_begin_at = upto.index - len(results) + 1
     log_ids_begin_at = writes[0][0]
     log_ids = state.log.between(log_ids_begin_at, upto.index)

@@ -74,7 +74,7 @@ def ca(
     never on a node.
     """
     changes_existing_ca = renew or drop_earlier
-    if domain and not changes_existing_ca:
+    if domain and not changes_existing_ca:  # the CA may be for a new cluster, which has no context yet
         folder = folder_at(session, directory, may_be_absent=True, new=domain)
     else:
         folder = folder_at(session, directory, may_be_absent=bool(domain))
@@ -222,11 +222,10 @@ def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine,
     """Print the steps that move a member to its new address. `settings` is its node.toml, if that file
     is here.
     """
-    steps = Advice(
-        Advice(None if settings else f"on the machine, write the address {machine.host} into {SETTINGS_FILE}"),
-        Advice(f"restart node {machine.node_id}") if machine.is_local else to_apply(folder),
-        Command("member set-address", machine.short, **other_context(folder)),
-    )
+    edit_settings = Advice(None if settings else f"on the machine, write the address {machine.host} into {SETTINGS_FILE}")
+    restart = Advice(f"restart node {machine.node_id}") if machine.is_local else to_apply(folder)
+    tell_cluster = Command("member set-address", machine.short, **other_context(folder))
+    steps = Advice(edit_settings, restart, tell_cluster)
     changed = f"{settings} has the new address. " if settings else ""
     tell(session, f"{changed}To move node {machine.node_id} to {machine.place[0]}:", steps)
 
@@ -444,7 +443,8 @@ def _is_address(text: str) -> bool:
 
 def _show_node(session: Session, text: str, authority: Path) -> None:
     """Show the certificate that a node presents. `authority` is the CA to trust unless the user names a different CA."""
-    url = endpoint_url(text.partition("://")[2] or with_port(text), "URL", "https")
+    after_scheme = text.partition("://")[2]  # empty if no scheme was typed
+    url = endpoint_url(after_scheme or with_port(text), "URL", "https")
     settings = session.settings
     trusted = settings.cacert or (authority if authority.exists() else None)
     about, distrust = inspect(url, Tls(trusted, settings.cert, settings.key), settings.request_timeout_s)

@@ -38,6 +38,7 @@ def list_contexts(session: Session) -> None:
     config = read_config()
     current = session.settings.context_name
     urls = {name: [*map(without_passwords, entry.endpoints)] for name, entry in sorted(config.contexts.items())}
+    # `items` is for JSON, and `rows` has the same facts for the table.
     items = [{"name": name, "current": name == current, "endpoints": urls[name]} for name in urls]
     rows = [["*" if name == current else "", name, ", ".join(urls[name])] for name in urls]
     table = Table([Column(""), Column("NAME"), Column("ENDPOINTS")], rows)
@@ -79,7 +80,8 @@ def use(session: Session, name: ContextArgument) -> None:
         )
         return
     for suffix in ("ENDPOINT", "CONTEXT"):
-        if variable(suffix) not in {None, name}:  # RAFTCTL_CONTEXT does no harm if it names this context
+        points_elsewhere = variable(suffix) not in {None, name}
+        if points_elsewhere:
             session.output.warn(f"RAFTCTL_{suffix} is set and takes precedence in this shell; run: unset RAFTCTL_{suffix}")
     session.output.show(
         "context", {"name": name, "current": True, "changed": changed}, [f"current context: {name}"], names=[name]
@@ -276,14 +278,16 @@ def _endpoints_to_store(session: Session) -> tuple[str, ...]:
     stored as a full URL. If no node answers there yet, it stays bare, so that the port can be found later.
     """
     settings = session.settings
-    # A bare host has one candidate URL if its port is known, and otherwise one for each port that it may use.
     candidates_by_url = session.candidate_urls_of_bare_hosts()
+
     needs_https = not settings.endpoints[0].startswith("http:")
     stores_certificates = session.flags.cacert is not None or session.flags.cert is not None
     # Later commands choose https for a bare host only if they have certificates. Otherwise the URL must say it.
     needs_full_url = needs_https and not stores_certificates
+
     stored = []
     for url in settings.endpoints:
+        # A bare host has one candidate URL if its port is known, and otherwise one for each port that it may use.
         first_candidate, *other_candidates = candidates_by_url.get(url, [url])
         is_port_known = not other_candidates
         if is_port_known or needs_full_url:
@@ -343,7 +347,7 @@ def view(session: Session) -> None:
     text = without_passwords(text_of(config_path()))
     if any(map(_holds_password, parse(text, config_path()).contexts.values())):
         text = masked_in_toml(text)
-    config = parse(text, config_path())
+    config = parse(text, config_path())  # from the masked text, so that the JSON shows no password either
     data = msgspec.to_builtins(config, str_keys=True)
     for name, entry in config.contexts.items():
         for node_id, node in entry.nodes.items():

@@ -97,7 +97,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     Raises:
         CtlError: The operator has interrupted a fix.
     """
-    fixes: list[Fix] = []
+    fixes: list[Fix] = []  # the fixes tried so far, which `diagnose` does not offer again
 
     def diagnose(*, polls_twice: bool = True) -> _Round:
         session.deadline.restart()  # each diagnosis gets the whole `--timeout`
@@ -110,25 +110,25 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         only_round = diagnose()
         return _healing(only_round, only_round.due)
 
-    # One poll is enough to begin fixing. Any other diagnosis may become the result, and so needs both polls.
+    # One poll is enough to find a fix. If it finds none, diagnose again, because the final report needs two polls.
     first = diagnose(polls_twice=False)
     latest = first if first.due else diagnose()
 
-    def settled(current: _Round, limit: Deadline) -> _Round:
+    def wait_to_settle(current: _Round, limit: Deadline) -> _Round:
         """Pause and diagnose again, for as long as waiting may help. Return the last diagnosis."""
         while _is_worth_waiting(current, first, fixes) and limit.again():
             current = diagnose()
         return current
 
     if _may_be_due_to_restart(latest):
-        latest = settled(latest, Deadline(_SETTLE_S))
+        latest = wait_to_settle(latest, Deadline(_SETTLE_S))
     while latest.due:
         fix = _carry_out(session, latest.due[0])
         fixes.append(fix)
         time_to_settle = Deadline(_SETTLE_S)
         latest = diagnose()
         if fix.exit_code == ExitCode.DONE:
-            latest = settled(latest, time_to_settle)
+            latest = wait_to_settle(latest, time_to_settle)
     return _healing(latest, fixes)
 
 
