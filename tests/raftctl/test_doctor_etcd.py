@@ -183,6 +183,13 @@ def test_resources_of_kubernetes_are_counted_and_estimated_when_time_is_short():
     assert [one.exact for one in estimated] == [False, False, True]
 
 
+@pytest.mark.parametrize("outer", ["/", "/registry/"])
+def test_an_estimate_does_not_swallow_the_prefixes_inside_another(outer):
+    store = {f"{outer}health{at}".encode(): b"" for at in range(8)}
+    store |= {b"/registry/pods/%04d" % at: b"x" * 1000 for at in range(100)}
+    assert {one.prefix: one.keys for one in usage_of(ranges_of(store), 0)} == {"/registry/pods/": 100, outer: 8}
+
+
 @pytest.mark.slow
 @given(st.integers(0, 100), st.text())
 def test_a_threshold_is_a_share_or_a_size(count, noise):

@@ -103,6 +103,8 @@ def usage_of(ask: Callable[[bytes], bytes], read_for_s: float) -> list[PrefixUsa
 
         # Phase 2: count the rest of the last prefix, and skip it.
         prefix = _prefix_of(last_key)
+        if _is_parent_directory(prefix):
+            continue
         end = _after(prefix)
         if unread := _count(ask, start, end):
             tally.add_unread(prefix, unread)
@@ -126,6 +128,11 @@ def _next_limit(limit: int, reply_bytes: int) -> int:
 def _prefix_of(key: bytes) -> bytes:
     found = _PREFIX.match(key)
     return found[0] if found is not None else key
+
+
+def _is_parent_directory(prefix: bytes) -> bool:
+    """Return whether the directories below a prefix are counted separately, as `/registry/pods/` is below `/registry/`."""
+    return prefix.endswith(b"/") and _prefix_of(prefix + b"child/") != prefix
 
 
 def _after(prefix: bytes) -> bytes:
