@@ -14,7 +14,7 @@ tokens file is the timer's `owner`. `ApplyState` in `planning.py` describes the 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -81,9 +81,7 @@ class Apply(Runbook):
     def __init__(self, params: ApplyParams) -> None:
         self.params: ApplyParams = params
         self._folder = CertificateFolder(Path(params.directory))
-        timers = {f"{name}_on": "none" if node == NOWHERE else node for name, node in params.timers.items()}
-        typed = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
-        self.command = self._folder.command(typed.with_options(**timers, keep=params.keep, revoke=params.revoke))
+        self.command = self._folder.command(_typed_command(params))
         self._survey: Survey | None = None
         """The survey, if this process has made the plan. A resumed run has none."""
         self._next_commands = NO_ADVICE
@@ -110,22 +108,6 @@ class Apply(Runbook):
     @cached_property
     def _package(self) -> Package:
         return read_package(Path(self.params.package)) if self.params.package else Package("", {})
-
-    def _digest(self, *, ignored_token_ids: Collection[str]) -> str:
-        """Return a digest of the package, the nodes' files and the tokens, to notice a change after the plan was made.
-
-        The run itself creates, keeps and revokes some tokens, and that must not change the digest. So the tokens file
-        counts as empty, and its tokens count one by one, except those of the timers and the ignored ones.
-        """
-        timer_owners = {TIMERS[name].owner for name in self.params.timers}
-        empty_tokens_file = {TOKENS_FILE: ""}
-        files = [files_of(self._folder, node) | empty_tokens_file for node in self._folder.node_ids()]
-        tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in ignored_token_ids]
-        return digest_of([self._package.environment, files, tokens])
-
-    def _has_files_of_plan(self) -> bool:
-        """Return whether the files are as planned, apart from the tokens that the run itself keeps or revokes."""
-        return self._digest(ignored_token_ids={*self.state.kept, *self.state.revoked}) == self.state.digest
 
     # -- the requests ------------------------------------------------------------------------------
 
@@ -178,7 +160,7 @@ class Apply(Runbook):
         return self._survey.plan(session, observed, lock_holder)
 
     def _make_survey(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Survey:
-        """Make a dry run on the machines. Requests are made from `state`, so it holds a draft until there is a plan."""
+        """Set a provisional `state`, and make a dry run with it. The survey gets a copy, the `draft` of the plan's state."""
         inventory = take_inventory(session, self._folder, observed)
         warn_of_gaps(session, self._folder, inventory)
         urls = urls_of(inventory)
@@ -197,25 +179,10 @@ class Apply(Runbook):
             forms=self.params.may_init and not has_existed,
         )
 
-        digest_before_survey = self._digest(ignored_token_ids=())
+        digest_before_survey = self._digest()
         survey = self._examine(session, observed, inventory, other_run)
-        digest_after_survey = self._digest(ignored_token_ids=())
-        if digest_after_survey == digest_before_survey:
-            # `_has_files_of_plan` expects this digest. It also ignores the kept strays, which the directory lacks so far.
-            survey.draft.digest = self._digest(ignored_token_ids={one.id for one in survey.strays.revoked})
-        else:
-            survey.draft.digest = _NO_DIGEST
+        survey.draft.digest = self._digest_for_plan(survey, digest_before_survey)
         return survey
-
-    def _other_run(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> _OtherRun:
-        unfinished = current_run(session, observed)
-        if unfinished is None:
-            return _OtherRun()
-        if self.name not in unfinished.id:  # the id of a run contains the name of its runbook
-            return _OtherRun(reserved_nodes=unfinished.nodes, is_of_other_runbook=True)
-        if lock_holder is not None and "no-lock" not in session.flags.override:
-            return _OtherRun(reserved_nodes=unfinished.nodes)
-        return _OtherRun()  # an abandoned `cluster apply`, which this run replaces
 
     def _check_timer_nodes(self, urls: Mapping[int, str]) -> None:
         """Refuse a timer for a node that is not among `urls`."""
@@ -230,6 +197,17 @@ class Apply(Runbook):
         if replaced_clusters(session, {node: Address(management=url) for node, url in urls.items()}):
             return True
         return any((directory / "data/log").exists() for directory in self._folder.machines.values())
+
+    def _other_run(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> _OtherRun:
+        unfinished = current_run(session, observed)
+        if unfinished is None:
+            return _OtherRun()
+        if self.name not in unfinished.id:  # the id of a run contains the name of its runbook
+            return _OtherRun(reserved_nodes=unfinished.nodes, is_of_other_runbook=True)
+        is_still_locked = lock_holder is not None and "no-lock" not in session.flags.override
+        if is_still_locked:  # another `cluster apply` may be in progress
+            return _OtherRun(reserved_nodes=unfinished.nodes)
+        return _OtherRun()  # an abandoned `cluster apply`, which this run replaces
 
     def _examine(self, session: Session, observed: Observation, inventory: Inventory, other_run: _OtherRun) -> Survey:
         """Make a dry run on the machines of `state`, and on those of removed nodes."""
@@ -250,6 +228,30 @@ class Apply(Runbook):
                 add_unused(report, status.version, settings_in_use[node])
         draft = msgspec.structs.replace(self.state, removals=planned_removals)
         return Survey(self.params, self._folder, draft, reports, errors, lost_tokens)
+
+    # -- noticing edits of the files ---------------------------------------------------------------
+
+    def _digest_for_plan(self, survey: Survey, digest_before_survey: str) -> str:
+        """Return the digest that the files must keep throughout the run."""
+        if self._digest() != digest_before_survey:  # the survey is already out of date
+            return _NO_DIGEST
+        tokens_to_revoke = {one.id for one in survey.strays.revoked}
+        return self._digest(ignored_token_ids=tokens_to_revoke)
+
+    def _has_files_of_plan(self) -> bool:
+        """Return whether the files are as planned, apart from the tokens that the run itself adds or revokes."""
+        changed_by_run = {*self.state.kept, *self.state.revoked}
+        return self._digest(ignored_token_ids=changed_by_run) == self.state.digest
+
+    def _digest(self, *, ignored_token_ids: Collection[str] = ()) -> str:
+        """Return a digest of the package, the nodes' files and the tokens.
+
+        The tokens of the command's timers are always ignored, because the run may replace them.
+        """
+        files_without_tokens = [files_of(self._folder, node) | {TOKENS_FILE: ""} for node in self._folder.node_ids()]
+        timer_owners = {TIMERS[name].owner for name in self.params.timers}
+        tokens = [one for one in self._folder.tokens() if one.name not in timer_owners and one.id not in ignored_token_ids]
+        return digest_of([self._package.environment, files_without_tokens, tokens])
 
     # -- the steps ---------------------------------------------------------------------------------
 
@@ -289,6 +291,19 @@ class Apply(Runbook):
         measured = "unchanged" if is_same else "the files or the package have changed"
         return [finding("same-files", is_same, measured, "the files of the plan", hint=hint)]
 
+    def _install(self, run: Run) -> str:
+        if self.state.kept or self.state.revoked:
+            self._record_decisions(run)
+        timer_tokens = self._replace_timer_tokens()
+        allows_revoked = "stays-revoked" in run.overrides
+        requests = {node: replace(self._files_request(node), allows_revoked=allows_revoked) for node in self.state.urls}
+        for timer, token in timer_tokens.items():
+            timer_node = self.params.timers[timer]
+            token_file = TIMERS[timer].token
+            requests[timer_node].files[token_file] = f"{token.secret}\n"
+        self._deliver_or_fail(run, requests)
+        return f"started {node_list(self.state.starts)}" if self.state.starts else ""
+
     def _record_decisions(self, run: Run) -> None:
         """Write the kept and the revoked strays into the directory."""
         state = self.state
@@ -312,26 +327,14 @@ class Apply(Runbook):
         requests = {node: self._dry_run_request(node) for node in self.state.urls}
         return self._deliver_or_fail(run, requests)
 
-    def _install(self, run: Run) -> str:
-        if self.state.kept or self.state.revoked:
-            self._record_decisions(run)
-        tokens = self._replace_timer_tokens()
-        allows_revoked = "stays-revoked" in run.overrides
-        requests = {node: replace(self._files_request(node), allows_revoked=allows_revoked) for node in self.state.urls}
-        for name, token in tokens.items():
-            node = self.params.timers[name]
-            requests[node].files[TIMERS[name].token] = f"{token.secret}\n"
-        self._deliver_or_fail(run, requests)
-        return f"started {node_list(self.state.starts)}" if self.state.starts else ""
-
     def _replace_timer_tokens(self) -> dict[str, Token]:
-        """Revoke the tokens of `state.new_tokens` in the directory, and return a new one for each timer that gets a node."""
-        names = self.state.new_tokens
-        if not names:
+        """Revoke the old tokens of the timers that change, and return the new tokens by the timers' names."""
+        changing_timers = self.state.new_tokens
+        if not changing_timers:
             return {}
-        placed = [name for name in names if self.params.timers[name] != NOWHERE]
-        tokens = {name: new_token(TIMERS[name].role, TIMERS[name].owner) for name in placed}
-        owners = {TIMERS[name].owner for name in names}
+        enabled_timers = [timer for timer in changing_timers if self.params.timers[timer] != NOWHERE]
+        tokens = {timer: new_token(TIMERS[timer].role, TIMERS[timer].owner) for timer in enabled_timers}
+        owners = {TIMERS[timer].owner for timer in changing_timers}
         with self._folder.together():
             earlier = [line for line in self._folder.tokens() if line.name in owners]
             self._folder.change_tokens(add=[token.line for token in tokens.values()], revoke=earlier)
@@ -375,47 +378,15 @@ class Apply(Runbook):
 
     def _finish(self, run: Run) -> str:
         """Set the timers, which need a cluster, and record what the run has achieved and what is left to do."""
-        state = self.state
-        if self._survey is not None and not state.has_work:  # the survey still describes the machines
+        if self._survey is not None and not self.state.has_work:  # the survey still describes the machines
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
         else:  # the run has made changes, or it was resumed and so has no survey
             reports = self._set_timers(run)
         _default_to_ssh_driver(run.session)
-        for node, problems in self._wait_for_nodes(run, reports):
-            if problems:
-                state.left.setdefault(node, f"node {node}: {'; '.join(problems)}")
-
-        observed = run.client.observe()
-        removals.record(self._folder, state.removals, observed, reports, self.params.timers)
-        self._next_commands = self._what_next(observed, reports)
-        state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
-        if state.left or state.undecided or state.removals.is_incomplete:
-            run.session.exit_code = ExitCode.DEGRADED
+        self._check_nodes(run, reports)
+        self._record_outcome(run, reports)
         return ""
-
-    def _set_timers(self, run: Run) -> Mapping[int, Report]:
-        """Set the timers, and return the machines' reports."""
-        observed = run.client.observe()
-        return self._deliver_or_fail(run, {node: self._timers_request(node, observed) for node in self.state.urls})
-
-    def _wait_for_nodes(self, run: Run, reports: Mapping[int, Report]) -> Iterator[tuple[int, list[str]]]:
-        """Wait for each node to load its files, and yield the node with the problems that it still has."""
-        wait_if_time_left = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)  # one limit for all nodes
-        for node, report in reports.items():
-            while True:
-                difference = why_not_applied(run.session, self._folder, node, self.state.urls[node], report)
-                if not difference or not wait_if_time_left():
-                    break
-            yield node, self._problems_of(node, report, not_applied=difference)
-
-    def _problems_of(self, node: int, report: Report, not_applied: str) -> list[str]:
-        """Return all that is wrong with a node. `not_applied` says how it differs from what was installed, if it does."""
-        reasons = [*report.problems, not_applied]
-        if report.needs_restart:
-            reasons.append("needs a restart, which waits until it is a member of a healthy cluster")
-        reasons.append(self._changes_since_plan(node, report))
-        return [reason for reason in reasons if reason]
 
     def _introduce_copy(self, nodes: list[int]) -> None:
         """Record on these machines that this copy of the directory has the same settings as they do.
@@ -427,6 +398,33 @@ class Apply(Runbook):
         if nodes and self._has_files_of_plan():
             deliver(self.state.urls, {node: replace(self._files_request(node), wheels={}) for node in nodes})
 
+    def _set_timers(self, run: Run) -> Mapping[int, Report]:
+        """Set the timers, and return the machines' reports."""
+        observed = run.client.observe()
+        return self._deliver_or_fail(run, {node: self._timers_request(node, observed) for node in self.state.urls})
+
+    def _check_nodes(self, run: Run, reports: Mapping[int, Report]) -> None:
+        """Wait for each node to load its files, and record in `state.left` the problems that it still has."""
+        wait_if_time_left = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)  # one limit for all nodes
+        for node, report in reports.items():
+            while True:
+                difference = why_not_applied(run.session, self._folder, node, self.state.urls[node], report)
+                if not difference or not wait_if_time_left():
+                    break
+            if problems := self._problems_of(node, report, not_applied=difference):
+                self.state.left.setdefault(node, f"node {node}: {'; '.join(problems)}")
+
+    def _problems_of(self, node: int, report: Report, not_applied: str) -> list[str]:
+        """Return all that is wrong with a node. `not_applied` says how it differs from what was installed, if it does."""
+        problems = [problem for problem in report.problems if problem]
+        if not_applied:
+            problems.append(not_applied)
+        if report.needs_restart:
+            problems.append("needs a restart, which waits until it is a member of a healthy cluster")
+        if changes := self._changes_since_plan(node, report):
+            problems.append(changes)
+        return problems
+
     def _changes_since_plan(self, node: int, report: Report) -> str:
         """Return a sentence if an edit, or a colleague's command, has changed a machine's settings during the run."""
         if self._survey is None:
@@ -435,6 +433,16 @@ class Apply(Runbook):
         if not names or report.problems:
             return ""
         return f"{listed(names)} changed on its machine after the plan was made"
+
+    def _record_outcome(self, run: Run, reports: Mapping[int, Report]) -> None:
+        """Record the removals and what the operator still has to do, and set the exit code."""
+        state = self.state
+        observed = run.client.observe()
+        removals.record(self._folder, state.removals, observed, reports, self.params.timers)
+        self._next_commands = self._what_next(observed, reports)
+        state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
+        if state.left or state.undecided or state.removals.is_incomplete:
+            run.session.exit_code = ExitCode.DEGRADED
 
     def _what_next(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
         """Return the commands that add the machines' nodes to the cluster, which this runbook never does itself."""
@@ -483,6 +491,8 @@ class Apply(Runbook):
             elif not reports[node].has_data and node in observed.down:
                 steps.append(Advice(f"Node {node} is empty; to rebuild it", Command("rejoin-node", node)))
         return Advice(*steps)
+
+    # -- the result --------------------------------------------------------------------------------
 
     def attention_hint(self, run: Run, *, way_back: bool) -> Advice:  # noqa: ARG002 (a new plan fits every case)
         log = f"a node's log is on its machine: sudo journalctl -u {SERVICE}"
@@ -545,6 +555,13 @@ class Apply(Runbook):
         if has_removed_nodes and self._survey:  # a timer may have run on one of their machines
             lines += self._survey.missing_timers()
         return lines
+
+
+def _typed_command(params: ApplyParams) -> Command:
+    """Return `cluster apply` with the operator's options, so that advice can repeat it."""
+    timer_options = {f"{timer}_on": "none" if node == NOWHERE else node for timer, node in params.timers.items()}
+    command = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
+    return command.with_options(**timer_options, keep=params.keep, revoke=params.revoke)
 
 
 def _optional_machines(session: Session, observed: Observation, inventory: Inventory) -> list[int]:
