@@ -99,8 +99,9 @@ def _refuse_all(writes: list[ClientWrite], refusal: Refusal, out: Outbox) -> Non
 
 
 def on_write_requested(state: RaftState, event: WriteRequested, now: Millis, out: Outbox) -> None:
-    """Append one write if the state matches its `expect`. It does not wait for the end of a
-    transfer (openraft `write`).
+    """Append one write, or refuse it. It does not wait for the end of a transfer (openraft `write`).
+
+    On a leader, `Engine` checks the write's `expect` before it calls this rule.
     """
     leader = state.leader
     refusal = state.refuse_not_leader() if leader is None else _why_not_write(state, leader, now)
@@ -194,8 +195,8 @@ def advance_commit(state: RaftState, leader: LeaderState, out: Outbox) -> None:
     for progress in leader.progress.values():
         idle = not progress.inflight and progress.mode is Mode.REPLICATE
         if idle and progress.committed_sent < min(state.committed, progress.matching):
-            # An idle target would otherwise learn of the commit with the next heartbeat. This
-            # message may be delayed until the next tick, and needs no answer.
+            # The target holds entries that it does not know to be committed, and would learn that only with
+            # the next heartbeat. This message may be delayed until the next tick, and needs no answer.
             _send_heartbeat(state, leader, progress, out, wants_answer=False)
 
 
@@ -287,8 +288,8 @@ def send(state: RaftState, leader: LeaderState, progress: Progress, now: Millis,
 def start_round(state: RaftState, leader: LeaderState, now: Millis, out: Outbox, *, spare_ms: Millis = 0) -> int:
     """Send every target a heartbeat of a new round and return the number of the round.
 
-    Targets that answered within `spare_ms` are skipped, because entries carry the round as well
-    (openraft `heartbeat_min_interval`).
+    A target that answered within the last `spare_ms` is spared the heartbeat, because entries carry the round
+    as well (openraft `heartbeat_min_interval`). This is unrelated to `Progress.is_spare`.
     """
     leader.round += 1
     leader.round_sent_at[leader.round] = now
@@ -579,8 +580,9 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
     was_fenced = progress.mode is Mode.REVERTED
-    # An earlier fencing keeps its cause. The flag is set afterwards, because `quarantine` clears it.
-    is_only_replaced = progress.is_only_replaced if was_fenced else True
+    was_fenced_for_lost_data = was_fenced and not progress.is_only_replaced
+    is_only_replaced = not was_fenced_for_lost_data
+    # `quarantine` clears the flag, so the flag is set afterwards.
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced
 

@@ -95,9 +95,8 @@ class DamageWatch:
         """Lags behind `note` until `store` has run."""
         self.note = msgspec.structs.replace(self._note_on_disk, is_copy=is_copy or self._note_on_disk.is_copy)
         self._start_watching()
-        # The identity file stops saying that the directory is a copy once the cluster has confirmed it
-        # (`DataDir.confirm_copy`), even if the state is not compared yet. After that, a restart can learn of the
-        # copy only from the note, so the note must be on the disk first.
+        # Store `is_copy` at once. `DataDir.confirm_copy` may remove that fact from the identity file before the
+        # state is compared, and a restart then finds it only in the note.
         self.store()
 
     def _start_watching(self) -> None:
@@ -106,7 +105,8 @@ class DamageWatch:
             self._read_findings.record(self.note.reason)
         self._read_findings.watch(self._update_soon)
         self._engine.apply_worker.damage_listener = self  # for `halt_unless_only_voter` and `state_replaced`
-        self._update(differs=self.note.differs if self.may_blame else _NO_DIFFERENCE)
+        proven_difference = self.note.differs if self.may_blame else _NO_DIFFERENCE
+        self._update(differs=proven_difference)
 
     @property
     def damage(self) -> Damage | None:
@@ -136,7 +136,7 @@ class DamageWatch:
         damage = self.damage
         if damage is None:
             return ()
-        is_merely_unverified = damage.why == UNVERIFIED
+        is_merely_unverified = damage.why == UNVERIFIED  # a copy without any other finding
         if is_merely_unverified:  # `Scrub.alarms` reports a copy that cannot be verified
             return ()
         metrics = self._engine.watch.current()

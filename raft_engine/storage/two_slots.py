@@ -51,9 +51,11 @@ def encode_slot(magic: bytes, slot: Slot) -> bytes:
     """
     if len(slot.value) > VALUE_BYTES_MAX:
         raise ValueError(f"a value of {len(slot.value)} bytes does not fit into a slot ({VALUE_BYTES_MAX})")
-    covered = _HEADER.pack(magic, VERSION, 0, len(slot.value), slot.sequence, 0)[:-_CRC_BYTES]
-    crc = zlib.crc32(slot.value, zlib.crc32(covered))
-    return (covered + crc.to_bytes(_CRC_BYTES, "little") + slot.value).ljust(SLOT_BYTES, b"\0")
+    header_with_zero_crc = _HEADER.pack(magic, VERSION, 0, len(slot.value), slot.sequence, 0)
+    before_crc = header_with_zero_crc[:-_CRC_BYTES]
+    crc = zlib.crc32(slot.value, zlib.crc32(before_crc))
+    header = before_crc + crc.to_bytes(_CRC_BYTES, "little")
+    return (header + slot.value).ljust(SLOT_BYTES, b"\0")
 
 
 def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
@@ -66,8 +68,8 @@ def decode_slot(magic: bytes, page: bytes, path: str) -> Slot | None:
         return None
     found_magic, version, _reserved, length, sequence, crc = _HEADER.unpack_from(page)
     value = page[_HEADER.size : _HEADER.size + length]
-    covered = page[: _HEADER.size - _CRC_BYTES]
-    if found_magic != magic or len(value) != length or zlib.crc32(value, zlib.crc32(covered)) != crc:
+    before_crc = page[: _HEADER.size - _CRC_BYTES]
+    if found_magic != magic or len(value) != length or zlib.crc32(value, zlib.crc32(before_crc)) != crc:
         return None
     if version > VERSION:
         raise NewerFormat(f"format {version} of this file is newer than this program knows ({VERSION})", path=path)
@@ -112,7 +114,7 @@ class TwoSlots:
             slots = read_slots(files, self._descriptor, magic, str(path))
             self._newest = newest_slot(slots, str(path), hint)
             self._durable_slot = slots.index(self._newest)
-            """The position, 0 or 1, of the slot that holds the durable value."""
+            """The position, 0 or 1, of the slot that holds the durable value. The other is at `1 - _durable_slot`."""
             self._make_durable(is_copied=slots[0] == slots[1])
         self.is_dirty = False
 
@@ -147,6 +149,9 @@ class TwoSlots:
         while only one is durable. After a failed sync the kernel treats those pages as clean, and
         only writing them again helps. Writing the same bytes to a durable slot is harmless, even if
         the power fails meanwhile.
+
+        Args:
+            is_copied: Whether the other slot already reads the same. If not, it is overwritten and synced too.
         """
         page = encode_slot(self._magic, self._newest)
         self._files.pwrite(self._descriptor, page, self._durable_slot * SLOT_BYTES)

@@ -59,9 +59,13 @@ class Limit(Protocol):
 class Watch:
     """Tracks the progress of a catch-up, and says when to give up.
 
-    The wait ends in three cases: nothing has changed for `STALL_S`; the operator's `--timeout` has passed since
-    the start; or the node has come no closer to the leader (see `Headway`) for `timeout_s`. So without
-    `--timeout`, a transfer that is merely slow is never ended.
+    The wait ends in three cases:
+
+    - The node has made no progress at all for `STALL_S`.
+    - The operator gave `--timeout`, and that time has passed since the start.
+    - The node has come no closer to the leader for `timeout_s`, for example because its transfer keeps starting over.
+
+    So without `--timeout`, a transfer that is merely slow is never ended.
     """
 
     def __init__(self, limit: Limit) -> None:
@@ -124,7 +128,10 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
     watch = Watch(limit)
     pause = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
-        while not _is_done(observed := run.client.observe(full_timeout_for=[target]), target, until):
+        while True:
+            observed = run.client.observe(full_timeout_for=[target])
+            if _is_done(observed, target, until):
+                break
             _check_node(observed, target, incarnation)
             if _needs_new_permission(observed, target):
                 watch.rearmed += 1
@@ -144,7 +151,10 @@ def wait_for_learner(run: Run, node: int, limit: Limit) -> str:
     watch = Watch(limit)
     pause = run.poll(math.inf, every_s=_POLL_EVERY_S)
     with run.output.progress() as bar:
-        while not (observed := run.client.observe(full_timeout_for=[node])).has_caught_up(node, LAG_SMALL):
+        while True:
+            observed = run.client.observe(full_timeout_for=[node])
+            if observed.has_caught_up(node, LAG_SMALL):
+                break
             watch.note(observed, node)
             show_catch_up(bar, observed, node)
             if why := watch.why_give_up():
