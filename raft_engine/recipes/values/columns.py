@@ -6,7 +6,7 @@ values in the same place of many rows, and leave the loops to C. The caller gets
 The terms are those of exact.py. The *fields* of an object are its named attributes, and its *parts* are
 its contents, such as the items of a list. A *shape* describes a class and its field names, with a *mark*
 for each field that tells, for example, whether the field has its default. The encoding is a stream of
-*tokens*.
+*tokens*. The *kind* of a class says how its instances are taken apart and put together.
 
 This form adds one token, `[COLUMN, column]`, which stands for up to 1,000 (`kinds.SLICE`) parts of an
 object. A column is a list of values, in one of these forms:
@@ -53,6 +53,7 @@ LEVELS_MAX: Final = 24
 LENGTH_MAX: Final = 100 * kinds.SLICE
 """The most parts that the objects of one column may have, because a call into C holds the GIL."""
 _DATETIME: Final = ("year", "month", "day", "hour", "minute", "second", "microsecond", "tzinfo", "fold")
+_MALFORMED: Final = "a column has an unknown form or a wrong length"
 
 
 class ColumnWriter(Writer):
@@ -88,11 +89,7 @@ class ColumnWriter(Writer):
         return True
 
     def _column(self, values: list[Any], levels_left: int) -> tuple[Any, ...]:
-        """Return a column of values in the form that suits them. It may nest `levels_left` further columns.
-
-        Plain values stay as they are. Values that differ in their class, or in the names in their `__dict__`,
-        are split into groups that do not. A constant, such as a member of an enum, is encoded only once.
-        """
+        """Return a column of any values. It may nest `levels_left` further columns."""
         types = {*map(type, values)}
         if types <= kinds.SCALARS:
             return VALUES, values
@@ -103,21 +100,37 @@ class ColumnWriter(Writer):
                 return VALUES, values
         if len(types) > 1:
             return self._grouped_column(values, [*map(type, values)], levels_left)
+        return self._column_of_one_class(values, levels_left)
 
-        # All values have the same class.
-        cls: Any = set if type(values[0]) is kinds.SortedSet else type(values[0])
+    def _grouped_column(self, values: list[Any], keys: list[Any], levels_left: int) -> tuple[Any, ...]:
+        """Encode the values with equal keys as a column of their own."""
+        groups = defaultdict(list)
+        for key, value in zip(keys, values, strict=True):
+            groups[key].append(value)
+        # The reader joins the groups. A value's position there is the start of its group plus its place in it.
+        positions_by_key = {}
+        start = 0
+        for key, group in groups.items():
+            positions_by_key[key] = count(start)
+            start += len(group)
+        positions = [next(positions_by_key[key]) for key in keys]
+        return PICKED, positions, [self._column(group, levels_left) for group in groups.values()]
+
+    def _column_of_one_class(self, values: list[Any], levels_left: int) -> tuple[Any, ...]:
+        """Encode objects that have the same class, but may differ in their fields."""
+        cls: Any = set if type(values[0]) is kinds.SortedSet else type(values[0])  # the caller gets ordinary sets
         kind = kinds.kind_of(cls)
         is_nested_too_deeply = levels_left == 0
-        # `Writer` has special rules for values that cannot be taken apart, for patterns, and for a `Foreign`.
+        # `Writer` has special rules for values that cannot be taken apart, for regexes, and for a `Foreign`.
         if kind is None or kind is kinds.PATTERN or cls is Foreign or is_nested_too_deeply:
             raise ValueError("a value has no form as a column")
+
         has_fields_in_dict = kinds.layout_of(cls) is not None and hasattr(values[0], "__dict__")
         dicts = [value.__dict__ for value in values] if has_fields_in_dict else []
         if _differ_in_names(dicts):
             names_of_each_object = [*map(tuple, dicts)]
             return self._grouped_column(values, names_of_each_object, levels_left)
 
-        # All values also have the same fields.
         if kinds.has_identity(cls):
             self._claim_addresses([*map(id, values)])
         elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):
@@ -134,65 +147,43 @@ class ColumnWriter(Writer):
         constants = self._object_column(cls, kind, [*constant_by_key.values()], dicts=[], levels_left=levels_left)
         return PICKED, [*map(position_by_key.get, keys)], [constants]
 
-    def _grouped_column(self, values: list[Any], keys: list[Any], levels_left: int) -> tuple[Any, ...]:
-        """Encode the values with equal keys as a column of their own."""
-        groups = defaultdict(list)
-        for key, value in zip(keys, values, strict=True):
-            groups[key].append(value)
-        # The reader joins the groups. A value's position there is the start of its group plus its place in it.
-        positions_by_key = {}
-        start = 0
-        for key, group in groups.items():
-            positions_by_key[key] = count(start)
-            start += len(group)
-        positions = [next(positions_by_key[key]) for key in keys]
-        return PICKED, positions, [self._column(group, levels_left) for group in groups.values()]
-
     def _object_column(self, cls: Any, kind: Kind, values: list[Any], dicts: list[Any], levels_left: int) -> tuple[Any, ...]:
         """Encode objects that have the same class and the same fields.
 
         `dicts` has the `__dict__` of each object, or is empty if the class stores no fields there.
-
-        The usual result is a table with a column for each field, followed by a column for each part. Datetimes,
-        decimals and UUIDs have columns of their own. Containers that do not suit a table are ragged.
         """
         fields = _field_columns(cls, values, dicts)
         shapes = self._shape_numbers_of(cls, kind, values, fields)
         if cls is datetime and {type(value.tzinfo) for value in values} <= {NoneType, timezone, ZoneInfo}:
-            return self._table(shapes, [[*map(attrgetter(name), values)] for name in _DATETIME], levels_left)
+            components = [[*map(attrgetter(name), values)] for name in _DATETIME]
+            return self._table(shapes, components, levels_left)
         if cls in (Decimal, UUID):
-            return self._table(shapes, [[*map(str, values)]], levels_left)
+            texts = [*map(str, values)]
+            return self._table(shapes, [texts], levels_left)
         if kind in (OBJECT, STRUCT):  # these kinds have no parts
             return self._table(shapes, [*fields.values()], levels_left)
 
-        if isinstance(values[0], Sized) and sum(map(len, values)) > LENGTH_MAX:
-            raise ValueError("a column is too long")
-        rows = values if cls in (list, tuple) else [*map(tuple, map(kind.parts, values))]
-        lengths = [*map(len, rows)]
+        parts_by_object = _parts_by_object(cls, kind, values)
+        lengths = [*map(len, parts_by_object)]
         if fields or _suit_a_table(kind, lengths):  # the ragged form has no place for fields
-            part_columns = map(list, zip(*rows, strict=True))
+            part_columns = map(list, zip(*parts_by_object, strict=True))
             return self._table(shapes, [*fields.values(), *part_columns], levels_left)
-        return RAGGED, shapes, [self._column([*chain.from_iterable(rows)], levels_left)], lengths
+        all_parts = [*chain.from_iterable(parts_by_object)]
+        return RAGGED, shapes, [self._column(all_parts, levels_left)], lengths
+
+    def _shape_numbers_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
+        """Return the shape of each object. It is looked up once for all objects with the same fields at their defaults."""
+        patterns = _default_patterns(cls, fields)
+        if not patterns:
+            return [self._shape_number(cls, kind, fields_of(values[0]))] * len(values)
+        example_by_pattern = dict(zip(patterns, values, strict=False))
+        shape_by_pattern = {}
+        for pattern, example in example_by_pattern.items():
+            shape_by_pattern[pattern] = self._shape_number(cls, kind, fields_of(example))
+        return [*map(shape_by_pattern.__getitem__, patterns)]
 
     def _table(self, shapes: list[int], columns: list[list[Any]], levels_left: int) -> tuple[Any, ...]:
         return TABLE, shapes, [self._column(column, levels_left) for column in columns]
-
-    def _shape_numbers_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
-        """Return the shape of each object, which depends on the fields that have their defaults."""
-        # For each field that has a default, this lists whether each object has that default. If `x` and `y` default
-        # to 0, the points (0, 1), (2, 3) and (0, 4) give `[[True, False, True], [False, False, False]]`.
-        at_default = [
-            [type(value) is type(default) and value == default for value in fields[name]]
-            for name, (_annotation, default, _make) in declared_fields(cls).items()
-            if default is not NO_DEFAULT and name in fields
-        ]
-        if not at_default:
-            return [self._shape_number(cls, kind, fields_of(values[0]))] * len(values)
-        # Objects with the same fields at their defaults have the same shape, so one example of each is enough.
-        keys = [*zip(*at_default, strict=True)]  # one for each object: `(True, False)` for the first and third point
-        example_by_key = dict(zip(keys, values, strict=False))
-        shape_by_key = {key: self._shape_number(cls, kind, fields_of(example)) for key, example in example_by_key.items()}
-        return [*map(shape_by_key.__getitem__, keys)]
 
 
 def _differ_in_names(dicts: list[dict[str, Any]]) -> bool:
@@ -211,6 +202,28 @@ def _field_columns(cls: Any, values: list[Any], dicts: list[Any]) -> dict[str, l
         is_in_dict = dicts and name in dicts[0]
         columns[name] = [row[name] for row in dicts] if is_in_dict else slots[name]
     return columns
+
+
+def _default_patterns(cls: Any, fields: dict[str, list[Any]]) -> list[tuple[bool, ...]]:
+    """Return for each object which fields are at their defaults. The result is empty if no field has a default.
+
+    If `x` and `y` default to 0, the points (0, 1) and (2, 3) give `[(True, False), (False, False)]`.
+    """
+    flags_by_field = []
+    for name, (_annotation, default, _make) in declared_fields(cls).items():
+        if default is not NO_DEFAULT and name in fields:
+            are_at_default = [type(value) is type(default) and value == default for value in fields[name]]
+            flags_by_field.append(are_at_default)
+    return [*zip(*flags_by_field, strict=True)]
+
+
+def _parts_by_object(cls: Any, kind: Kind, values: list[Any]) -> list[Any]:
+    """Return the parts of each object as a sequence. Raise `ValueError` if they are too many for one column."""
+    if isinstance(values[0], Sized) and sum(map(len, values)) > LENGTH_MAX:
+        raise ValueError("a column is too long")
+    if cls in (list, tuple):
+        return values
+    return [*map(tuple, map(kind.parts, values))]
 
 
 def _suit_a_table(kind: Kind, lengths: list[int]) -> bool:
@@ -243,38 +256,37 @@ class ColumnReader(Reader):
         return values
 
     def _column(self, form: int, items: list[Any], inner: Iterable[Any] = (), lengths: Iterable[int] = ()) -> list[Any]:
-        """Return the values of a column, whose elements are the arguments.
-
-        Args:
-            items: The values in `VALUES`, the positions in `PICKED`, and otherwise the shape number of each object.
-            inner: The nested columns. A table has one value for each object in each of them. The ragged form has
-                exactly one column, with the parts of all objects.
-            lengths: In the ragged form, the number of parts of each object.
-        """
+        """Return the values of the column `[form, items, inner, lengths]`. The module's docstring lists the forms."""
         columns = [self._column(*column) for column in inner]
         if form == VALUES and type(items) is list:
             return items
         if form == PICKED:
-            joined = [*chain.from_iterable(columns)]
-            return [*map(joined.__getitem__, items)]
+            return self._from_picked(positions=items, columns=columns)
         if form == RAGGED:
-            has_one_column_with_all_parts = [*map(len, columns)] == [sum(lengths)]
-            if has_one_column_with_all_parts and min(lengths) >= 0:
-                return self._from_ragged(shape_numbers=items, parts=columns[0], lengths=lengths)
+            return self._from_ragged(shape_numbers=items, columns=columns, lengths=lengths)
         if form == TABLE:
-            has_value_for_each_object = all(len(column) == len(items) for column in columns)
-            if has_value_for_each_object:
-                return self._from_table(shape_numbers=items, columns=columns)
-        raise ValueError("a column has an unknown form or a wrong length")
+            return self._from_table(shape_numbers=items, columns=columns)
+        raise ValueError(_MALFORMED)
 
-    def _from_ragged(self, shape_numbers: list[int], parts: list[Any], lengths: Iterable[int]) -> list[Any]:
-        """Return the objects whose parts follow each other in one column."""
+    @staticmethod
+    def _from_picked(positions: list[int], columns: list[list[Any]]) -> list[Any]:
+        joined = [*chain.from_iterable(columns)]
+        return [*map(joined.__getitem__, positions)]
+
+    def _from_ragged(self, shape_numbers: list[int], columns: list[list[Any]], lengths: Iterable[int]) -> list[Any]:
+        """Return the objects whose parts follow each other in one column. `lengths` has each object's number of parts."""
+        part_count = sum(lengths)
+        if len(columns) != 1 or len(columns[0]) != part_count or min(lengths) < 0:
+            raise ValueError(_MALFORMED)
+        parts = columns[0]
         borders = accumulate(lengths, initial=0)  # the lengths 1 and 2 give 0, 1, 3
         rows = (parts[start:end] for start, end in pairwise(borders))
         return self._from_rows(shape_numbers, rows)
 
     def _from_table(self, shape_numbers: list[int], columns: list[list[Any]]) -> list[Any]:
         """Return the objects of a table. They are built all at once if possible."""
+        if any(len(column) != len(shape_numbers) for column in columns):
+            raise ValueError(_MALFORMED)
         drops_fields = any(self.shapes[number].dropped for number in {*shape_numbers})
         if not drops_fields and (built := _build_all_at_once(self.shapes[shape_numbers[0]], columns)):
             return built
@@ -294,8 +306,7 @@ class ColumnReader(Reader):
 def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | None:
     """Return the objects of a table, or None if they have to be built one by one, for example to get defaults.
 
-    This is a shortcut for the classes whose instances a loop in C can build: ordinary objects, tuples, datetimes,
-    structs, and a few classes whose constructor takes the columns as its arguments.
+    This is a shortcut for the classes whose instances a loop in C can build.
     """
     cls = shape.cls
     if cls is None or not columns:
@@ -307,25 +318,12 @@ def _build_all_at_once(shape: Shape, columns: list[list[Any]]) -> list[Any] | No
 
     if shape.kind is OBJECT:
         return _ordinary_objects(cls, shape.fields, columns)
-
     if shape.kind.name == "tuple" and not shape.fields:
-        is_named_tuple = hasattr(cls, "_fields")
-        if is_named_tuple and len(cls._fields) != len(columns):
-            return None
-        return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
-
+        return _tuples(cls, columns)
     if cls is datetime:
-        *arguments, folds = columns
-        return None if any(folds) else [*map(cls, *arguments)]  # `fold` cannot be passed by position
-
+        return _datetimes(columns)
     if shape.kind is STRUCT:
-        has_keyword_only_fields = cls.__match_args__ != cls.__struct_fields__
-        has_other_fields = cls.__struct_fields__ != (*shape.fields,)
-        if has_keyword_only_fields or has_other_fields:
-            return None
-        runs_application_code = hasattr(cls, "__post_init__")
-        return None if runs_application_code else [*map(cls, *columns)]
-
+        return _structs(cls, shape.fields, columns)
     if cls in (Decimal, UUID, date, timedelta):
         return [*map(cls, *columns)]
     return None
@@ -342,3 +340,31 @@ def _ordinary_objects(cls: Any, field_names: list[str], columns: list[list[Any]]
             assignments = map(setitem, dicts, repeat(name), column)
         deque(assignments, maxlen=0)  # consumes the iterator, so the loop runs in C
     return values
+
+
+def _tuples(cls: Any, columns: list[list[Any]]) -> list[Any] | None:
+    """Return a tuple for each row, or None if `cls` is a named tuple of another length."""
+    is_named_tuple = hasattr(cls, "_fields")
+    if is_named_tuple and len(cls._fields) != len(columns):
+        return None
+    return [*map(tuple.__new__, repeat(cls), zip(*columns, strict=True))]
+
+
+def _datetimes(columns: list[list[Any]]) -> list[Any] | None:
+    """Return a datetime for each row, or None if one of them needs `fold`, which cannot be passed by position."""
+    *arguments, folds = columns
+    if any(folds):
+        return None
+    constructor: Any = datetime
+    return [*map(constructor, *arguments)]
+
+
+def _structs(cls: Any, field_names: list[str], columns: list[list[Any]]) -> list[Any] | None:
+    """Return a struct for each row, or None if the constructor cannot simply be called with the row."""
+    has_keyword_only_fields = cls.__match_args__ != cls.__struct_fields__
+    has_other_fields = cls.__struct_fields__ != (*field_names,)
+    if has_keyword_only_fields or has_other_fields:
+        return None
+    if hasattr(cls, "__post_init__"):  # the constructor would run the application's code
+        return None
+    return [*map(cls, *columns)]
