@@ -88,7 +88,7 @@ class Raft(Writes, EngineView):
         self.progress = Progresses(self._watch)
 
     def _use(self, running: RunningEngine) -> None:
-        """Send all further calls to this engine."""
+        """Send all further calls to this engine. The state of `Writes` belongs to one engine, so it is set up anew."""
         Writes.__init__(self, running.loop, running.state_machine)
         self._running = running
 
@@ -310,13 +310,15 @@ class Raft(Writes, EngineView):
         check_addressable("add_learners", add_learners or (), self._running.transport)
 
         if blocking and _promotes_new_learner(add_learners or (), voters or (), add_voters):
+            # The first change only adds the learners, and waits until they have caught up.
             deadline = asyncio.get_running_loop().time() + wait_s
             joined = await self.change_membership(add_learners=add_learners, wait_s=wait_s, expect=expect)
             if not joined.observed:
                 return joined
             joined_at = joined.effective["log_id"]
             assert isinstance(joined_at, LogId), joined_at
-            # The learners have caught up. The rest of the request follows, unless another change has come in between.
+            # The second change, below, is the rest of the request in the remaining time. It is refused if another
+            # change has come in between.
             add_learners = None
             expect = Expectation(membership_log_id=joined_at)
             wait_s = max(0.0, deadline - asyncio.get_running_loop().time())

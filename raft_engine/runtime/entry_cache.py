@@ -77,7 +77,8 @@ class EntryCache:
             total += len(entry.record)
             sums.append(total)
         self._unflushed.append((io_id, entries[-1].index))
-        if total - sums[0] + ENTRY_OVERHEAD_BYTES * len(self._entries) > self._bytes_max:
+        memory_bytes = total - sums[0] + ENTRY_OVERHEAD_BYTES * len(self._entries)
+        if memory_bytes > self._bytes_max:
             self._shrink()
 
     def flushed(self, io_id: IoId) -> None:
@@ -148,9 +149,10 @@ class EntryCache:
             """Return the running total of memory after the first `count` cached entries."""
             return sums[count] + ENTRY_OVERHEAD_BYTES * count
 
-        # The memory that stays is the final total minus the total at the cut. Find the first cut that leaves little enough.
-        total_at_cut_min = memory_upto(len(self._entries)) - int(self._bytes_max * _KEEP_WHEN_FULL)
-        drop_count = bisect_left(range(len(self._entries)), total_at_cut_min, key=memory_upto)
+        # If the running total ends at 1,500 and 950 bytes may stay, entries are dropped until it reaches 550.
+        final_total = memory_upto(len(self._entries))
+        kept_bytes_max = int(self._bytes_max * _KEEP_WHEN_FULL)
+        drop_count = bisect_left(range(len(self._entries)), final_total - kept_bytes_max, key=memory_upto)
         last_dropped = self._first - 1
         upto = min(last_dropped + drop_count, self._flushed)  # the log cannot supply the entries that are not on disk yet
         if upto > last_dropped:

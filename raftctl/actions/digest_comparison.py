@@ -194,6 +194,9 @@ def compare(session: Session, at: int | None) -> Comparison:
 def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[int]) -> _Digests:
     """Return the digests of the nodes at rest if possible, and otherwise at a mark.
 
+    The nodes are asked at rest up to `ROUNDS_MAX` times in all. If a mark seems possible, it may be tried
+    sooner. The remaining rounds are then used only if the client is denied the mark.
+
     Raises:
         CtlError: The nodes were not found at rest, and the mark cannot be written.
     """
@@ -213,7 +216,7 @@ def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[
         rounds_left = ROUNDS_MAX - first_rounds
         at_rest = _try_at_rest(session, nodes, rounds_left)
         if at_rest is None:
-            raise
+            raise  # the denial of the mark
         return at_rest
 
 
@@ -285,7 +288,7 @@ def _digests_at(session: Session, nodes: Sequence[int], index: int | None) -> An
 
 
 def _are_at_same_entry(observed: Observation, nodes: Sequence[int]) -> bool:
-    """Return whether all nodes are at the same entry. Digests of different entries cannot be compared."""
+    """Return whether all logs end at the same index, and every node has applied its whole log."""
     statuses = [status for status in observed.statuses if status.node_id in nodes]
     applied_indexes = {index_of(status.applied) for status in statuses}
     last_indexes = {index_of(status.last_log) for status in statuses}

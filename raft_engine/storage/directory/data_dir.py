@@ -11,11 +11,15 @@
 
 The names in parentheses are the modules that own the files.
 
-The hard state is created before the identity, so an identity without a hard state has lost its
-vote. `log_created` is set before the first segment is created, so a log that is missing although
-`log_created` is set has been lost. In both cases the directory is refused: the node must not
-continue without its votes and acknowledged entries. The one exception to this order is the cluster's
-first entry, which can be written again: `ensure_first_entry` sets `log_created` after that entry is durable.
+A node must not continue without its vote and its acknowledged entries. The order in which the files are
+created shows such a loss, and the directory is then refused:
+
+- The hard state is created before the identity. So an identity without a hard state has lost its vote.
+- The identity's flag `log_created` is set before the first segment is created. So if the flag is set,
+  a missing log has been lost.
+
+Only the cluster's first entry is written before that flag is set, because it can be written again
+(`ensure_first_entry`).
 
 Each start of a node is a *boot*, with a number and a random name. The identity stores the latest boots,
 so that peers can recognise an older copy of the directory. Opening the directory counts the boot, and
@@ -386,11 +390,8 @@ class DataDir:
         the entry again after a crash.
         """
         identity = self._identity
-        if (
-            identity.bootstrap_state is not BootstrapState.STARTED
-            or identity.log_created
-            or self.log.state().last != BEFORE_LOG
-        ):
+        is_cluster_formed = identity.bootstrap_state is BootstrapState.STARTED
+        if not is_cluster_formed or identity.log_created or self.log.state().last != BEFORE_LOG:
             return False
         entry = make_entry(Term(0), NOBODY, FIRST_INDEX, EntryKind.MEMBERSHIP, encode_membership(identity.membership))
         self._is_appending_first = True
@@ -441,7 +442,7 @@ class DataDir:
         is_from_wipe = not is_replaced(self.path / name, self._files)
         if is_from_wipe:
             return undo_wipe(self.path, name, self._files)
-        if self._will_run:
+        if self._will_run:  # undoing a replacement would exchange the identity of a running process
             raise StorageError(
                 f"{name} holds the data of this node from before it joined another cluster",
                 path=str(self.path),
