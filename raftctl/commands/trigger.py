@@ -47,38 +47,42 @@ def elect(
     --force to replace the leader.
     """
     if session.settings.engine is Engine.ETCD:
-        _elect_on_etcd(session, node, force=force, campaigns_at_once=pre_vote is False)
+        _elect_on_etcd(session, node, force=force, pre_vote=pre_vote)
     else:
-        _elect_on_raft(session, node, force=force, campaigns_at_once=pre_vote is False, insists_on_pre_vote=pre_vote is True)
+        _elect_on_raft(session, node, force=force, pre_vote=pre_vote)
 
 
-def _elect_on_raft(
-    session: Session, node: int | None, *, force: bool, campaigns_at_once: bool, insists_on_pre_vote: bool
-) -> None:
-    """Carry out `elect` on raft_engine."""
+def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
+    """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was typed."""
     observed = session.observe(full_timeout_for=[node] if node else ())
-    # Without --force, a person who can decline the plan is offered to replace a working leader. An explicit --pre-vote
-    # asks for an election that deposes no working leader, so it rules out that offer.
-    offers_to_replace = not insists_on_pre_vote and observed.leader is not None and is_interactive(session.settings)
-    replaces = force or offers_to_replace
+    replaces = force or _offers_to_replace_leader(session, observed, pre_vote=pre_vote)
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
         session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
-    if campaigns_at_once:
-        plan = partial(election.elect, session, node=chosen, pre_vote=False, hands_over=False)
-    elif replaces:  # try a handover, and campaign if that fails
-        plan = partial(election.elect, session, node=chosen, pre_vote=False, hands_over=True)
-    else:  # campaign only after a pre-vote
-        plan = partial(election.elect, session, node=chosen, pre_vote=True)
+
+    def plan(latest: Observation) -> Action:
+        if pre_vote is False:  # --no-pre-vote campaigns at once, even with --force
+            return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=False)
+        if replaces:  # try a handover, and campaign if that fails
+            return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=True)
+        return election.elect(session, latest, node=chosen, pre_vote=True)
+
     observe_again = partial(session.observe, full_timeout_for=[chosen])
     perform(session, [settled_plan(session, observe_again, plan, first=observed)])
 
 
-def _elect_on_etcd(session: Session, node: int | None, *, force: bool, campaigns_at_once: bool) -> None:
+def _offers_to_replace_leader(session: Session, observed: Observation, *, pre_vote: bool | None) -> bool:
+    """Return whether a person who has not typed --force is asked whether to replace a working leader."""
+    if pre_vote:  # --pre-vote asks for an election that deposes no working leader
+        return False
+    return observed.leader is not None and is_interactive(session.settings)
+
+
+def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
     """Carry out `elect` on etcd. etcd has no call that starts an election, so leadership can only be transferred."""
-    if campaigns_at_once:
+    if pre_vote is False:
         hint = unsupported_options("elect", on_etcd=True)["pre_vote"].hint
         raise CtlError("not_supported", "--no-pre-vote does not work on etcd", hint=hint)
     observe = partial(session.observe_with_leader, full_timeout_for=[node] if node else ())
@@ -151,16 +155,20 @@ def purge_log(
     out the word --upto before the index.
     """
     example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
-    # The bare argument `word` is the limit or, if --upto gives that, the node.
-    if upto is None:  # as in `purge-log 1200`
+    # The bare argument `word` stands in for one of two options.
+    if upto is None:  # `purge-log 1200` means `--upto 1200`
         upto = _word_as_upto(session, word, example)
-    elif word is not None:  # as in `purge-log 3 --upto 1200`
+    elif word is not None:  # `purge-log 3 --upto 1200` means `--node 3`
         node = _word_as_node(session, word, node_of_option=node)
     index = None if upto == "snapshot" else int(upto)
     offers_snapshot = is_interactive(session.settings)
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
-    plan = partial(purge.purge_log, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot)
-    actions = [plan(session, observed, one, index) for one in chosen]
+    actions = [
+        purge.purge_log(
+            session, observed, one, index, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot
+        )
+        for one in chosen
+    ]
     if everywhere:
         for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
         _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
@@ -236,39 +244,37 @@ def _perform_on_all(
 ) -> None:
     """Carry out the actions on the nodes that are fit for them, and report the other members as skipped.
 
-    A member is skipped if it is unfit and so has no action, or if it is down and a rule refuses its action.
-    `for_skipped_node` is the command to suggest for such a member.
+    `for_skipped_node` is the command to suggest for a skipped member.
     """
     suggestion = _with_dry_run(session, for_skipped_node)
     nodes_with_action = {one.node for one in actions}
     unfit = [one for one in triggers.left_out(observed, suggestion) if one.node not in nodes_with_action]
-    why_refused = _refusals_of_down_nodes(observed, actions)
-    are_all_refused = len(why_refused) == len(actions)
-    if strict or are_all_refused:  # the refused actions stay, so that their rules stop the whole command
-        perform_on_fit(session, actions, unfit, suggestion, strict=strict)
-        return
-    refused = [
-        LeftOut(node, why_refused[node], suggestion.with_options(node=node))
-        for node in observed.membership.members
-        if node in why_refused
-    ]
-    remaining_actions = [one for one in actions if one.node not in why_refused]
-    perform_on_fit(session, remaining_actions, unfit + refused, suggestion, strict=False)
+
+    refusals = _skippable_refusals(observed, actions, strict=strict)
+    refused_members = [node for node in observed.membership.members if node in refusals]
+    refused = [LeftOut(node, refusals[node], suggestion.with_options(node=node)) for node in refused_members]
+
+    remaining_actions = [one for one in actions if one.node not in refusals]
+    perform_on_fit(session, remaining_actions, unfit + refused, suggestion, strict=strict)
 
 
-def _refusals_of_down_nodes(observed: Observation, actions: Sequence[Action]) -> dict[int, str]:
-    """Return why a rule refuses an action, for each node that is not up.
+def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, strict: bool) -> dict[int, str]:
+    """Return the nodes to skip because they are down and a rule refuses their action, each with the reason.
 
-    A refusal on a node that is up is no reason to skip it, because the operator can follow the rule's hint at once.
+    Any other refusal stops the whole command. On a node that is up, the operator can follow the rule's hint at once.
     """
-    refused = {}
+    if strict:
+        return {}
+    refusals = {}
     for action in actions:
         if action.node is None or observed.is_up(action.node):
             continue
         for found in action.findings:
             if found.verdict.refuses:
-                refused[action.node] = found.measured
-    return refused
+                refusals[action.node] = found.measured
+    if len(refusals) == len(actions):
+        return {}  # no node would be left to act on
+    return refusals
 
 
 def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
