@@ -24,7 +24,10 @@ _UNDECIDED_STATUSES: Final = frozenset(
 )
 """HTTP statuses after which the change may still take effect."""
 _BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup)|Txn|Lease")
-"""Matches the requests that change only raftctl's own records, such as the lock, and so do not count as a change."""
+"""Matches the requests that change only raftctl's own records, such as the lock, and so do not count as a change.
+
+The paths are those of raft_engine. `Txn` and `Lease` match the gRPC methods of etcd.
+"""
 _TYPED_MAX: Final = 400
 """The length limit of the command line, in characters. Nodes record 500 characters, which must include the invocation id."""
 
@@ -39,8 +42,10 @@ class UnconfirmedChanges:
         check_with: The command that shows whether the changes took effect.
         reason: The value of `--reason`, for the audit logs of the nodes.
         run: The id of the run, for the audit logs.
-        command: The label for the next write of keys, for the audit logs. Without it, such a write is not recorded.
-        typed: The command line, which is the label for every other change.
+        command: The audit label for the next write of keys. Without it, such a write is not recorded.
+        typed: The command line, which is the audit label for every other change.
+        has_changed: Whether a node has accepted a change, or may have.
+        has_changed_members: Whether a request to change the membership was answered, whatever the status.
     """
 
     def __init__(self, on_change: Callable[[], None] = lambda: None) -> None:
@@ -49,49 +54,47 @@ class UnconfirmedChanges:
         self.run = ""
         self.command = ""
         self.typed = ""
+        self.has_changed = False
         self.has_changed_members = False
-        """Whether a request to change the membership was answered, whatever the status."""
+
+        self._on_change = on_change
         self._invocation_id = os.urandom(4).hex()
         """The id of this invocation, by which the history groups its requests."""
-        self.has_changed = False
-        """Whether a node has accepted a change, or may have."""
-        self._on_change = on_change
         self._unconfirmed: dict[str, None] = {}
-        """Requests with an unknown outcome, in order."""
+        """The requests with an unknown outcome, as an ordered set."""
 
     @contextmanager
     def track(self, method: str, url: str) -> Iterator[Callable[[int], None]]:
         """Track one request. The caller passes the status of the reply to the yielded function.
 
-        The request counts as unconfirmed from the moment that it is sent. A reply or an error that tells its
-        outcome settles it. After anything else, such as Ctrl-C or a lost reply, `interrupted` names the request.
+        The request is unconfirmed until a reply or an error tells its outcome. If an earlier attempt of the same
+        request is unconfirmed, the request stays so: a node may refuse the retry and have carried out that attempt.
         """
         if method == "GET":
             yield lambda _status: None
             return
         self._on_change()
-        what = f"{method} {url}"
+        request = f"{method} {url}"
         is_change = not _BOOKKEEPING.search(url)
-        is_repetition = what in self._unconfirmed  # an answer to a repeated request does not settle its first attempt
+        is_retry = request in self._unconfirmed
+        self._unconfirmed[request] = None
 
-        def settle() -> None:
-            if not is_repetition:
-                self._unconfirmed.pop(what, None)
+        def record_outcome(*, is_known: bool, has_succeeded: bool) -> None:
+            may_take_effect = has_succeeded or not is_known
+            if is_change and may_take_effect:
+                self.has_changed = True
+            if is_known and not is_retry:
+                self._unconfirmed.pop(request, None)
 
         def answered(status: int) -> None:
-            may_take_effect = 200 <= status < 300 or status in _UNDECIDED_STATUSES
-            self.has_changed |= is_change and may_take_effect
-            self.has_changed_members |= "/v1/membership/" in url
-            if status not in _UNDECIDED_STATUSES:
-                settle()
+            if "/v1/membership/" in url:
+                self.has_changed_members = True
+            record_outcome(is_known=status not in _UNDECIDED_STATUSES, has_succeeded=200 <= status < 300)
 
-        self._unconfirmed[what] = None
         try:
             yield answered
         except CtlError as error:
-            self.has_changed |= is_change and error.outcome_unknown
-            if not error.outcome_unknown:
-                settle()
+            record_outcome(is_known=not error.outcome_unknown, has_succeeded=False)
             raise
 
     def command_of(self, url: str) -> str:
