@@ -90,6 +90,8 @@ class LingeringSender:
         first = self._held[0]
         last = self._held[-1]
         self._held.clear()
+        # The joined range begins at `first.prev`, and `check` says whether the target has acknowledged that entry.
+        # All other fields come from the newest range.
         self._sender.replicate(
             ReplicateEntries(
                 last.target, last.vote, last.session, first.check, last.round, first.prev, last.upto, last.committed

@@ -63,12 +63,15 @@ class LocalResults:
         """Remove a write, whatever its outcome, and drop the results that no remaining write can need."""
         del self._open[number]
         self.are_wanted = bool(self._open) or self._is_watched
-        applied_before_oldest = next(iter(self._open.values()), None)
-        if applied_before_oldest is None:
+        if not self._open:
             self._by_index.clear()
             return
-        while (first := next(iter(self._by_index), None)) is not None and first <= applied_before_oldest:
-            del self._by_index[first]
+        applied_before_oldest_write = next(iter(self._open.values()))
+        while self._by_index:
+            lowest_index = next(iter(self._by_index))
+            if lowest_index > applied_before_oldest_write:
+                break
+            del self._by_index[lowest_index]
 
     async def of(self, index: int) -> object:
         """Return the result of an entry when this node has applied it. Return `UNKNOWN` if the
@@ -91,12 +94,14 @@ class LocalResults:
         self._loop.call_soon_threadsafe(self._add, {}, int(last_log_id.index))
 
     def _add(self, by_index: dict[int, object], skipped_to: int) -> None:
+        """Finish `note` or `skip` on the event loop. `skipped_to` is 0 if no entry was skipped."""
         if self._open:
             self._by_index.update(by_index)
         self._skipped_to = max(self._skipped_to, skipped_to)
         self.wake()
 
     def wake(self) -> None:
+        """Wake all present waiters. Later waiters get a new event, which is not set."""
         changed = self._changed
         self._changed = asyncio.Event()
         changed.set()

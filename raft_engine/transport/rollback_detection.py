@@ -9,7 +9,7 @@ has the same incarnation. A counter of starts is not enough, because the copy ca
 counter by restarting.
 
 **Design.** Each start of a node (a boot) durably gets a number and a random name before the node
-sends anything, and a hello carries the last few boots. A node that knows boot 6 of a peer as `a`
+sends anything, and a hello carries the last sixteen boots. A node that knows boot 6 of a peer as `a`
 accepts boot 6 `a`, and also a boot 8 whose boot 6 was `a`. An older copy repeats the numbers with
 other names, so every node that knows a later boot refuses the copy.
 
@@ -17,17 +17,15 @@ other names, so every node that knows a later boot refuses the copy.
   nodes. A whole cluster that is restored from one backup does start, because what its nodes know of
   each other is equally old.
 - A boot is learned only from the process that answers at the member's address. Any process can
-  claim to be a later boot of node 2, and accepting that claim would lock out the real node.
+  claim to be a later boot of node 2, and accepting that claim would lock out the real node. So when a
+  peer connects for the first time after a start, the node dials the peer's configured address, and
+  accepts the connection only if the same process answers there.
+- A wiped node cannot verify its leader until its log contains the members' current addresses. It
+  follows that leader anyway, but does not vote for it.
 - A node on a copied directory does not participate until the other voters have confirmed it
   (`core/copy_confirmation`). Until then the original directory still has everything and may be put
   back, so the copy's boot does not outdate the original. Before the voters confirm the copy,
   they durably record that the original is outdated.
-
-A hello carries the last sixteen boots. When a peer connects for the first time after a start, the node
-first dials the peer's configured address. The node accepts the incoming connection only if the same
-process answers at that address. A wiped node does not know the members' current addresses. Until its
-log contains those addresses, the wiped node cannot verify its leader. It follows that leader anyway,
-but does not vote for it.
 
 Source: docs/internals/design.md.
 """
@@ -192,7 +190,8 @@ class Boots:
         from which the boot's directory was copied, is then outdated.
         """
         if self._known.get(peer) == boot and peer in self._took_part:
-            del self._took_part[peer]  # later boots must descend from `boot` itself
+            # Forget the original's last boot, so that later boots must descend from `boot` itself.
+            del self._took_part[peer]
             self._changed()
 
     def learn_if_at_its_address(

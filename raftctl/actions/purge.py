@@ -19,8 +19,8 @@ from raftctl.text import human_bytes, node_list
 class Extent(msgspec.Struct, frozen=True, kw_only=True):
     """The entries that a purge deletes on one node.
 
-    A node deletes only entries that its snapshot covers. For example, with `purged` 100, `covered` 500 and `coverable`
-    900, `--upto 700` is wanted but only 500 is reachable. After a new snapshot, 700 is reachable too.
+    A node deletes only entries that its snapshot covers. For example, with `--upto 700` on a node whose snapshot
+    ends at 500, `wanted_upto` is 700 and `reachable_upto` is 500. A new snapshot at 900 makes 700 reachable.
 
     Attributes:
         typed_upto: The index that the operator named, or None for all entries that the snapshot covers.
@@ -117,6 +117,7 @@ def purge_log(
             return None
         return "; ".join([f"purged up to {index_of(now.purged)}{_shortfall(extent)}", *_how_to_purge_more(extent)])
 
+    snapshot_steps = snapshot_action.steps if snapshot_action else ()
     return Action(
         name="purge_log",
         what=f"purge the log of node {node} of cluster {observed.cluster} up to {_named_limit(extent, strict=strict)}",
@@ -129,7 +130,7 @@ def purge_log(
         findings=findings,
         first=snapshot_action,
         has_work=extent.deletes_entries,
-        steps=[*(snapshot_action.steps if snapshot_action else ()), *_steps(status, extent), *_how_to_purge_more(extent)],
+        steps=[*snapshot_steps, *_steps(status, extent), *_how_to_purge_more(extent)],
     )
 
 

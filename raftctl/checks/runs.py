@@ -33,7 +33,10 @@ _NODE_RULES_THAT_STEPS_BREAK: Final = frozenset(
     {"answers", "engine", "life", "links", "recovering", "lag", "needs-snapshot", "applying", "armed", "timers"}
     | {"strangers", "members"}
 )
-"""Rules of `doctor` that the steps of a run break for a while on the nodes that the run works on."""
+"""Rules of `doctor` that the steps of a run break for a while on the nodes that the run works on.
+
+`life` checks a node's incarnation, `armed` its permission to return with less data, and `strangers` finds non-members.
+"""
 _CLUSTER_RULES_THAT_STEPS_BREAK: Final = frozenset(
     {"tolerance", "config-settled", "term-churn", "odd-voters", "stale-leader"}
 )
@@ -144,7 +147,7 @@ def with_run(facts: DoctorInput, found: Sequence[Diagnosis]) -> list[Diagnosis]:
     caused_by_run = [one for one in found if _is_about(run, one) or _is_caused_by_step(facts, run, one)]
     others = [one for one in found if one not in caused_by_run]
     if not _is_interrupted(facts, run):
-        # No fix is automatic, as the run may need the cluster as it is.
+        # The run may need the cluster as it is. So mark each fix as manual, which keeps `doctor --fix` from running it.
         by_hand = [msgspec.structs.replace(one, fix=one.advice.with_commands(Command.by_hand)) for one in others]
         return [_in_progress(run, run_line(run, facts.now), facts.lock_left_s), *by_hand]
     interrupted = _interrupted(facts, run, caused_by_run)
@@ -256,9 +259,9 @@ def _explains_node_finding(observed: Observation, run: RunSummary, diagnosis: Di
         # An etcd member that the run has just added has no name yet, so its number is not among `run.nodes`.
         # Its silence is expected until it is started.
         return diagnosis.rule == "answers"
-    if diagnosis.node not in run.nodes:
+    if diagnosis.node is None or diagnosis.node not in run.nodes:
         return False
-    status = observed.status(diagnosis.node or 0)
+    status = observed.status(diagnosis.node)
     if status is not None and status.fatal is not None:
         return False  # a step stops an engine, but does not make it fail
     if diagnosis.rule == "alarms":
