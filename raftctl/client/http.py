@@ -123,7 +123,10 @@ class Http:
 
     @property
     def full_timeout_s(self) -> float:
-        """The timeout of a status poll that the next step depends on."""
+        """The timeout of a status poll that the next step depends on.
+
+        It is the request timeout, capped at half of the time that is left.
+        """
         return min(self.request_timeout_s, self.deadline.left_s * _POLL_SHARE_MAX)
 
     @property
@@ -207,18 +210,18 @@ class Http:
         )
 
     def _is_cut_short(self, url: str, timeout_s: float, left_s: float) -> bool:
-        """Return whether the deadline has shortened a timeout so much that a healthy node may miss it."""
+        """Return whether a missing reply must be blamed on the deadline, and not on the node."""
         if timeout_s >= self.request_timeout_s:
             return False
         is_deadline_near = left_s < self.request_timeout_s
-        if is_deadline_near and timeout_s < _ENOUGH_S:
-            return True  # too short for any node
-        # A longer timeout excuses only a node that has answered before, and only if the deadline has set that timeout.
-        # With 1 s left, the deadline caps a poll at 0.5 s, so a timeout of 0.3 s would be the caller's own choice.
-        has_answered_before = url in self._answered_polls
-        poll_cap_s = left_s * _POLL_SHARE_MAX
-        is_set_by_deadline = timeout_s >= poll_cap_s
-        return has_answered_before and is_set_by_deadline
+        is_too_short_for_any_node = timeout_s < _ENOUGH_S
+        if is_deadline_near and is_too_short_for_any_node:
+            return True
+        if url not in self._answered_polls:
+            return False
+        # The node has answered this poll before. Blame the deadline if it has capped the timeout (see `full_timeout_s`).
+        deadline_cap_s = left_s * _POLL_SHARE_MAX
+        return timeout_s >= deadline_cap_s
 
     def _out_of_time(self, method: str, url: str) -> CtlError:
         """Return the error of a request that was not sent."""
