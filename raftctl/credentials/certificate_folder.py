@@ -224,10 +224,16 @@ class CertificateFolder:
         self._admit(clients_with_role)
         return made
 
-    def _describe(self, stem: str, pair: Pair) -> Made:
-        """Return the paths and the content of a new certificate. A node's paths are in its machine's directory, if any."""
-        key = self.key(stem)
-        return Made(key.with_suffix(".crt"), key, read_certificates(pair.certificate)[0])
+    def _authority(self) -> Pair:
+        certificate = self.certificate(_AUTHORITY)
+        key = self.key(_AUTHORITY)
+        if self._is_pending(key) or key.exists():
+            return Pair(self._pending_or_stored(certificate), self._pending_or_stored(key))
+        if not certificate.exists():
+            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
+            raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
+        hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
+        raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
 
     def _signed(self, authority: Pair, wanted: Wanted, domain: str) -> Pair:
         """Return a new certificate and its key. After `STEM.DOMAIN`, it names a node's hosts or a client's id."""
@@ -244,6 +250,53 @@ class CertificateFolder:
                 "config", f"{self.key(_AUTHORITY)}: {error}", hint=self._hint_for_unusable_authority(error)
             ) from error
 
+    def _hosts_to_certify(self, wanted: Wanted, domain: str) -> list[str]:
+        """Return the hosts of a node, together with the loopback names that every machine has."""
+        hosts = list(wanted.hosts)
+        present = self.certificate(wanted.stem)
+        if not hosts and present.exists():
+            hosts = list(certificates_in(present)[0].names[1:])  # the first name is that of the node
+        if not hosts:
+            node_id = wanted.stem.removeprefix("node-")
+            example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
+            raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
+        _check_no_other_certificate_name(hosts, wanted.stem, domain)
+        return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
+
+    def _name_with_id(self, wanted: Wanted, owner: str) -> str:
+        """Return the second DNS name of a client's certificate, such as `5f3a9c1e.client-bob.orders`."""
+        name = self._reusable_name(wanted, owner) or with_new_id(owner)
+        if not is_domain(name):
+            raise usage(f"the DNS name {owner} is too long for a client certificate", "choose a shorter name")
+        return name
+
+    def _reusable_name(self, wanted: Wanted, owner: str) -> str | None:
+        """Return the name with an id that a renewal keeps, or None if the certificate needs a new id.
+
+        If the id is kept, the nodes need no new tokens file. But the old and the new certificate then share one line
+        of that file, so admitting the new certificate would undo a revocation of the old one.
+        """
+        present_name = self._present_name_with_id(wanted.stem)
+        if wanted.role:
+            # `_admit` is going to write a line. It must not bring back one that was revoked, or deleted by hand.
+            admitted_names = {line.host for line in self.tokens()}
+            if present_name not in admitted_names:
+                return None
+        elif self.is_revoked(wanted.stem):
+            return None
+        if present_name is None or wanted.has_new_id:
+            return None
+        if owner_of(present_name) != owner:  # the domain has changed
+            return None
+        return present_name
+
+    def _present_name_with_id(self, stem: str) -> str | None:
+        """Return the DNS name with an id in a client's present certificate, or None if there is none."""
+        present = self.certificate(stem)
+        if not present.exists():
+            return None
+        return next(filter(has_id, certificates_in(present)[0].hosts), None)
+
     def _default_days(self, wanted: Wanted) -> int:
         """Return the lifetime in days of the certificate that is renewed.
 
@@ -256,6 +309,33 @@ class CertificateFolder:
             if not was_shortened:
                 return max(1, round((present.not_after - present.not_before) / 86400))
         return NODE_DAYS if wanted.is_node else CLIENT_DAYS
+
+    def _describe(self, stem: str, pair: Pair) -> Made:
+        """Return the paths and the content of a new certificate. A node's paths are in its machine's directory, if any."""
+        key = self.key(stem)
+        return Made(key.with_suffix(".crt"), key, read_certificates(pair.certificate)[0])
+
+    def _admit(self, clients: Sequence[tuple[Wanted, Certificate]]) -> None:
+        """Give each certificate one line with its id in the tokens file, in place of the lines that admit it so far."""
+        if not clients:
+            return
+        new_lines: list[TokenLine] = []
+        for wanted, about in clients:
+            name_with_id = about.hosts[1]
+            new_lines.append(TokenLine(wanted.role, wanted.stem.removeprefix("client-"), host=name_with_id))
+        dns_names = {name for _wanted, about in clients for name in about.hosts}
+        old_lines = [line for line in self.tokens() if line.host in dns_names]
+        self.change_tokens(add=new_lines, drop=old_lines)
+
+    # -- hints for a certificate that cannot be issued ---------------------------------------------
+
+    def _hint_for_unusable_authority(self, error: UnusableError) -> Hint:
+        if isinstance(error, EncryptedKeyError):
+            key = for_shell(str(self.key(_AUTHORITY)))
+            return f"write it without a passphrase: openssl pkey -in {key} -out NEW"
+        if isinstance(error, ExpiredError):
+            return self.renewing(_AUTHORITY)
+        return "use the ca.crt and ca.key that were created together"
 
     def _hint_if_existing(self, wanted: Sequence[Wanted]) -> Advice:
         """Return the hint that is shown if `issue` is refused because a file exists.
@@ -284,74 +364,6 @@ class CertificateFolder:
             "for a second certificate, so that the first can be revoked",
             again.with_options(new_id=True, role=wanted.role),
         )
-
-    def _name_with_id(self, wanted: Wanted, owner: str) -> str:
-        """Return the second DNS name of a client's certificate, which is its owner's name with an id."""
-        name = self._reusable_name(wanted, owner) or with_new_id(owner)
-        if not is_domain(name):
-            raise usage(f"the DNS name {owner} is too long for a client certificate", "choose a shorter name")
-        return name
-
-    def _reusable_name(self, wanted: Wanted, owner: str) -> str | None:
-        """Return the name with an id that a renewal keeps, or None if the certificate needs a new id.
-
-        Keeping the id spares the nodes a new tokens file. But a line with that id admits the old certificate too, so
-        an id that may have been revoked is never kept.
-        """
-        present_name = self._present_name_with_id(wanted.stem)
-        may_be_revoked = self._may_be_revoked(wanted, present_name)
-        if present_name is None or may_be_revoked or wanted.has_new_id:
-            return None
-        has_domain_changed = owner_of(present_name) != owner
-        return None if has_domain_changed else present_name
-
-    def _may_be_revoked(self, wanted: Wanted, name_with_id: str | None) -> bool:
-        """Return whether a renewal must treat a client's present certificate as revoked."""
-        if not wanted.role:
-            return self.is_revoked(wanted.stem)
-        # With a role, the id gets a line. If its earlier line was deleted without a record, the new line would admit
-        # the old certificate again.
-        still_has_line = any(line.host == name_with_id for line in self.tokens())
-        return not still_has_line
-
-    def _present_name_with_id(self, stem: str) -> str | None:
-        """Return the DNS name with an id in a client's present certificate, or None if there is none."""
-        present = self.certificate(stem)
-        if not present.exists():
-            return None
-        return next(filter(has_id, certificates_in(present)[0].hosts), None)
-
-    def _hint_for_unusable_authority(self, error: UnusableError) -> Hint:
-        if isinstance(error, EncryptedKeyError):
-            key = for_shell(str(self.key(_AUTHORITY)))
-            return f"write it without a passphrase: openssl pkey -in {key} -out NEW"
-        if isinstance(error, ExpiredError):
-            return self.renewing(_AUTHORITY)
-        return "use the ca.crt and ca.key that were created together"
-
-    def _hosts_to_certify(self, wanted: Wanted, domain: str) -> list[str]:
-        """Return the hosts of a node, together with the loopback names that every machine has."""
-        hosts = list(wanted.hosts)
-        present = self.certificate(wanted.stem)
-        if not hosts and present.exists():
-            hosts = list(certificates_in(present)[0].names[1:])  # the first name is that of the node
-        if not hosts:
-            node_id = wanted.stem.removeprefix("node-")
-            example = self.command(Command("cert node", f"{node_id}=10.0.0.1"))
-            raise usage(f"node {node_id} has no host", Advice("write its address, as in", example))
-        _check_no_other_certificate_name(hosts, wanted.stem, domain)
-        return list(dict.fromkeys([*hosts, *_THIS_MACHINE]))
-
-    def _authority(self) -> Pair:
-        certificate = self.certificate(_AUTHORITY)
-        key = self.key(_AUTHORITY)
-        if self._is_pending(key) or key.exists():
-            return Pair(self._pending_or_stored(certificate), self._pending_or_stored(key))
-        if not certificate.exists():
-            hint = Advice("create one first", self.command(Command("cert ca", domain=NAME)))
-            raise CtlError("config", f"there is no certificate authority in {self.path}", hint=hint)
-        hint = Advice("a clone has no keys, so get that file from your secret store, or ask the colleague who has it")
-        raise CtlError("config", f"{key} cannot be read, because it does not exist", hint=hint)
 
     # -- the directories of machines ---------------------------------------------------------------
 
@@ -465,17 +477,6 @@ class CertificateFolder:
         # A revocation leaves a comment that ends with the name of the certificate (see `change_tokens`).
         endings = tuple(f" cert:{host}" for host in certificates_in(self.certificate(stem))[0].hosts)
         return any(text.startswith(REVOKED) and text.rstrip().endswith(endings) for text, _ in read_lines(self.tokens_file))
-
-    def _admit(self, clients: Sequence[tuple[Wanted, Certificate]]) -> None:
-        """Give each certificate one line with its id in the tokens file. Remove any line that has only the owner's name."""
-        if not clients:
-            return
-        hosts = {host for _wanted, about in clients for host in about.hosts}
-        new: list[TokenLine] = []
-        for wanted, about in clients:
-            name_with_id = about.hosts[1]
-            new.append(TokenLine(wanted.role, wanted.stem.removeprefix("client-"), host=name_with_id))
-        self.change_tokens(add=new, drop=[line for line in self.tokens() if line.host in hosts])
 
     def change_tokens(
         self, *, add: Sequence[TokenLine] = (), drop: Sequence[TokenLine] = (), revoke: Sequence[TokenLine] = ()
