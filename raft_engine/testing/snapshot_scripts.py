@@ -81,10 +81,13 @@ def build(index: int, *chunks: bytes, term: int = 1) -> SnapshotCall:
     """Build a snapshot that ends with entry `index`. An older snapshot does not replace the present
     snapshot.
     """
-    made = SnapshotView(log_id(term, index), stored(1, 1, 1, 2, 3), chunks)
+    voters = (1, 2, 3)
+    membership_term = 1
+    membership_index = 1
+    made = SnapshotView(log_id(term, index), stored(membership_term, membership_index, *voters), chunks)
 
     def do(opened: OpenedSnapshots) -> OpenedSnapshots:
-        opened.store.build(log_id(term, index), stored(1, 1, 1, 2, 3), chunks)
+        opened.store.build(log_id(term, index), stored(membership_term, membership_index, *voters), chunks)
         return opened
 
     return Call(f"build {made}", do, partial(_newer, made), is_promise=True)
@@ -98,7 +101,8 @@ def receive(index: int, *chunks: bytes, piece: int = 700, part: float = 1.0, ado
         part: The share of the snapshot that arrives at all.
         adopts: Whether a complete snapshot is then adopted. Only then does it take effect.
     """
-    made = SnapshotView(log_id(2, index), stored(2, 2, 4, 5), chunks)
+    membership = stored(2, 2, 4, 5)  # term 2, index 2, and the voters 4 and 5
+    made = SnapshotView(log_id(2, index), membership, chunks)
     meta, data = shipped(made)
     takes_effect = adopts and part >= 1.0
 
@@ -132,10 +136,12 @@ def read_while(call: SnapshotCall) -> SnapshotCall:
         before = look(opened.store)
         reading = opened.store.open(meta)
         first = next(reading)
-        shipped_first = opened.store.read_chunk(meta, 0, 64)
+        first_piece_bytes = 64
+        shipped_first = opened.store.read_chunk(meta, 0, first_piece_bytes)
         opened = call.do(opened)
         assert (first, *reading) == before.chunks
-        assert len(shipped_first) + len(opened.store.read_chunk(meta, 64, meta.size_bytes)) == meta.size_bytes
+        shipped_rest = opened.store.read_chunk(meta, first_piece_bytes, meta.size_bytes)
+        assert len(shipped_first) + len(shipped_rest) == meta.size_bytes
         return opened
 
     return Call(f"{call.name} while the one before is read", do, call.stages, call.is_promise)

@@ -94,6 +94,7 @@ def _check_roles(session: Session, plans: Sequence[Plan]) -> None:
     last_poll = session.seen
     if role is None or last_poll is None:
         return
+    # `view` is the status of the leader or, without a leader, of the node with the latest membership.
     default_node = last_poll.view.node_id if last_poll.view else _NO_NODE
     acting = {plan.node or default_node for plan in plans}
     answering = [node for node in sorted(acting) if last_poll.status(node) is not None]
@@ -326,7 +327,8 @@ def _send(session: Session, action: Action) -> _Sent:
 
 def _await_with_progress(session: Session, waiting: Sequence[_Sent], results: list[ActionReply]) -> None:
     """Await the effects, with a progress bar if a node has to catch up."""
-    if _node_catching_up(waiting) == _NO_NODE:
+    needs_bar = _node_catching_up(waiting) != _NO_NODE
+    if not needs_bar:
         _await_effects(session, waiting, results, bar=None)
         return
     with session.output.progress() as bar:
@@ -425,7 +427,10 @@ class _Row(NamedTuple):
 def _show_results(
     session: Session, actions: Sequence[Action], results: Sequence[ActionReply], *, skipped: Sequence[LeftOut]
 ) -> None:
-    """Print the results, if there are any. `-o name` prints only the nodes at which the action succeeded."""
+    """Print the results, if there are any. `-o name` prints only the nodes at which the action succeeded.
+
+    The rows and the names follow the order of `actions`. If any node was skipped, both are sorted by node id instead.
+    """
     if not results:
         return
     served = sorted(results, key=lambda result: result.node) if skipped else _in_order_of(actions, results)

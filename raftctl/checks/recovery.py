@@ -106,6 +106,7 @@ class _Log(msgspec.Struct, frozen=True, kw_only=True):
     last: LogId | None = None
     is_complete: bool = True
     runs: tuple[_LeaderSpan, ...] = ()
+    """The log, divided at each change of the leader."""
     memberships: tuple[Configuration, ...] = ()
 
 
@@ -353,9 +354,13 @@ def _has_committed_entry(report: Report, committed: LogId) -> bool:
     Log ids are ordered by term first. So the log of a deposed leader can be newer, and yet be too short or have
     another entry at that index (paper figure 8).
     """
-    if report.last < committed or report.last.index < committed.index:
+    is_older = report.last < committed
+    is_shorter = report.last.index < committed.index
+    if is_older or is_shorter:
         return False
-    if report.committed >= committed or report.log is None:
+    # The data reaches far enough. It counts as having the entry unless its log shows another leader at that index.
+    knows_it_is_committed = report.committed >= committed
+    if knows_it_is_committed or report.log is None:
         return True
     leader = _leader_at(report.log, committed.index)
     return leader is None or leader == (committed.term, committed.node_id)

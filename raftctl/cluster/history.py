@@ -56,6 +56,7 @@ _NAMES: Final = {
 _DEFAULTS: Final = (("abort", False), ("stale", False))
 """Fields of a request that are not shown if they have this value."""
 _UNSHOWN: Final = frozenset({"expect", "expect_life", "expect_engine_run", "confirm_node", "confirm_cluster", "reason"})
+"""Fields of a request that are never part of its description."""
 
 
 class _Line(msgspec.Struct, frozen=True):
@@ -414,9 +415,11 @@ def _described(begin: _Line) -> str:
     For example, a request to `/v1/trigger/purge-log` becomes `purge-log upto=1200 on node 2`.
     """
     path = begin.path.removeprefix("/v1/").removeprefix("trigger/").removeprefix("node/")
-    name = _NAMES.get(path, path.replace("membership/", "member remove "))
-    given = {field: value for field, value in begin.asked.items() if (field, value) not in _DEFAULTS}
-    asked = [f"{field}={_plain(value)}" for field, value in given.items() if field not in _UNSHOWN and _plain(value)]
+    fallback_name = path.replace("membership/", "member remove ")  # the path that removes node 3 is `membership/3`
+    name = _NAMES.get(path, fallback_name)
+    non_default = {field: value for field, value in begin.asked.items() if (field, value) not in _DEFAULTS}
+    texts = {field: _plain(value) for field, value in non_default.items() if field not in _UNSHOWN}
+    asked = [f"{field}={text}" for field, text in texts.items() if text]
     return " ".join([name, *asked, f"on node {begin.node}"])
 
 
