@@ -22,13 +22,7 @@ Two generations are stored beside the vote (`_Stored`): that of the *current* lo
     after a wipe      B, which is empty            B         A
     after its undo    the first log, renamed C     C         none
 
-The plans have their own stored names for these values. A plan's `retired` is no generation, but a directory.
-
-                          marker       current        restorable
-    a wipe stores         `recovery`   `generation`   `retires`
-    and notes for undo    `before`                    `retired_before`
-    an undo stores        `recovery`   `generation`   `retired_before`
-
+The fields of the plans are explained in `wipe_plans.py`. A plan's `retired` is the name of a directory.
 Version 0.1.0 wrote no generations, so its plans and logs get theirs when they are found.
 Described in docs/rejoin.md.
 """
@@ -136,6 +130,14 @@ def check_barrier(path: Path, recover_until: LogId, files: Files) -> LogId | Non
     return last
 
 
+def _readable_ends(path: Path, files: Files) -> Iterator[LogId]:
+    """Yield the ends of log and newest snapshot, as far as they are readable."""
+    with suppress(StorageError, OSError):
+        yield last_log_id(path, files)
+    with suppress(StorageError, OSError):
+        yield from (meta.last_log_id for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files))
+
+
 def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
     """Retire the data in a closed data directory, and return the directory that it was moved to.
 
@@ -151,10 +153,11 @@ def wipe(path: Path, recover_until: LogId, reason: str, files: Files) -> str:
         if interrupted is not None:
             return _run_wipe(path, interrupted, recover_until, reason, files)
         finish_interrupted(path, files)  # an undo may have been interrupted instead
-        completed = _last_wipe_if_still_empty(path, files)
-        if completed is not None and recover_until <= completed.recovery.until:
-            return completed.retired  # its barrier is late enough
-        plan = _new_wipe(path, files) if completed is None else completed
+
+        repeated = _last_wipe_if_still_empty(path, files)
+        if repeated is not None and recover_until <= repeated.recovery.until:
+            return repeated.retired  # its barrier is late enough, so there is nothing to do
+        plan = _new_wipe(path, files) if repeated is None else repeated
         return _run_wipe(path, plan, recover_until, reason, files)
 
 
@@ -214,6 +217,17 @@ def finish_interrupted(path: Path, files: Files) -> None:
 # --- the steps of a wipe --------------------------------------------------------------------------
 
 
+def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
+    """Return the note of the wipe that began the current log, or None if the node has received anything since."""
+    stored = _read_stored(path, files)
+    if stored.marker is None or stored.current == _UNNAMED or files.names(path / SNAPSHOT_DIRECTORY):
+        return None
+    with suppress(StorageError, FileNotFoundError):
+        if last_log_id(path, files) == BEFORE_LOG and read_generation(path, files) == stored.current:
+            return next((note for note in notes_in(path, files) if note.generation == stored.current), None)
+    return None
+
+
 def _new_wipe(path: Path, files: Files) -> Wipe:
     """Return the plan of a wipe, with all that an undo needs. `_run_wipe` sets its barrier."""
     stored = _read_stored(path, files)
@@ -232,17 +246,25 @@ def _new_wipe(path: Path, files: Files) -> Wipe:
 
 
 def _choose_restorable(path: Path, stored: _Stored, files: Files) -> _Restorable:
-    """Normally a wipe makes the log in place restorable, and its undo goes back to the one that is restorable now."""
+    """Return which log may be restored after this wipe, and which after its undo.
+
+    If B is the current generation and A the restorable one:
+
+        log in place             after the wipe   after its undo
+        B, as usual              B                A
+        A, moved back by hand    A                B
+        another log, or none     none             A
+    """
     if not files.exists(path / LOG_DIRECTORY):
         return _Restorable(after_wipe=_NOTHING_RESTORABLE, after_undo=stored.restorable)
     in_place = read_generation(path, files)
     if not belongs(in_place, stored.as_generations()):
         # This log is neither the current nor the restorable one, so it may lack acknowledged entries.
         return _Restorable(after_wipe=_NOTHING_RESTORABLE, after_undo=stored.restorable)
-    if in_place == _UNNAMED:
+    if in_place == _UNNAMED:  # the first wipe, in which `_name_old_log` gives the log this new generation
         return _Restorable(after_wipe=new_generation(files), after_undo=stored.restorable)
-    if in_place == stored.restorable:
-        # An operator has moved the restorable log back by hand, so the two logs have swapped roles.
+    was_moved_back_by_hand = in_place == stored.restorable
+    if was_moved_back_by_hand:
         return _Restorable(after_wipe=in_place, after_undo=stored.current)
     return _Restorable(after_wipe=in_place, after_undo=stored.restorable)
 
@@ -302,54 +324,7 @@ def _holds_new_log(directory: Path, after_wipe: _Stored, files: Files) -> bool:
     return read_generation(directory, files) == after_wipe.current
 
 
-def _last_wipe_if_still_empty(path: Path, files: Files) -> Wipe | None:
-    """Return the last wipe if the node has received nothing since, otherwise None."""
-    stored = _read_stored(path, files)
-    if stored.marker is None or stored.current == _UNNAMED or files.names(path / SNAPSHOT_DIRECTORY):
-        return None
-    with suppress(StorageError, FileNotFoundError):
-        if last_log_id(path, files) == BEFORE_LOG and read_generation(path, files) == stored.current:
-            return next((note for note in notes_in(path, files) if note.generation == stored.current), None)
-    return None
-
-
 # --- the steps of an undo -------------------------------------------------------------------------
-
-
-def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
-    """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
-    retired_path = path / plan.retired
-    _set_current_data_aside(path, plan, files)
-    for part in plan.parts:
-        if files.exists(retired_path / part):
-            files.rename(retired_path / part, path / part)
-    sync_directories(files, retired_path, path)
-    write_generation(path, plan.generation, files)
-    after_undo = _Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retired_before)
-    _save_stored(path, after_undo, files)
-    for name in (NOTE_NAME, WIPE_NAME):  # the second is the name of the note in version 0.1.0
-        unlink_if_present(files, retired_path / name)
-    if files.exists(retired_path) and not files.names(retired_path):
-        files.rmdir(retired_path)
-    files.fsync_dir(path)
-    files.unlink(path / RESTORE_NAME)
-    files.fsync_dir(path)
-
-
-def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
-    """Move the data that an undo replaces to `plan.aside` durably, with a note like that of a wipe."""
-    aside = path / plan.aside
-    if not files.exists(aside / NOTE_NAME):
-        make_directory(aside, files)
-        marker = _read_stored(path, files).marker
-        note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
-        files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
-    for part in PARTS:
-        # A planned part that has left the retired directory is already back in place, and must stay there.
-        was_restored_before_crash = not files.exists(path / plan.retired / part) and part in plan.parts
-        if not was_restored_before_crash and files.exists(path / part):
-            files.rename(path / part, aside / part)
-    sync_directories(files, aside, path)  # a name is only reused after its removal is durable
 
 
 def _check_holds_a_log(path: Path, name: str, files: Files) -> None:
@@ -389,23 +364,6 @@ def _check_may_be_undone(path: Path, name: str, stored: _Stored, files: Files) -
     _check_is_complete(path / name, files)
 
 
-def _state_before_wipe(path: Path, name: str, stored: _Stored, files: Files) -> _BeforeWipe:
-    """Return the state before the wipe that moved the restorable log to `name`.
-
-    That state is unknown if the wipe's note is missing, or names another marker than the stored one.
-    The undo then keeps the stored marker, so that the node goes on recovering.
-    """
-    notes = (
-        note
-        for note in notes_in(path, files)
-        if note.retired == name and note.retires in {stored.restorable, _UNNAMED}  # unnamed in a note of version 0.1.0
-    )
-    note = next(notes, None)
-    if note is None or note.recovery != stored.marker:
-        return _BeforeWipe(marker=stored.marker, restorable=_NOTHING_RESTORABLE)
-    return _BeforeWipe(marker=note.before, restorable=note.retired_before)
-
-
 def _check_is_complete(retired: Path, files: Files) -> None:
     """Check that retired data has the state before its first entry, in a snapshot or in the state machine."""
     purged = read_marks(retired, files).purged
@@ -417,14 +375,6 @@ def _check_is_complete(retired: Path, files: Files) -> None:
     if purged.index > newest.last_log_id.index:
         message = f"its log begins after entry {purged.index}, and the snapshot of the earlier entries is missing"
         raise StorageError(message, path=str(retired), hint="put the snapshots back into the retired directory")
-
-
-def _readable_ends(path: Path, files: Files) -> Iterator[LogId]:
-    """Yield the ends of log and newest snapshot, as far as they are readable."""
-    with suppress(StorageError, OSError):
-        yield last_log_id(path, files)
-    with suppress(StorageError, OSError):
-        yield from (meta.last_log_id for meta in read_snapshot_metas(path / SNAPSHOT_DIRECTORY, files))
 
 
 def _find_restorable_directory(path: Path, stored: _Stored, files: Files) -> str | None:
@@ -442,6 +392,56 @@ def _end_of_log(path: Path, files: Files) -> str:
     with suppress(StorageError, OSError):
         return f"its log ends with {last_log_id(path, files)}"
     return "its log cannot be read"
+
+
+def _state_before_wipe(path: Path, name: str, stored: _Stored, files: Files) -> _BeforeWipe:
+    """Return the state before the wipe that moved the restorable log to `name`.
+
+    That state is unknown if the wipe's note is missing, or names another marker than the stored one.
+    The undo then keeps the stored marker, so that the node goes on recovering.
+    """
+    generations_of_log = {stored.restorable, _UNNAMED}  # a note of version 0.1.0 names no generation
+    notes_of_wipe = (note for note in notes_in(path, files) if note.retired == name and note.retires in generations_of_log)
+    note = next(notes_of_wipe, None)
+    if note is None or note.recovery != stored.marker:
+        return _BeforeWipe(marker=stored.marker, restorable=_NOTHING_RESTORABLE)
+    return _BeforeWipe(marker=note.before, restorable=note.retired_before)
+
+
+def _finish_restore(path: Path, plan: Restore, files: Files) -> None:
+    """Carry out a stored plan. After a crash it is carried out again, so every step may be done already."""
+    retired_path = path / plan.retired
+    _set_current_data_aside(path, plan, files)
+    for part in plan.parts:
+        if files.exists(retired_path / part):
+            files.rename(retired_path / part, path / part)
+    sync_directories(files, retired_path, path)
+    write_generation(path, plan.generation, files)
+    after_undo = _Stored(marker=plan.recovery, current=plan.generation, restorable=plan.retired_before)
+    _save_stored(path, after_undo, files)
+    for name in (NOTE_NAME, WIPE_NAME):  # the second is the name of the note in version 0.1.0
+        unlink_if_present(files, retired_path / name)
+    if files.exists(retired_path) and not files.names(retired_path):
+        files.rmdir(retired_path)
+    files.fsync_dir(path)
+    files.unlink(path / RESTORE_NAME)
+    files.fsync_dir(path)
+
+
+def _set_current_data_aside(path: Path, plan: Restore, files: Files) -> None:
+    """Move the data that an undo replaces to `plan.aside` durably, with a note like that of a wipe."""
+    aside = path / plan.aside
+    if not files.exists(aside / NOTE_NAME):
+        make_directory(aside, files)
+        marker = _read_stored(path, files).marker
+        note = Wipe(retired=plan.aside, recovery=marker or Recovery(BEFORE_LOG, "undone"), before=marker)
+        files.replace(aside / NOTE_NAME, msgspec.json.encode(note))
+    for part in PARTS:
+        # A planned part that has left the retired directory is already back in place, and must stay there.
+        was_restored_before_crash = not files.exists(path / plan.retired / part) and part in plan.parts
+        if not was_restored_before_crash and files.exists(path / part):
+            files.rename(path / part, aside / part)
+    sync_directories(files, aside, path)  # a name is only reused after its removal is durable
 
 
 # --- plans and logs of version 0.1.0 ----------------------------------------------------------------
@@ -463,13 +463,13 @@ def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
     """
     stored = _read_stored(path, files)
     has_retired_directory = files.exists(path / plan.retired)
-    # That version stores no generation, and it stores the marker before it makes the directory.
-    # So neither of these can be true in the middle of its wipe.
-    has_generation = stored.current != _UNNAMED
+    # A wipe stores the marker before it makes the directory, so a marker that is missing by now has been cleared.
     has_recovered = has_retired_directory and stored.marker is None
-    is_complete = has_generation or has_recovered
-    if not is_complete:
+    has_generation = stored.current != _UNNAMED  # only a later version stores one
+    was_interrupted = not has_recovered and not has_generation
+    if was_interrupted:
         return _rewrite_with_generations(path, plan, stored.marker, files)
+
     if not has_generation:
         # With a generation beside its vote, the node refuses the old log that was moved back.
         save_generations(path, files, generation=new_generation(files))
