@@ -273,6 +273,7 @@ class Settings:
         """Return a setting from its option, else its variable, else the context.
 
         One name serves for all three: `token_file` means `--token-file`, RAFTCTL_TOKEN_FILE and the key `token-file`.
+        For etcd without a context, the TLS files may come from etcdctl's variables instead.
         """
         given = getattr(self.flags, name, None)
         if given is not None:
@@ -280,8 +281,8 @@ class Settings:
         from_env = variable(name.upper())
         if from_env is not None:
             return Written(from_env, f"RAFTCTL_{name.upper()}")
-        if name in _TLS_FILES and (written := self._written_for_etcdctl(name)) is not None:
-            return written  # this happens only if there is no context
+        if name in _TLS_FILES and (of_etcdctl := self._written_for_etcdctl(name)) is not None:
+            return of_etcdctl
         entry: str | None = getattr(self.context, name, None) if self.context else None
         return None if entry is None else Written(entry, self._where_in_file(name))
 
@@ -405,15 +406,14 @@ class Settings:
 
     @property
     def may_mean_plaintext(self) -> bool:
-        """Whether plaintext may be meant: certificates force TLS, but every endpoint is written with `http://`.
-
-        The scheme and the certificates then contradict each other. But if the endpoints come from the context and the
-        certificates from an option, the option takes precedence, so TLS is meant.
-        """
-        if self.endpoints_are_of_context and any(getattr(self.flags, name) for name in _TLS_FILES):
-            return False
+        """Whether the settings contradict each other: certificates force TLS, but every endpoint says `http://`."""
+        has_certificates_in_option = any(getattr(self.flags, name) for name in _TLS_FILES)
+        if self.endpoints_are_of_context and has_certificates_in_option:
+            return False  # an option takes precedence over the context, so TLS is meant
         are_all_http = all(url.lower().startswith("http://") for url in self._written_endpoints().texts)
-        return are_all_http and self.always_tls and len(self.endpoints_if_any) > 0
+        if not are_all_http or not self.always_tls:
+            return False
+        return bool(self.endpoints_if_any)  # without an endpoint, nothing says `http://`
 
     def use_plaintext(self) -> None:
         """Replace the cached settings, so that the endpoints are used without TLS, as they are written.
@@ -502,19 +502,9 @@ class Settings:
 
     # -- the login to etcd -------------------------------------------------------------------------
 
-    # The first source that applies is used.
-    #
-    #   `user`:      1. --user, RAFTCTL_USER or the context (`_login_of_raftctl`)
-    #                2. ETCDCTL_USER (`user_of_etcdctl`)
-    #   `password`:  1. the text after the colon in NAME:PASSWORD (`_login_of_raftctl`)
-    #                2. RAFTCTL_PASSWORD or a password file (`_separate_password`)
-    #                3. etcdctl's variables (`password_of_etcdctl`)
-    #
-    # The user is settled first, because etcdctl's password is not sent for a user other than etcdctl's.
-
     @property
     def user(self) -> str | None:
-        """The name of the etcd user. etcdctl's user counts only if there is a password."""
+        """The name of the etcd user: raftctl's own, or else etcdctl's if there is a password for it."""
         if (login := self._login_of_raftctl) is not None:
             return login.name
         name = self.user_of_etcdctl
@@ -525,7 +515,7 @@ class Settings:
 
     @property
     def password(self) -> str:
-        """The password of the etcd user.
+        """The password of `user`: the one in NAME:PASSWORD, else raftctl's separate one, else etcdctl's.
 
         Raises:
             CtlError: `config` if no password is configured.
@@ -544,25 +534,31 @@ class Settings:
 
     @property
     def _login_of_raftctl(self) -> _Login | None:
-        """The user from raftctl's own option, variable or context, or None."""
+        """The login in `--user`, RAFTCTL_USER or the context, or None.
+
+        As in etcdctl, a name may contain a colon if the password is given separately:
+
+            written   separate password   name
+            a:b       none, or b          a
+            a:b       c                   a:b
+        """
         written = self._written("user")
         if written is None:
             return None
         name, colon, after_colon = written.text.partition(":")
         if not colon:
             return _Login(name, password=None)
-        separate_password = self._separate_password_for(written.text)
-        if separate_password is None or separate_password == after_colon:
-            return _Login(name, password=after_colon)
-        # As in etcdctl, a name may contain a colon: `a:b` is just a name if its separate password is not `b`.
-        return _Login(written.text, password=None)
+        is_colon_in_name = self._has_separate_password_for(written.text) and self._separate_password != after_colon
+        if is_colon_in_name:
+            return _Login(written.text, password=None)
+        return _Login(name, password=after_colon)
 
-    def _separate_password_for(self, written_user: str) -> str | None:
-        """Return `_separate_password` if it is meant for this user. The context's file is only for the context's user."""
-        is_for_any_user = self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE")
-        if is_for_any_user or (self.context is not None and self.context.user == written_user):
-            return self._separate_password
-        return None
+    def _has_separate_password_for(self, written_user: str) -> bool:
+        if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
+            return self._separate_password is not None
+        # The context's password file is only for the context's user.
+        is_user_of_context = self.context is not None and self.context.user == written_user
+        return is_user_of_context and self._separate_password is not None
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
@@ -573,10 +569,21 @@ class Settings:
         path = self.path("password_file")
         return None if path is None else _secret_in(path, "password").rstrip("\r\n")
 
+    # -- the login in etcdctl's variables ----------------------------------------------------------
+
     @property
     def user_of_etcdctl(self) -> str | None:
         """The name in ETCDCTL_USER, if that variable applies to the endpoints."""
         return etcdctl.login().user if self.follows_etcdctl and self.may_use_login_of_etcdctl else None
+
+    @property
+    def password_of_etcdctl(self) -> str | None:
+        """etcdctl's password, if it is meant for this user and these endpoints. The user may be that of a context."""
+        login = etcdctl.login()
+        is_of_other_user = login.user is not None and login.user != self.user
+        if is_of_other_user or not self.may_use_login_of_etcdctl:
+            return None
+        return login.password
 
     @property
     def may_use_login_of_etcdctl(self) -> bool:
@@ -594,13 +601,6 @@ class Settings:
             return not etcdctl.uses_discovery()
         # Nothing shows that these endpoints belong to one cluster, so each of them must match.
         return all(map(etcdctl.connects_to, self.endpoints))
-
-    @property
-    def password_of_etcdctl(self) -> str | None:
-        """etcdctl's password, if it is meant for this user and these endpoints. The user may be that of a context."""
-        login = etcdctl.login()
-        is_for_user = login.user is None or login.user == self.user
-        return login.password if is_for_user and self.may_use_login_of_etcdctl else None
 
     # -- the token and the certificates ------------------------------------------------------------
 
