@@ -4,10 +4,6 @@ In these rules, a *timeout* is `stall_timeout_ms`. The *probe* is a blank entry 
 find out whether the disks of the other voters work. Each voter reports its `Fitness` to lead. From best to
 worst, that is FIT, DRAINED, DAMAGED, HALTED, UNTRUSTED or STALLED, and a better one compares as lower.
 
-A leader hands over in two cases: after a whole timeout of waiting (rule 4, `_hand_over_after_stall`), or
-sooner if a log that used to be quick stops (rule 6, `_hand_over_early`). Either function is called at every
-tick of the wait. One call appends a probe, and the later calls check which voters have stored it.
-
 Rules:
 1. A node is stalled once its log has completed no write for a timeout, or the runtime reports such
    a wait for another file. Time in which the process did not run is not counted.
@@ -33,6 +29,10 @@ Rules:
    A leader with such a log probes without waiting for the stall, and hands over to a fit voter if the
    others commit the probe within an election timeout. A former leader with such a log tells its waiting
    writers that their outcome is unknown.
+
+So a leader hands over in two cases: after a whole timeout of waiting (rule 4, `_hand_over_after_stall`), or
+sooner if a log that used to be quick stops (rule 6, `_hand_over_early`). Either function is called at every
+tick of the wait. One call appends a probe, and the later calls check which voters have stored it.
 
 Waits are measured as follows:
 

@@ -168,8 +168,8 @@ class Database:
         """Keeps `_descriptor` open while another thread uses it."""
         self.looked_up = LookedUp(applied=None, keys=set(), sizes=[])
         with _translating("opening the state machine", path), ExitStack() as on_failure:
-            # SQLite gives its other files the mode of this file. Closing any descriptor of the file
-            # would drop SQLite's locks, so this descriptor stays open.
+            # 1. Open the file, and check whose it is. The file is created here, because SQLite gives its other files
+            # the same mode. The descriptor stays open, because closing it would drop SQLite's locks.
             self._descriptor = self._files.open(path, create=True)
             on_failure.callback(self._files.close, self._descriptor)
             self._writer = writer = on_failure.enter_context(closing(connect(path, WRITER_CACHE_KIB)))
@@ -179,7 +179,7 @@ class Database:
             require_own_log(writer, self._files, self._descriptor, path)
             _configure_wal(writer)
 
-            # On opening, SQLite keeps the write-ahead log only up to its first invalid frame.
+            # 2. Check the recovery: SQLite has kept the write-ahead log only up to its first invalid frame.
             kept_frames = _count_frames(writer)
             self._tag = tag_for_commits(writer, self._files, has_frames=kept_frames > 0)
             """The random number that ties the write-ahead log to this file (`wal_owner.py`)."""
@@ -191,7 +191,7 @@ class Database:
             if has_dropped_commits:
                 self._check_recovered()
 
-            # The recovery is over, so the readers can be opened.
+            # 3. Open the readers.
             self.free_pages = _free_pages(writer)
             self.vfs = VerifyingVfs(self._descriptor, self.wal, has_checksums=self.meta.format != UNCHECKED_FORMAT)
             on_failure.callback(self.vfs.unregister)

@@ -120,9 +120,7 @@ class Link:
         successor or its predecessor.
         """
         self._up_to_date_for: LoadedTls | None = None
-        """The TLS settings under which the current connection needs no renewal. None means that any TLS
-        settings call for a renewal. A node without TLS settings ignores this (`is_outdated`).
-        """
+        """The TLS settings that the current connection is known to satisfy, or None if there are no such settings."""
         self._connection_lost: asyncio.Future[str]
         """Receives the reason when the current connection is closed."""
         self._is_link_ended = False
@@ -162,6 +160,9 @@ class Link:
 
     async def _dial(self, *, in_plaintext_too: bool = True) -> _Dialed:
         """Open a connection and send the handshake.
+
+        Args:
+            in_plaintext_too: Whether to fall back to plaintext if the peer speaks no TLS and the settings allow that.
 
         Raises:
             TransportError: The peer cannot be reached.
@@ -366,11 +367,10 @@ class Link:
         closed if the peer's certificate is no longer accepted.
         """
         loaded = self.identity.tls.loaded
-        # Suppose that the peer speaks no TLS, and the settings allow that. A connection with TLS then gets a
-        # successor in plaintext. A connection in plaintext needs none, so the dial is left to raise `NoTlsError`.
-        wants_plaintext_successor = self.uses_tls
+        # Replacing one plaintext connection by another gains nothing. Without the fallback, `NoTlsError` is raised.
+        may_fall_back_to_plaintext = self.uses_tls
         try:
-            dialed = await self._dial(in_plaintext_too=wants_plaintext_successor)
+            dialed = await self._dial(in_plaintext_too=may_fall_back_to_plaintext)
             return await dialed.handshake_result
         except NoTlsError as error:
             may_stay_in_plaintext = loaded is not None and loaded.settings.mode == "allow"

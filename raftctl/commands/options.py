@@ -171,6 +171,7 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
     node_parameters = [one for one in parameters if _names_node(_declaration(one))]
 
     def command(typer_context: typer.Context, **values: Any) -> None:
+        """Run the command. Typer calls this with a value for each parameter of the signature that is built below."""
         common_values = {name: values[name] for name in COMMON_NAMES}
         alias_value = values.get(_NODE_ALIAS)
         own_values = {name: value for name, value in values.items() if name not in COMMON_NAMES and name != _NODE_ALIAS}
@@ -181,6 +182,7 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
             [node] = node_parameters  # only a command with one such parameter has an alias
             if own_values[node.name] != alias_value:  # as in `drain 2 --node 3`
                 raise usage("the node is named twice", "give it either as NODE or with --node")
+
         if typer_context.invoked_subcommand is None:
             invocation.session.changes.typed = _as_typed(typer_context, path, own_values, invocation.session.flags)
             invocation.call(path, function, own_values)

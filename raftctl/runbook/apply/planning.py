@@ -71,20 +71,21 @@ class ApplyState(RestartState, kw_only=True):
         urls: The nodes whose machines the run works on.
         endpoints: The URLs of the members, for the timers.
         environment: The name of the Python environment that `--package` installs.
-        forms: Whether the run forms a new cluster.
         digest: The digest of the files and the package that the plan was made for.
         starts: The nodes whose service is started.
         new_tokens: The timers whose token is replaced or removed.
         kept: The ids of the strays that are added to the directory. See `strays.py`.
         revoked: The ids of the strays, and of the tokens of removed nodes, that are revoked.
         undecided: The label of each stray that the run has left on a machine, by its id.
+        removals: What the run does on the machines of removed nodes.
+        optional: The machines that the directory names, but that are not members yet. They may be long gone,
+            so their failure does not stop the run.
+        forms: Whether the run forms a new cluster.
         changes: The planned changes of each machine.
         differences: The old and new values of the plan, for the result.
         approved: What the run may overwrite on each machine.
         broken: The nodes whose present software does not start.
         left: For each node that the run could not bring to its intended state, the reason.
-        optional: The machines that the directory names, but that are not members yet. They may be long gone,
-            so their failure does not stop the run.
     """
 
     urls: dict[int, str] = msgspec.field(default={})
@@ -273,12 +274,16 @@ class Survey:
         return forms or have_all_failed or has_machine_of_timer_failed or self._upgrade_needs_every_machine(observed)
 
     def _upgrade_needs_every_machine(self, observed: Observation) -> bool:
+        """Return whether `--package` forbids going on without the machines that failed.
+
+        An upgrade may leave out machines that are no members yet. If there is urgent work, it may also leave out
+        those whose node does not answer.
+        """
         is_upgrade = bool(self.params.package)
         if not is_upgrade or self._have_only_optional_machines_failed():
             return False
         would_miss_running_node = any(observed.status(node) is not None for node in self.errors)
-        may_skip_failed_machines = not would_miss_running_node and self._is_urgent
-        return not may_skip_failed_machines
+        return would_miss_running_node or not self._is_urgent
 
     def _have_only_optional_machines_failed(self) -> bool:
         """Return whether some machines have failed, all of them are `optional`, and no other reports a problem."""
@@ -293,7 +298,7 @@ class Survey:
         hint = Advice(f"use the latest copy of {self.folder.path}", "to grant this access, add --override stays-revoked")
         if not returning:
             measured = "none returns"
-        elif revoked_tokens:
+        elif revoked_tokens:  # the revocation is certain, so the hint offers no override
             measured = printable(f"{self.folder.tokens_file} still has the revoked {listed(map(label_of, revoked_tokens))}")
             revoke = self.folder.command(Command("token revoke", *dict.fromkeys(one.id for one in revoked_tokens)))
             hint = Advice("to record that in this copy", revoke, "then repeat the command")

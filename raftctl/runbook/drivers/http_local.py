@@ -72,12 +72,15 @@ class HttpDriver(Driver):
                 return ask()
             except CtlError as error:
                 was_any_reply_lost = was_any_reply_lost or error.outcome_unknown
-                if error.outcome_unknown or error.code == "unreachable":
+                is_unanswered = error.outcome_unknown or error.code == "unreachable"
+                if is_unanswered:
                     if not has_announced_retries:
                         self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
                         has_announced_retries = True
                     if again():
                         continue
+
+                # This was the last attempt: the error is final, or the time is up.
                 if not was_any_reply_lost:
                     raise
                 message = f"a reply of node {self.node} was lost, and repeating the request failed: {error.message}"
