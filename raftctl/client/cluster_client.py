@@ -392,6 +392,8 @@ class HttpClusterClient:
             self._asks_for_packed = False
         return key_page(self._send_with_one_retry("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
 
+    # -- routing of requests for keys --------------------------------------------------------------
+
     def _send_with_one_retry(
         self, method: str, path: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> Reply:
@@ -405,39 +407,41 @@ class HttpClusterClient:
         cluster_id_before = self._nodes.identity.id
 
         first = or_error(self._send_to_first_able_node, method, path, body, headers)
-        may_succeed_now = self._poll_for_better_route(first, silent_before, cluster_id_before)
-        if may_succeed_now:
-            return self._send_to_first_able_node(method, path, body, headers)
         if isinstance(first, CtlError):
+            if self._poll_for_better_route(first, silent_before, cluster_id_before):
+                return self._send_to_first_able_node(method, path, body, headers)
             raise first
+
+        is_refused = first.status == 421 or cannot_serve(first)
+        if is_refused and self._nodes.poll_for_balancer():
+            # A balancer may have chosen the node that refused. The second try names the leader that the poll has found.
+            return self._send_to_first_able_node(method, path, body, headers)
         return first
 
-    def _poll_for_better_route(self, first: Reply | CtlError, silent_before: set[str], cluster_id_before: str) -> bool:
-        """Poll the nodes if the `first` try may have missed the right one. Return whether a second try may reach it.
+    def _poll_for_better_route(self, error: CtlError, silent_before: set[str], cluster_id_before: str) -> bool:
+        """Return whether a second try may reach a node, after the first try has failed with `error`.
 
-        A poll updates the leader, the balancers and the cluster in `Discovery`, which routes the second try.
-        `silent_before` and `cluster_id_before` are what `Discovery` knew before the first try.
+        There are three such cases:
+
+        - The nodes have begun a new cluster, as after a recovery, and a poll has switched to that cluster.
+        - A node may have been too slow for its first probe. Its second probe gets the full timeout.
+        - The leader may be reachable only through a balancer, which a poll has found.
+
+        Args:
+            silent_before: The URLs that were silent before the first try.
+            cluster_id_before: The id of the expected cluster before the first try.
         """
-        nodes = self._nodes
-        if not isinstance(first, CtlError):
-            is_refused = first.status == 421 or cannot_serve(first)
-            if not is_refused:
-                return False
-            # A balancer may have chosen the node that refused. The second try then names the leader.
-            return nodes.poll_for_balancer()
-
-        if first.code not in {"other_cluster", "unreachable"}:
+        if error.code not in {"other_cluster", "unreachable"}:
             return False
 
-        has_met_stranger = first.code == "other_cluster" or nodes.identity.has_refused
+        nodes = self._nodes
+        has_met_stranger = error.code == "other_cluster" or nodes.identity.has_refused
         if has_met_stranger:
-            nodes.observe()  # the same nodes may have begun a new cluster, after a recovery
+            nodes.observe()
             return nodes.identity.id != cluster_id_before
 
-        # A node may have been too slow for its first probe, and its second probe gets the full timeout.
         newly_silent = nodes.history.unanswered - silent_before
         may_be_slow = nodes.may_wait and bool(newly_silent)
-        # Or a redirect may have named a leader that can be reached only through a balancer.
         may_be_behind_balancer = nodes.poll_for_balancer()
         return may_be_slow or may_be_behind_balancer
 
@@ -446,15 +450,14 @@ class HttpClusterClient:
     ) -> Reply:
         """Send a request to the first endpoint or member that can serve it, and follow one redirect to the leader.
 
-        A node that is unreachable, knows no leader or does not participate has done nothing, so the next node
-        is tried. A removed node never knows a leader. The next node is also tried after a read that was not
-        confirmed in time.
+        The next node is tried if a node is unreachable, knows no leader, does not participate, or cannot confirm
+        a read in time. In each case, the node has changed nothing.
 
-        A request that needs the leader goes to the last known leader first. If that node no longer leads, it
-        refuses like any other node. All other reads stay with the endpoints that the operator chose.
+        Returns:
+            The reply of the node that served the request, or else the most informative refusal.
 
-        If no node serves the request, the most informative refusal is returned. An error is raised instead if no
-        node has even refused it.
+        Raises:
+            CtlError: No node has answered, or the request has failed in a way that rules out trying the next node.
         """
         urls = self._candidates(needs_leader=_needs_leader(method, path))
         selector = EndpointSelector(urls, self._nodes.history, self._probe)
@@ -477,28 +480,39 @@ class HttpClusterClient:
                 return self._send_and_record(method, leader_url, path, body, headers)
             if _is_unconfirmed_read(method, reply):
                 self._nodes.history.move_to_end(url)
-            elif not cannot_serve(reply):
+                refusals.append(reply)
+            elif cannot_serve(reply):
+                refusals.append(reply)
+            else:
                 return reply
-            refusals.append(reply)
         if refusals:
             return _most_informative(method, refusals)
         raise _no_answer([*self._errors_of_strangers(), *selector.silent.values()])
 
-    def _require_expected_cluster(self, url: str) -> None:
-        if (error := self._nodes.stranger(url)) is not None:
-            raise error
-
-    def _errors_of_strangers(self) -> list[CtlError]:
-        """Return an error for each URL that is not tried because its node belongs to another cluster."""
-        return [CtlError(why.code, f"{url} {why.message}", hint=why.hint) for url, why in self._nodes.strangers.items()]
-
     def _candidates(self, *, needs_leader: bool) -> list[str]:
-        """Return the URLs to try: the endpoints, then the members. With `needs_leader`, the leader comes first."""
+        """Return the URLs to try: the endpoints, then the members.
+
+        With `needs_leader`, the last known leader comes first. If it no longer leads, it refuses like any other node.
+        """
         nodes = self._nodes
         urls = [url for url in dict.fromkeys([*nodes.history.order, *nodes.urls.values()]) if url not in nodes.strangers]
         if needs_leader:
             urls.sort(key=lambda url: url != nodes.history.leader)  # False sorts first, and the others keep their order
         return urls
+
+    def _probe(self, url: str) -> CtlError | None:
+        """Return why a node cannot be used, or None if it can. A node that did not answer before gets the
+        full request timeout.
+        """
+        within_s = self._http.full_timeout_s if url in self._nodes.history.unanswered else self._http.poll_timeout_s
+        reply = self._nodes.get(url + "/livez", within_s=within_s)
+        if isinstance(reply, CtlError):
+            return reply
+        return self._nodes.stranger(url, reply)
+
+    def _require_expected_cluster(self, url: str) -> None:
+        if (error := self._nodes.stranger(url)) is not None:
+            raise error
 
     def _send_and_record(
         self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
@@ -517,15 +531,9 @@ class HttpClusterClient:
             self._nodes.history.leader = None if has_failed else url
         return require_endpoint(require_explanation(reply, method, url), method, url, path)
 
-    def _probe(self, url: str) -> CtlError | None:
-        """Return why a node cannot be used, or None if it can. A node that did not answer before gets the
-        full request timeout.
-        """
-        within_s = self._http.full_timeout_s if url in self._nodes.history.unanswered else self._http.poll_timeout_s
-        reply = self._nodes.get(url + "/livez", within_s=within_s)
-        if isinstance(reply, CtlError):
-            return reply
-        return self._nodes.stranger(url, reply)
+    def _errors_of_strangers(self) -> list[CtlError]:
+        """Return an error for each URL that is not tried because its node belongs to another cluster."""
+        return [CtlError(why.code, f"{url} {why.message}", hint=why.hint) for url, why in self._nodes.strangers.items()]
 
     # -- one request -------------------------------------------------------------------------------
 
@@ -600,14 +608,19 @@ def _most_informative(method: str, refusals: Sequence[Reply]) -> Reply:
 
 def _no_answer(errors: Sequence[CtlError]) -> CtlError:
     """Return the one error to report for a request that no node has answered, given the error of each URL."""
-    out_of_time = [error for error in errors if isinstance(error, NoTimeLeftError)]
-    in_time = [error for error in errors if not isinstance(error, NoTimeLeftError)]
-    of_silent_nodes = [error for error in in_time if error.code != "other_cluster"]
-    if len(errors) == 1 or not of_silent_nodes:
+    if len(errors) == 1:
         return errors[0]
-    if out_of_time:
-        return out_of_time[0]  # that node may be healthy, so "no node answers" would be wrong
+    if not any(_shows_silence(error) for error in errors):
+        return errors[0]
+    for error in errors:
+        if isinstance(error, NoTimeLeftError):
+            return error  # that node may be healthy, so "no node answers" would be wrong
     return no_node_answers([(error.message, error.hint) for error in errors], check_with=Command("status"))
+
+
+def _shows_silence(error: CtlError) -> bool:
+    """Return whether a node had time to answer, and did not. A node of another cluster has answered."""
+    return not isinstance(error, NoTimeLeftError) and error.code != "other_cluster"
 
 
 def _unix_time(date: str) -> float | None:
