@@ -1,11 +1,16 @@
 """Decides which process of a node the other nodes accept, by applying the transport's rule to every
 simulated message.
 
-Each start of a node is a *boot*, and has an identity. A process reports its *lineage*: its own boot,
-followed by the earlier boots of its directory. A node accepts an unknown boot only after the same
-boot has answered at the member's address. It refuses a *stale* boot, which is one that does not
-descend from the newest known boot (`transport/rollback_detection`). As in a real node, the known boots
-reach the disk a little later, so a crash may lose them.
+Each start of a node is a *boot*, and has a number and a random name. A process reports its *lineage*: its own
+boot, followed by the earlier boots of its directory. Suppose that a node knows boot 6a of a peer:
+
+    the peer reports    the node
+    6a, 5a, ...         accepts the boot, which is *known*
+    7a, 6a, ...         accepts and learns the boot, if the same boot answers at the peer's address
+    6b, 5a, ...         refuses the boot as *stale*, because it runs on a copy from before 6a
+
+`Boots` in `transport/rollback_detection` makes these comparisons. As in a real node, the known boots reach the
+disk a little later, so a crash may lose them.
 
 A boot on a copied directory is *unconfirmed* until the other voters have confirmed the copy. Only then does it
 *take part* in the cluster. Until it does, the original directory may be put back and is not stale.
@@ -57,7 +62,7 @@ class Handshakes:
         self.lineage: Lineage = data_dir.identity.boots
         """The boots that this process reports for itself."""
         self.boots = Boots(lambda: self.lineage, known, self._save_soon, took_part=took_part)
-        """Holds the newest known boot of each peer, and the boot that took part. It judges new boots by them."""
+        """What this process knows about the boots of its peers."""
         self.accepted_from: dict[PeerId, Process] = {}
         """For each peer, the process that connected last. Answers go back to that process."""
         self._node = node
@@ -66,23 +71,18 @@ class Handshakes:
         self._stale_counts: dict[PeerId, int] = {}
         """For each peer, how many dials in a row have found a stale boot at its address."""
 
-    def dial(self, other: Process) -> bool:
-        """Connect to the process at another member's address. Return whether both sides accept each
-        other.
+    # -- this node dials ---------------------------------------------------------------------------
 
-        This call plays both sides. First the listener judges this node's boot, and records that the boot
-        takes part unless it is unconfirmed. Then this node judges the listener's boot.
-        """
+    def dial(self, other: Process) -> bool:
+        """Connect to the process at another member's address. Return whether both sides accept each other."""
         listener = other.handshakes
         assert listener is not None
-        if not listener.admit(self._node, self.lineage):
+        is_welcome = listener.on_hello(self._node, self.boots)
+        if not is_welcome:
             return False
-        if not self.boots.is_unconfirmed():
-            own_boot = self.lineage[0]
-            listener.boots.takes_part(self._node.me, own_boot)
-        return self._admit_listener(other.me, listener)
+        return self._on_welcome(other.me, listener)
 
-    def _admit_listener(self, peer: PeerId, listener: Handshakes) -> bool:
+    def _on_welcome(self, peer: PeerId, listener: Handshakes) -> bool:
         """Learn the boot of `peer`, which has accepted this node's dial. Return False if that boot is stale."""
         why_stale = self.boots.learn_unless_stale(peer, listener.lineage, is_unconfirmed=listener.boots.is_unconfirmed())
         if why_stale:
@@ -98,22 +98,58 @@ class Handshakes:
         if self._stale_counts[peer] >= STALE_COUNT:
             self._node.feed(PeerRolledBack(peer, why_stale))
 
-    def admit(self, dialer: Process, lineage: Lineage) -> bool:
-        """Accept or refuse a connection from a process that reports `lineage`. Return whether it is accepted.
+    # -- this node listens -------------------------------------------------------------------------
 
-        An accepted process is recorded in `accepted_from`, and a stale process is told why it is refused.
+    def on_hello(self, dialer: Process, dialer_boots: Boots) -> bool:
+        """Return whether a dial is accepted. An accepted boot takes part from here on, unless it is unconfirmed."""
+        lineage = dialer_boots.mine
+        if not self.admit(dialer, lineage):
+            return False
+        if not dialer_boots.is_unconfirmed():
+            self.boots.takes_part(dialer.me, lineage[0])
+        return True
+
+    def accepts_message(self, sender: Process, lineage: Lineage, message: Message) -> bool:
+        """Return whether a message from this boot of the sender is accepted.
+
+        An answer must come from a known boot, which is one that this node has seen at the sender's address. A request
+        is accepted if its connection is, with one exception. A wiped node lets an unknown boot connect when nothing
+        answers at the address, but it must not vote for such a boot.
         """
+        if isinstance(message, RESPONSES):
+            return self.boots.is_known(sender.me, lineage)
+        if not self.admit(sender, lineage):
+            return False
+        if self._is_wiped and isinstance(message, VoteRequest):
+            return self.boots.is_known(sender.me, lineage)
+        return True
+
+    def admit(self, dialer: Process, lineage: Lineage) -> bool:
+        """Return whether a connection is accepted: the dialer must pass `_check_address`, and must not be stale."""
         peer = dialer.me
-        if self._is_member(peer) and not self.boots.is_known(peer, lineage):
-            may_connect = self._probe_and_learn(peer, lineage)
-            if not may_connect:
-                return False
+        if not self._check_address(peer, lineage):
+            return False
         why_stale = self.boots.why_stale(peer, lineage)
         if why_stale:
             self._tell_refused(dialer, lineage, why_stale)
             return False
         self.accepted_from[peer] = dialer
         return True
+
+    def _check_address(self, peer: PeerId, lineage: Lineage) -> bool:
+        """Return whether the dialer counts as the process at the peer's address.
+
+        A new boot that answers at that address becomes known, unless it is stale.
+        """
+        if not self._is_member(peer):
+            return True  # only a member has an address to check
+        if self.boots.is_known(peer, lineage):
+            return True  # this boot has answered there before
+        answer = self._node.ask_address(peer.node_id)
+        if answer is None:
+            return self._is_wiped  # a wiped node may have an outdated address, so it trusts the dialer
+        answering_peer, answering_lineage, is_unconfirmed = answer
+        return self.boots.learn_if_at_its_address(peer, lineage, answering_peer, answering_lineage, is_unconfirmed)
 
     def _tell_refused(self, dialer: Process, lineage: Lineage, why: str) -> None:
         """Tell the process that reported `lineage` why it is refused.
@@ -139,33 +175,7 @@ class Handshakes:
         engine = self._node.engine
         return engine is not None and engine.state.membership.is_member(peer)
 
-    def _probe_and_learn(self, peer: PeerId, lineage: Lineage) -> bool:
-        """Probe the peer's address for an unknown boot, and return whether that boot passes.
-
-        - Nothing answers: the boot stays unknown. Only a wiped node, whose addresses may be outdated, lets it pass.
-        - Another process answers: the boot does not pass.
-        - The same boot answers: it passes, and becomes known unless it is stale.
-        """
-        answer = self._node.ask_address(peer.node_id)
-        if answer is None:
-            return self._is_wiped
-        answering_peer, answering_lineage, is_unconfirmed = answer
-        return self.boots.learn_if_at_its_address(peer, lineage, answering_peer, answering_lineage, is_unconfirmed)
-
-    def accepts_message(self, sender: Process, lineage: Lineage, message: Message) -> bool:
-        """Return whether a message from this boot of the sender is accepted.
-
-        An answer must come from a known boot, which is one that this node has seen at the sender's address. A request
-        is accepted if its connection is, with one exception. A wiped node lets an unknown boot connect when nothing
-        answers at the address, but it must not vote for such a boot.
-        """
-        if isinstance(message, RESPONSES):
-            return self.boots.is_known(sender.me, lineage)
-        if not self.admit(sender, lineage):
-            return False
-        if self._is_wiped and isinstance(message, VoteRequest):
-            return self.boots.is_known(sender.me, lineage)
-        return True
+    # -- the known boots on disk -------------------------------------------------------------------
 
     def let_take_part(self, peer: PeerId, boot: Boot, then: Callable[[], None]) -> None:
         """Record that `peer` takes part with `boot`, and call `then` when that is durable.
