@@ -12,7 +12,7 @@ So the state machine is never older than the newest point, except during an inst
 next start completes.
 
 If the state machine is older than the point, the node looks for `snapshots/ID.state`. That file holds
-the database exactly as it was after `last_log_id` was applied, and becomes the next `sm/state-<n>.db`.
+the database exactly as it was after the point's last entry was applied, and becomes the next `sm/state-<n>.db`.
 If that file is missing too, the node does not start.
 
 With fewer than three voters, a damaged node cannot be rebuilt from the others. So it keeps full snapshots,
@@ -116,8 +116,7 @@ class Points:
         if not meta.is_point:
             return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
         if not chunk.data or not self.file_format:
-            # An empty chunk asks which file format this node accepts. The method `complete` adds that to the response.
-            # A node that accepts no format stores nothing either.
+            # There is nothing to store: the chunk only asks for this node's file format, or this node takes no files.
             return 0, False
         assert isinstance(machine, SendsFile)
         assert isinstance(self._snapshots, SnapshotFiles)
@@ -146,8 +145,9 @@ class Points:
             return msgspec.structs.replace(response, takes=self.file_format)
         # A rejection discards the received bytes. So a response with a later offset belongs to a new attempt.
         is_about_rejected = response.next_offset == 0 and response.snapshot_id == rejection.meta.snapshot_id
-        takes = "" if rejection.damaged_count else self.file_format  # "" asks for a full snapshot
-        return msgspec.structs.replace(response, takes=takes, rejected=rejection.reason if is_about_rejected else "")
+        reason = rejection.reason if is_about_rejected else ""
+        accepted_format = "" if rejection.damaged_count else self.file_format  # "" asks for a full snapshot
+        return msgspec.structs.replace(response, takes=accepted_format, rejected=reason)
 
     def alarms(self, applied: LogId) -> tuple[Alarm, ...]:
         """Return the alarm for a snapshot that this node still needs, and cannot take. Does not block."""

@@ -203,6 +203,7 @@ def force_rules(observed: Observation, status: NodeStatus) -> list[Finding]:
     findings = [*elect_rules(observed, node, waits=is_catching_up), *_damage_warning(observed, node)]
     if is_catching_up or node not in observed.membership.voters:
         return findings
+    # With a working leader, the candidate must be up. Without any leader, it must have every committed entry.
     if has_working_leader(observed):
         findings.append(_target_reachable(observed, node))
     elif observed.leader is None and lacks_committed_entries(observed, node):
@@ -453,9 +454,9 @@ def _quorum_without(observed: Observation, to: int) -> list[Finding]:
     """Warn if emptying a voter would end the quorum, because only a quorum of the other voters can admit it again."""
     if observed.leader is None or to not in observed.membership.voters:
         return []
-    # A voter that answers the leader is up, even if raftctl cannot reach it. `count` takes `joining` voters to be up.
+    # A voter that answers the leader is up, even if raftctl cannot reach it.
     heard_by_leader = [node for node in observed.membership.voters if observed.answers_only_leader(node)]
-    other_voters = count(observed, without=[to], joining=heard_by_leader)
+    other_voters = count(observed, without=[to], joining=heard_by_leader)  # `joining` voters count as up
     if other_voters.up >= other_voters.needed:
         return []
     measured = f"do not empty node {to}: that would end the quorum, and an empty node cannot rejoin without one"
@@ -471,10 +472,12 @@ def _few_reverts(observed: Observation, to: int) -> Finding:
     permitted = {node for node, replication in observed.targets.items() if replication.revert_armed}
     others_permitted = [node for node in voters if node != to and node in permitted]
     without_permission = len(voters) - len(others_permitted) - 1  # `to` is about to get it
+
     is_first_permission = not others_permitted
     is_voter = to in voters
     leaves_quorum = without_permission >= majority(len(voters))
     holds = is_first_permission or leaves_quorum or not is_voter
+
     measured = f"other voters that may rejoin with less data: {listed(others_permitted)}"
     revoke = [Command("trigger allow-next-revert", to=node, no_allow=True) for node in others_permitted]
     hint = Advice("wait until they are back, or revoke their permission", *revoke)

@@ -146,9 +146,9 @@ class ClusterIdentity:
         earlier = self._known
         if earlier is not None and earlier.id == self.id:
             return msgspec.structs.replace(earlier, name=newest.cluster, nodes=earlier.nodes | ids_by_url)
-        # A successor that began empty, and not from a backup or a recovery, lacks the old cluster's data.
-        # The term shows which it is, because a cluster that is made from another's data begins with a very high term.
-        lost_id = earlier.id if earlier is not None and not has_predecessor(newest.term) else ""
+        # A cluster that is made from a backup or by a recovery begins with a very high term. Any other began empty.
+        began_empty = not has_predecessor(newest.term)
+        lost_id = earlier.id if earlier is not None and began_empty else ""
         return KnownCluster(id=self.id, name=newest.cluster, nodes=ids_by_url, lost=lost_id)
 
     def _save(self, context: str, record: KnownCluster) -> None:

@@ -83,27 +83,28 @@ def create(
     created = new_token(role, name)
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory, may_be_absent=True)
-    is_folder_in_use = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
+    # Without a certificate directory, only the token is written, and the user adds its line on the nodes.
+    updates_tokens_file = directory is not None or folder.tokens_file.exists() or folder.certificate("ca").exists()
     is_piped = str(to) == "-"
     if is_piped and sys.stdout.isatty():
         raise usage("--to - would print the token on a terminal", "name a file, or use a pipe")
     secret = created.secret.encode() + b"\n"
     # The token and its line are written together, or not at all. In a dry run, `folder` only makes its checks.
-    with folder.together() if is_folder_in_use else nullcontext():
+    with folder.together() if updates_tokens_file else nullcontext():
         if not is_piped:
             again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
-        if is_folder_in_use:
+        if updates_tokens_file:
             folder.change_tokens(add=[created.line])
     if session.flags.dry_run:
-        _show_plan_of_token(session, path, folder.tokens_file if is_folder_in_use else None)
+        _show_plan_of_token(session, path, folder.tokens_file if updates_tokens_file else None)
         return
     if is_piped:
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
         session.output.raw(secret)
     else:
         _show_token(session, created.line, path)
-    _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=is_folder_in_use)
+    _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=updates_tokens_file)
 
 
 def _show_plan_of_token(session: Session, path: Path, tokens_file: Path | None) -> None:

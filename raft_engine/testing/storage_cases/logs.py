@@ -547,7 +547,11 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
 
 
 def _sync_and_purge_at_times(log: LogStorage, first: int) -> None:
-    """Sync after every third batch of five entries, and purge after every tenth. The batch begins at `first`."""
+    """Sync after every third batch of five entries, and purge after every tenth from index 101 on.
+
+    `first` is the first index of the batch: 11, 16, 21 and so on. A purge keeps the last 64 entries. The readers
+    choose among the last 50, so only a delayed read meets purged entries.
+    """
     if first % 3 == 0:
         log.sync()
     if first in range(101, 600, 50):

@@ -84,6 +84,7 @@ class SnapshotSaver(Saver):
         else:
             recording = Recording(is_recorded=False, failure="there is no quorum")
         self._warn_if_older(target, about)
+        # Older backups are kept if this one is stale, or if recording it has failed.
         to_delete = [] if recording.failure else plan.removed
         removed, others = self._prune(target, about, path, plan, to_delete)
         return Saved(
@@ -103,10 +104,11 @@ class SnapshotSaver(Saver):
             stored = target.backups(about.cluster).get(about.cluster_id, []) if target.is_directory else []
             if not about.current or not stored:
                 return
-            highest = stored[-1].about.last_log_id.index
+            furthest = stored[-1]  # the backups are ordered by revision
+            highest = furthest.about.last_log_id.index
             if highest > about.last_log_id.index:
                 self._session.output.warn(
-                    f"the revision went back from {highest} in {stored[-1].path.name} to {about.last_log_id.index}",
+                    f"the revision went back from {highest} in {furthest.path.name} to {about.last_log_id.index}",
                     "both the latest backups and those with the highest revisions are kept",
                 )
 
@@ -128,7 +130,8 @@ class SnapshotSaver(Saver):
         source = source_of(self._session, observed, self._node)
         confirmed_revision = client.confirmed_revision(source.node_id) if observed.leader is not None else None
         is_current = bool(confirmed_revision)
-        revision = confirmed_revision or (source.etcd.revision if source.etcd is not None else 0)
+        polled_revision = source.etcd.revision if source.etcd is not None else 0
+        revision = confirmed_revision or polled_revision
         about = _description(source.cluster, source.cluster_id, source.node_id, taken_at, revision, current=is_current)
         return about, client.snapshot_pieces(source.node_id)
 

@@ -87,7 +87,8 @@ class Identity:
         self.is_in_use = True
         before = self.known
         if _has_gone_back(before, peers, max(revisions.values(), default=0), is_latest=is_latest):
-            self.urls = tuple({**nodes, **before.nodes})  # the earlier members may still have the data
+            present_and_earlier_nodes = {**nodes, **before.nodes}  # the earlier members may still have the data
+            self.urls = tuple(present_and_earlier_nodes)
             self._record(msgspec.structs.replace(before, went_back=True), before)
             return before.revision
 
@@ -102,7 +103,8 @@ class Identity:
     def _record(self, known: KnownCluster, before: KnownCluster) -> None:
         """Replace the record, and save it for the context: at intervals while only the revision changes, or else at once."""
         self._last_record = known
-        has_other_changes = known != msgspec.structs.replace(before, revision=known.revision)
+        with_only_new_revision = msgspec.structs.replace(before, revision=known.revision)
+        has_other_changes = known != with_only_new_revision
         is_due = time.monotonic() >= self._next_save_at or has_other_changes
         if self._context is not None and is_due:
             remember(self._context, known)
@@ -136,13 +138,11 @@ class Identity:
 
 
 def _has_gone_back(before: KnownCluster, peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool) -> bool:
-    """Return whether the cluster counts as gone back, given the highest `revision` of a poll.
-
-    A lower revision counts only if a leader confirms it (`is_latest`), because the members that answer may merely
-    lag. Once gone back, the cluster stays so until it has both its earlier revision and most of its earlier voters.
-    """
+    """Return whether the cluster counts as gone back, given the highest `revision` of a poll."""
     if revision < before.revision:
+        # The members that answer may merely lag. So a leader must confirm the lower revision, in this poll or before.
         return is_latest or before.went_back
+    # The revision is high enough. But a cluster that has gone back must also regain most of its earlier voters.
     earlier_voters_present = [urls for urls in before.peers.values() if urls in peers.values()]
     has_its_voters = 2 * len(earlier_voters_present) > len(before.peers)
     return before.went_back and not has_its_voters
