@@ -73,6 +73,8 @@ ALONE_S: Final = 10.0
 """After a member or its proxy has refused a batch, calls to that member are not batched for this long."""
 BALANCED_REQUESTS: Final = 12
 """A single URL may be a load balancer. This many requests are likely to reach every member behind it."""
+_LIMIT_MIN_S: Final = 0.05
+"""The least time that a member gets to serve a request."""
 _EXACT_CALL_VERSION: Final = PLAIN_VERSION + 1
 """The `version` in the body of a call in the exact form."""
 _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
@@ -86,8 +88,6 @@ _FINAL_ANSWERS: Final[Mapping[str, type[RaftError]]] = {
 _REFUSED_BY_EVERY_MEMBER: Final = tuple(_FINAL_ANSWERS.values())
 _REFUSED_AT_THIS_URL: Final = (AccessDenied, ConfigError, TransportError)
 """The errors that a retry at the same URL cannot cure, although another member may accept the client."""
-_UNREACHABLE: Final = "unreachable"
-"""Stands in place of such an error for a URL to which no request could be sent."""
 _CA_HINT: Final = "ca_file must name the cluster's CA"
 _CERTIFICATE_HINT: Final = "check that this is the management port, and that cert_file and key_file belong to this cluster"
 _NOT_DONE: Final = frozenset({"not_leader", "no_leader", "no_quorum", "raft_stopped", "blank", "recovering"})
@@ -223,7 +223,11 @@ class _Link:
         self.headers = access.headers()
         has_tls = any(url[:5].lower() == "https" for url in urls)
         self.credentials: Credentials | None
-        self.credentials, self.tls = access.tls() if has_tls else (None, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+        if has_tls:
+            self.credentials, self.tls = access.tls()
+        else:
+            self.credentials = None
+            self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a pool takes a context even if no URL needs one
         self.pool = pool_class(style)(self.tls)
 
 
@@ -246,7 +250,7 @@ class Endpoints:
     - Every member would refuse the call, as with invalid arguments. The error is final.
     - The member cannot serve the call now, or does not answer. The next attempt avoids its URL (`_avoid`).
     - The member refuses this client, as with an unknown token. Only that member may be misconfigured, so its URL is
-      avoided too. The error becomes final once most URLs refuse and the rest are unreachable (`_refusal_by_most`).
+      avoided too. The error becomes final once most URLs refuse and the rest are unreachable (`_raise_if_most_refuse`).
     """
 
     def __init__(self, urls: Sequence[str], access: Access, style: Style, scale: float = 1) -> None:
@@ -256,7 +260,7 @@ class Endpoints:
             scale: A factor of at most 1 for `REPLY_S`, for a client with a short timeout. It does not
                 apply after a failure, until a member has answered again.
         """
-        self._scale = scale
+        self._margin_scale = scale
         self.last_failure = ""
         """Which member failed last and how, for error messages. It is empty after a success."""
         self._urls = urls
@@ -270,8 +274,8 @@ class Endpoints:
         self._cluster = ""
         """The id of the cluster that answered first. A session is valid only in that cluster."""
         self._link: _Link | None = None
-        self._turned_away: dict[str, RaftError | str] = {}
-        """The URLs that have turned this client away since the last answer, each with its refusal or `_UNREACHABLE`."""
+        self._turned_away: dict[str, RaftError | None] = {}
+        """The URLs that have turned this client away since the last answer, each with its refusal, or None if unreachable."""
         self._plain_until: dict[tuple[str, str], float] = {}
         """Until when a URL and path get calls only in the plain form."""
         self._alone_until: dict[str, float] = {}
@@ -328,19 +332,20 @@ class Endpoints:
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
 
-        # Choose the URL. A long poll stays at the leader only briefly, and not at all when idle (see `LEADER_WATCH_S`).
+        # Choose between the leader and the current URL. `LEADER_WATCH_S` says why long polls leave the leader.
         is_poll = watch_s != 0
         is_idle_poll = is_poll and self._is_idle
         start_position = self._at
-        url = self._urls[start_position]
+        current_url = self._urls[start_position]
         leader_url = self._leader.url if to_leader and not is_idle_poll else None
-        if leader_url and leader_url != url:
-            url = leader_url
-            if watch_s > LEADER_WATCH_S:
-                watch_s = LEADER_WATCH_S
-                body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
+        url = leader_url or current_url
 
-        attempt = _Attempt(link, url, path, max(limit_s, 0.05), watch_s)
+        would_stay_at_leader = url != current_url and watch_s > LEADER_WATCH_S
+        if would_stay_at_leader:
+            watch_s = LEADER_WATCH_S
+            body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
+
+        attempt = _Attempt(link, url, path, max(limit_s, _LIMIT_MIN_S), watch_s)
         self._turned_away.pop(url, None)
         try:
             if plain is None:
@@ -354,9 +359,7 @@ class Endpoints:
         except RaftError as error:
             self._avoid(url, start_position, error)
             self._note_failure(attempt, error)
-            if (final_error := self._refusal_by_most()) is not None:
-                self._turned_away = {}
-                raise final_error from None
+            self._raise_if_most_refuse()
             if isinstance(error, _REFUSED_AT_THIS_URL):  # another member may accept this client, so let the caller retry
                 raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, str(error))) from error
             raise
@@ -391,15 +394,17 @@ class Endpoints:
         elif isinstance(error, _REFUSED_AT_THIS_URL):
             self._turned_away[attempt.url] = error
         elif isinstance(error.__cause__, NotSentError):
-            self._turned_away[attempt.url] = _UNREACHABLE
+            self._turned_away[attempt.url] = None
 
-    def _refusal_by_most(self) -> RaftError | None:
-        """Return the members' error if most members refuse this client and the others are unreachable."""
-        turned_away = self._turned_away.copy()
-        refusals = [reason for reason in turned_away.values() if isinstance(reason, RaftError)]
+    def _raise_if_most_refuse(self) -> None:
+        """Raise the members' error if most members refuse this client and the others are unreachable."""
+        turned_away = self._turned_away.copy()  # other threads may change the original
+        refusals = [refusal for refusal in turned_away.values() if refusal is not None]
         have_all_failed = len(turned_away) == len(self._urls)
         do_most_refuse = 2 * len(refusals) > len(turned_away)
-        return refusals[0] if have_all_failed and do_most_refuse else None
+        if have_all_failed and do_most_refuse:
+            self._turned_away = {}  # so that the next call tries every URL again
+            raise refusals[0] from None
 
     def _status(self, link: _Link, url: str) -> Response:
         """Request a member's status on a new connection. This blocks, and runs in a thread of `LeaderSearch`."""
@@ -413,14 +418,20 @@ class Endpoints:
     async def _send_exact_or_plain(
         self, attempt: _Attempt, body: dict[str, object], plain: Callable[[], bytes], stay_until: float
     ) -> Response:
-        """Send a call in the exact form, or in the plain form if the member refuses the exact one."""
+        """Send a call in the exact form, or in the plain form if the member refuses the exact one.
+
+        In the exact form, a query that is still running is asked for again until `stay_until`.
+        """
         route = attempt.url, attempt.path
         if time.monotonic() < self._plain_until.get(route, 0):
             return await self._send(attempt, body | {"data": plain()})
 
         exact_body = body | {"version": _EXACT_CALL_VERSION}
         response = await self._send(attempt, exact_body)
-        while _problem(response).code == "still_running" and (left_s := stay_until - time.monotonic()) > 0:
+        while _problem(response).code == "still_running":
+            left_s = stay_until - time.monotonic()
+            if left_s <= 0:
+                return response
             shortened = msgspec.structs.replace(attempt, limit_s=min(attempt.limit_s, left_s))
             response = await self._send(shortened, exact_body)
 
@@ -466,7 +477,7 @@ class Endpoints:
     async def _request(self, attempt: _Attempt, path: str, content: object) -> Response:
         """Send one HTTP request. The member gets `limit_s`, and this client waits a margin longer."""
         has_just_failed = self.last_failure != ""
-        margin_s = REPLY_S if has_just_failed else REPLY_S * self._scale
+        margin_s = REPLY_S if has_just_failed else REPLY_S * self._margin_scale
         connect_timeout_s = min(attempt.limit_s + margin_s, CONNECT_S)
         reply_timeout_s = attempt.limit_s + margin_s + attempt.watch_s
         target = f"{path}?wait={int(attempt.limit_s * 1000)}ms"
@@ -556,7 +567,8 @@ def _error(url: str, response: Response) -> RaftError:
     detail = f"{url}: {problem.detail}" if code else f"{url} replied with HTTP {status}, but the reply is not from a member"
     if code in _NOT_DONE:
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
-    if code in _BUSY or (status in {408, 429} and not code):
+    is_proxy_busy = not code and status in {408, 429}
+    if code in _BUSY or is_proxy_busy:
         return Overloaded(Refusal(RefusalCode.OVERLOADED, detail))
     if status >= 500 and code != "not_supported":
         return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, detail, hint="read the state before you retry"))
@@ -568,4 +580,5 @@ def _error(url: str, response: Response) -> RaftError:
     hint = hints.get(code, problem.hint)
     if hint and hint not in detail:
         detail += f"; {hint}"
-    return AccessDenied(detail) if status in {401, 403, 429} else ConfigError(detail)
+    is_denied = status in {401, 403, 429}  # a member sends 429 after too many failed attempts to authenticate
+    return AccessDenied(detail) if is_denied else ConfigError(detail)
