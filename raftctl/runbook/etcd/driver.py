@@ -110,6 +110,7 @@ class MemberDriver:
     """
 
     def __init__(self, run: Run, state: DrivenState, machine: Machine, limit_s: float, needs: Needs) -> None:
+        # This raises if the context no longer has what the driver needs.
         member_driver(run.session, machine.node, machine.driver, wipes=needs.wipes, loads=needs.load_bytes is not None)
         self.machine = machine
         self.has_stopped = False
@@ -222,8 +223,9 @@ class MemberDriver:
             self._run_command(other, "start", values)
             return
         stop_reached_right_machine = self._report is not None and self._report.name == self.machine.place.name
-        if not stop_reached_right_machine:
-            self._run_command(self.machine, "start", values)
+        if stop_reached_right_machine:
+            return  # its `start` would start this member, not the one that went down
+        self._run_command(self.machine, "start", values)
 
     # -- strangers -----------------------------------------------------------------------------------
 
@@ -323,18 +325,21 @@ class MemberDriver:
         values = {"member_id": new_id}
         request = f"start node {machine.node} with an empty data directory"
 
-        def wait_for_answer() -> None:
-            # Typed commands include the wipe, which the person may run at any moment of this wait.
-            self._until(lambda: self.answers(new_id), request, guarded=machine.has_typed_commands)
-
-        is_pod_of_this_machine = machine.pod is not None and not machine.has_typed_commands
-        if machine.driver == "manual":
+        if machine.driver == "manual":  # for this driver, the verb `start` below does nothing
             self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
-        elif is_pod_of_this_machine:  # the manifest of any other pod was reported to `try_typed`
-            self._keep_report(self._do_verb("check", values))
+        elif machine.pod is not None:
+            self._refresh_manifest(values)
+
         with self._joining_manifest(initial_cluster) as stdin:
             self._do_verb("start", values, stdin)
-            while_progressing(self._run, new_id, limit, wait_for_answer)
+            while_progressing(self._run, new_id, limit, partial(self._wait_until_joined, new_id, request))
+
+    def _refresh_manifest(self, values: Mapping[str, str]) -> None:
+        """Get a new report of a static pod, which includes the pod's manifest."""
+        if self.machine.has_typed_commands:
+            return  # raftctl cannot reach that machine, and `try_typed` has asked a person for the report
+        output = self._do_verb("check", values)
+        self._keep_report(output)
 
     @contextlib.contextmanager
     def _joining_manifest(self, initial_cluster: str) -> Iterator[Path | None]:
@@ -349,6 +354,11 @@ class MemberDriver:
         with tempfile.NamedTemporaryFile(dir=runs_path(), suffix=".yaml", buffering=0) as file:
             file.write(b"%s\n%s" % (hashlib.sha256(manifest).hexdigest().encode(), manifest))
             yield Path(file.name)
+
+    def _wait_until_joined(self, new_id: str, request: str) -> None:
+        """Wait until the member answers under its new id."""
+        person_may_still_wipe = self.machine.has_typed_commands
+        self._until(lambda: self.answers(new_id), request, guarded=person_may_still_wipe)
 
     # -- waiting for an effect -----------------------------------------------------------------------
 
