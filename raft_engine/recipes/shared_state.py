@@ -10,10 +10,11 @@ stored and sent, so they cannot be renamed:
 - `expired` is the `changed` of a lease that a caller has seen expire, or 0. A command ends that lease
   only if it still has this index, so a renewal that came in between is safe.
 
-The waiters for one lock that have the same process and `ttl_ms` share one lease on their places.
-`places` is the dict of those leases for one lock. It maps the key of each lease (`_key_of`) to its `changed`.
-Despite its name, `leases.recorded.waiters` holds no waiters, but the `places` of each lock. The waiters
-are in `LockState.waiting`.
+A lock's queue is `LockState.waiting`. Waiters with the same process and `ttl_ms` share one lease on their
+places. Say that "a.1" and "a.2" of process "a" wait for the lock "jobs" with a `ttl_ms` of 5000, and that
+entry 42 has renewed their places. Their lease then has the key "a/5000", and is stored like this:
+
+    leases.recorded.waiters == {"jobs": {"a/5000": 42}}
 """
 
 from __future__ import annotations
@@ -177,8 +178,8 @@ class SharedState(Replicated):
         """Yield the leases of the locks' holders, of the places in their queues, and of the claims."""
         for _, held in _lock_states(self.locks):
             yield held.changed, held.ttl_ms
-        for places in self.raft_state.leases.recorded.waiters.values():
-            for key, changed in places.items():
+        for place_leases in self.raft_state.leases.recorded.waiters.values():
+            for key, changed in place_leases.items():
                 yield changed, _ttl_of(key)
         yield from _leases_of_claims(self.dicts)
 
@@ -189,15 +190,15 @@ class SharedState(Replicated):
         are used, because all nodes agree on them.
         """
         recorded = self.raft_state.leases.recorded
-        places_by_lock = recorded.waiters
+        place_leases_by_lock = recorded.waiters
 
         def has_expired(changed: int, ttl_ms: int) -> bool:
             return recorded.ages.get(changed, 0) >= ttl_ms
 
-        for name, places in [*places_by_lock.items()]:
-            expired_keys = {key for key, changed in places.items() if has_expired(changed, _ttl_of(key))}
+        for name, place_leases in [*place_leases_by_lock.items()]:
+            expired_keys = {key for key, changed in place_leases.items() if has_expired(changed, _ttl_of(key))}
             if name not in self.locks:
-                del places_by_lock[name]
+                del place_leases_by_lock[name]
             elif expired_keys:
                 live_waiters = [waiter for waiter in self.locks[name].waiting if _key_of(waiter) not in expired_keys]
                 self._raft_keep_waiters(name, live_waiters)
@@ -268,18 +269,22 @@ class SharedState(Replicated):
         if held.owner == owner:
             if not owner.endswith(READS_GRANTS):
                 return Turn(must_ask=True)
-            places = self.raft_state.leases.recorded.waiters.get(name, {})
-            newest_index = max(held.token, held.changed, *places.values())
-            return held.token, held.changed, newest_index
+            place_leases = self.raft_state.leases.recorded.waiters.get(name, {})
+            newest_index = max(held.token, held.changed, *place_leases.values())
+            grant: Grant = (held.token, held.changed, newest_index)
+            return grant
         if self.raft_state.leases.is_over(held.changed, held.ttl_ms):
             return Turn(must_ask=True, expired=held.changed)
 
+        # Another caller holds the lock, and its lease has not expired.
         local_holder = held.owner if process_of(held.owner) == process_of(owner) else ""
-        # Without sessions, the members may be too old to have a queue, so a waiter need not be in it.
-        has_lost_place = self.has_sessions and all(waiter.owner != owner for waiter in held.waiting)
+        has_queue = self.has_sessions  # without sessions, the members may be too old to keep a queue
+        has_lost_place = has_queue and all(waiter.owner != owner for waiter in held.waiting)
         if has_lost_place:
             return Turn(must_ask=True, holder=local_holder)
-        return local_holder if owner.endswith(READS_GRANTS) else Turn(must_ask=False, holder=local_holder)
+        if not owner.endswith(READS_GRANTS):
+            return Turn(must_ask=False, holder=local_holder)
+        return local_holder
 
     @query
     def _lock_info(self, name: str) -> LockInfo:
@@ -287,8 +292,8 @@ class SharedState(Replicated):
         leases = self.raft_state.leases
         if held is None:
             return LockInfo(None, 0, ())
-        places = leases.recorded.waiters.get(name, {})
-        expired_keys = {key for key, changed in places.items() if leases.is_over(changed, _ttl_of(key))}
+        place_leases = leases.recorded.waiters.get(name, {})
+        expired_keys = {key for key, changed in place_leases.items() if leases.is_over(changed, _ttl_of(key))}
         waiting = tuple(waiter.owner for waiter in held.waiting if _key_of(waiter) not in expired_keys)
         if leases.is_over(held.changed, held.ttl_ms):
             return LockInfo(None, 0, waiting)
@@ -393,7 +398,10 @@ class SharedState(Replicated):
     @recipe_command(since=3, is_renewal=True)
     def _queue_renew(self, name: str, token: int) -> bool:
         claimed = self._raft_claim(name, token)
-        return claimed is not None and self._raft_set_claim(name, token, claimed._replace(changed=self.index))
+        if claimed is None:
+            return False
+        self._raft_set_claim(name, token, claimed._replace(changed=self.index))
+        return True
 
     @recipe_command(since=3)
     def _queue_release(self, name: str, token: int, delay_ms: int) -> bool:
@@ -406,7 +414,8 @@ class SharedState(Replicated):
         if claimed is None:
             return False
         self._raft_set_claim(name, -token, claimed._replace(changed=self.index, ttl_ms=delay_ms))
-        return self._raft_set_claim(name, token, None)
+        self._raft_set_claim(name, token, None)
+        return True
 
     def _raft_claim(self, name: str, token: int) -> Claimed | None:
         stored = self.dicts.get(CLAIMS + name, {}).get(str(token))
@@ -435,11 +444,11 @@ class SharedState(Replicated):
         """
         held = self.locks.get(name)
         if held is None:
-            self.locks[name] = LockState(owner, self.index, self.index, ttl_ms)
+            self.locks[name] = LockState(owner, token=self.index, changed=self.index, ttl_ms=ttl_ms)
         elif held.owner == owner:  # a renewal keeps the token
-            self.locks[name] = LockState(owner, held.token, self.index, ttl_ms, held.waiting)
+            self.locks[name] = LockState(owner, token=held.token, changed=self.index, ttl_ms=ttl_ms, waiting=held.waiting)
         elif held.changed == expired:  # the holder still has the lease that has expired
-            self.locks[name] = LockState(owner, self.index, self.index, ttl_ms, held.waiting)
+            self.locks[name] = LockState(owner, token=self.index, changed=self.index, ttl_ms=ttl_ms, waiting=held.waiting)
         else:  # another caller keeps the lock
             return held
         self.raft_state.leases.start(self.index)
@@ -461,11 +470,12 @@ class SharedState(Replicated):
             held = self._pass_on(name, live_waiters)
 
         if held is None:  # take the free lock
-            held = LockState(owner, self.index, self.index, ttl_ms)
+            held = LockState(owner, token=self.index, changed=self.index, ttl_ms=ttl_ms)
         elif held.owner == owner:  # renew the lock, which keeps its token
-            held = LockState(owner, held.token, self.index, ttl_ms, held.waiting)
+            held = LockState(owner, token=held.token, changed=self.index, ttl_ms=ttl_ms, waiting=held.waiting)
         elif all(waiter.owner != owner for waiter in held.waiting):  # join the queue
-            held = LockState(held.owner, held.token, held.changed, held.ttl_ms, (*held.waiting, Waiter(owner, ttl_ms)))
+            longer_queue = (*held.waiting, Waiter(owner, ttl_ms))
+            held = LockState(held.owner, held.token, held.changed, held.ttl_ms, longer_queue)
         self.locks[name] = held
         self.raft_state.leases.start(held.changed)
         return held
@@ -516,9 +526,9 @@ class SharedState(Replicated):
             leases.recorded.waiters.pop(name, None)
             return None
         new_holder = waiting[0]
-        places = leases.recorded.waiters.get(name, {})
-        changed = places.get(_key_of(new_holder), self.index)  # a place without a lease gets a new one
-        self.locks[name] = LockState(new_holder.owner, self.index, changed, new_holder.ttl_ms)
+        place_leases = leases.recorded.waiters.get(name, {})
+        changed = place_leases.get(_key_of(new_holder), self.index)  # a place without a lease gets a new one
+        self.locks[name] = LockState(new_holder.owner, token=self.index, changed=changed, ttl_ms=new_holder.ttl_ms)
         self._raft_keep_waiters(name, waiting[1:])
         leases.start(changed)
         return self.locks[name]
@@ -526,17 +536,20 @@ class SharedState(Replicated):
     def _raft_keep_waiters(self, name: str, waiting: Sequence[Waiter]) -> None:
         """Replace the queue of a lock, and drop the leases that no waiter has any longer."""
         self.locks[name] = msgspec.structs.replace(self.locks[name], waiting=tuple(waiting))
-        places_by_lock = self.raft_state.leases.recorded.waiters
-        old_places = places_by_lock.pop(name, {})
+        place_leases_by_lock = self.raft_state.leases.recorded.waiters
+        old_leases = place_leases_by_lock.pop(name, {})
+
         used_keys: set[str] = set()
         for waiter in waiting:
-            if len(used_keys) == len(old_places):  # the queue may be long, and its waiters share a few leases
-                break
-            if (waiter_key := _key_of(waiter)) in old_places:
+            is_every_lease_used = len(used_keys) == len(old_leases)
+            if is_every_lease_used:
+                break  # the rest of the queue may be long, and cannot change the result
+            waiter_key = _key_of(waiter)
+            if waiter_key in old_leases:
                 used_keys.add(waiter_key)
-        places = {key: changed for key, changed in old_places.items() if key in used_keys}
-        if places:
-            places_by_lock[name] = places
+
+        if used_keys:
+            place_leases_by_lock[name] = {key: changed for key, changed in old_leases.items() if key in used_keys}
 
 
 def _lock_states(locks: object) -> Iterator[tuple[str, LockState]]:
