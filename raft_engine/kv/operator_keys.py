@@ -88,7 +88,8 @@ class OperatorKeys(MemoryStore):
         self.last_applied = log_id  # requests for the digest wait for this value
 
     def digest_view(self) -> Digest:
-        view, view_s = self._timed_view()  # before `of_current_state`, which blocks other callers
+        # Take the view first, because `of_current_state` would hold a lock while the application encodes its state.
+        view, view_s = self._timed_view()
         return self._digests.of_current_state(view.last_applied, lambda: view, view_s=view_s)
 
     def _timed_view(self) -> tuple[_ApplicationView, float]:
@@ -105,7 +106,11 @@ def is_marked(entry: Entry) -> bool:
 
 
 class _ApplicationView:
-    """An application's state as rows of equal size, independent of the chunks of its snapshot."""
+    """An application's state as a `View` (`views.py`), so that it gets a digest like a key-value store.
+
+    The snapshot is cut into pieces of equal size, so the digest does not depend on the application's chunks.
+    Each piece is the value of one row, whose key is the piece's number and whose revision is 0.
+    """
 
     def __init__(self, last_applied: LogId, chunks: Iterator[bytes], parts: dict[str, str]) -> None:
         self.parts = parts

@@ -5,13 +5,15 @@ A store learns about its disk only through `Files`. So two disks look the same t
 have the same names, and differ only in files that the store does not read. An example is a torn
 temporary file that the store removes.
 
-Which files a start reads is known only afterwards. So the cache keeps each result under three keys:
+What a store shows is its *view*: everything that it holds, as a value of the type `V`.
+
+Which files a start reads is known only afterwards. So the cache keeps each view under three keys:
 
     layout       the names on the disk
     questions    which files that start looked at
     answers      what it found in those files
 
-A disk with the same layout and the same answers to those questions leads to the same result.
+A disk with the same layout and the same answers to those questions leads to the same view.
 A *node* here is the number of a file on the simulated disk, like an inode.
 """
 
@@ -66,29 +68,30 @@ class _Questions(NamedTuple):
 
 
 class Starts(Generic[V]):
-    """What the starts of one `Subject` showed. Valid as long as the store's code stays the same."""
+    """The views that one kind of store showed at its starts. Valid as long as the store's code stays the same."""
 
     def __init__(self) -> None:
         self._by_layout: dict[int, dict[_Questions, dict[int, V]]] = {}
-        """What the store showed: by the names on the disk, then by its questions, then by their answers."""
-        self._views: dict[V, V] = {}
+        """Each view, as `_by_layout[layout][questions][answers]`."""
+        self._distinct_views: dict[V, V] = {}
         """One object for each distinct view, to save memory."""
 
     def shown(self, loss: Loss) -> V | None:
         """Return what the store shows after `loss`, or None if no such disk is cached."""
-        for questions, views in self._by_layout.get(loss.layout, {}).items():
-            found = views.get(questions.answers(loss))
-            if found is not None:
-                return found
+        for questions, by_answers in self._by_layout.get(loss.layout, {}).items():
+            view = by_answers.get(questions.answers(loss))
+            if view is not None:
+                return view
         return None
 
     def note(self, loss: Loss, files: WatchedFiles, found: V) -> None:
-        """Remember that the store showed `found` when it was started on `files`, after `loss`."""
+        """Remember that the store showed the view `found` when it was started on `files`, after `loss`."""
         with suppress(TypeError):  # views that cannot be hashed only take more memory
-            found = self._views.setdefault(found, found)
+            found = self._distinct_views.setdefault(found, found)
         questions = _Questions(
             tuple(at for at, node in enumerate(loss.nodes) if node in files.read_nodes),
             tuple(at for at, node in enumerate(loss.nodes) if node in files.dated_nodes),
         )
         by_questions = self._by_layout.setdefault(loss.layout, {})
-        by_questions.setdefault(questions, {})[questions.answers(loss)] = found
+        by_answers = by_questions.setdefault(questions, {})
+        by_answers[questions.answers(loss)] = found

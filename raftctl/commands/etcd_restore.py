@@ -75,19 +75,23 @@ def restore_etcd(
     etcdutl = find_etcdutl(program)
     snapshot = None if file is None else _snapshot(file, etcdutl)
     observed = _observe(session, needs_survivor=snapshot is None)
+
+    # Find the existing members.
     of_cluster = session.etcd.listed_members()
     numbering = _numbering(entry, of_cluster)
-    known = _members_known_without_snapshot(session, observed, of_cluster)
+    of_cluster_or_context = _members_known_without_snapshot(session, observed, of_cluster)
     pod_options = _pod_options(session)
-    is_list_from_snapshot = not known
+    is_list_from_snapshot = not of_cluster_or_context
     if is_list_from_snapshot:
         of_snapshot = _numbered(numbering, _members_of_snapshot(session, snapshot, pod_options))
         existing = _having_name_and_urls(of_snapshot)
     else:
-        existing = _having_name_and_urls(known)
+        existing = _having_name_and_urls(of_cluster_or_context)
 
+    # Choose the members to restore.
     requested = _numbered(numbering, _requested_members(member_options, existing))
     to_restore = _members_to_restore(requested, existing, pod_options)
+
     params = EtcdRestoreParams(
         file=snapshot,
         members=to_restore,

@@ -358,6 +358,7 @@ class _Inspection:
         if not (directory / MARKS_NAME).exists() and not segment_paths(directory, self._files):
             self._check_never_created(directory)
             return None
+
         marks = read_marks(self._path, self._files)
         by_first_index = segment_paths(directory, self._files)
         paths = [by_first_index[index] for index in sorted(by_first_index) if index <= marks.newest]
@@ -369,9 +370,11 @@ class _Inspection:
             self._log_state = LogState(marks.purged, last, tuple(outline.runs), tuple(outline.memberships))
         outline.forget_upto(marks.purged.index)
         self._log_memberships = outline.memberships
+
         self._attempt(Part.LOG, directory, partial(self._add_noted_damage, directory, paths))
         if self._is_vote_readable:
             self._check_belongs_to_vote(directory)
+
         return {
             "purged": log_id_report(marks.purged),
             "first_index": marks.purged.index + 1 if last.index > marks.purged.index else None,
@@ -493,10 +496,11 @@ class _Inspection:
         if report is not None:
             _mark_salvageable(report, faults)
 
-        # Without a report, either the state machine has no files and so is empty, or only the application can read them.
+        # `_mark_salvageable` has removed "applied" if the data is from another cluster.
         applied = BEFORE_LOG if report is None else log_id_in(report.get("applied"))
-        is_applied_known = report is not None or not self.application_files()
-        has_data = self._check_holds_point(required_point, faults, applied if is_applied_known else None)
+        only_application_can_read = report is None and bool(self.application_files())
+        applied_if_known = None if only_application_can_read else applied
+        has_data = self._check_holds_point(required_point, faults, applied_if_known)
         self._check_continued(applied)
         return has_data
 
@@ -525,6 +529,7 @@ class _Inspection:
             return None  # there is nothing to compare
         if identity.cluster_id == cluster_id:
             return None
+        # If the log and the snapshot do not know this node either, the identity is the odd one out.
         return Part.IDENTITY if self._is_unknown_member() else Part.STATE_MACHINE
 
     def _add_machine_faults(self, faults: _MachineFaults, damage_kind: Kind) -> None:
