@@ -172,7 +172,9 @@ class Replicated(ServedMachine):
     _raft_tracker: Tracker | None = None
     """Observes which attributes the commands use, because even one without an annotation then becomes state."""
     _raft_ran_before_programs = False
-    """Whether this node has applied a command before the members' programs were recorded."""
+    """Whether this node has applied a command before the members' programs were recorded. If so, it asks for a
+    snapshot once they are recorded.
+    """
     _raft_ran_other_code = False
     """Whether this node has applied the application's latest command with source code that no member ran at that
     point of the log. If so, this node may have computed another result than the one that the caller got.
@@ -200,9 +202,9 @@ class Replicated(ServedMachine):
         """The latest failures, by session and write number. The failures are not part of the state,
         because their texts may differ between versions of Python.
         """
-        thread, context = self._raft_definition
-        # The context is always that of the defining thread: its present one, or else the copy from the definition.
-        self._raft_context = contextvars.copy_context() if thread == get_ident() else context.copy()
+        defining_thread, context_at_definition = self._raft_definition
+        # The context comes from the thread that defined the class. Only that thread can read its present values.
+        self._raft_context = contextvars.copy_context() if defining_thread == get_ident() else context_at_definition.copy()
         """Commands and queries run in copies of this context, on whichever thread. With plain calls,
         a query runs in the context of its caller.
         """
@@ -220,8 +222,8 @@ class Replicated(ServedMachine):
     if not TYPE_CHECKING:  # a type checker would accept any attribute
 
         def __setattr__(self, name, value):  # noqa: ANN001, ANN204
-            is_new_set = name in self._raft_sets and type(value) is set
-            if is_new_set and self.raft_state.is_recorded and not self.raft_state.keeps_plain_calls:
+            assigns_unsorted_set = name in self._raft_sets and type(value) is set
+            if assigns_unsorted_set and self.raft_state.is_recorded and not self.raft_state.keeps_plain_calls:
                 value = SortedSet(value)  # it iterates in the same order on every node
             # The tracker must see each assignment that may turn an attribute into state.
             tracker = self._raft_tracker
@@ -381,23 +383,23 @@ class Replicated(ServedMachine):
                     raise PlainOnly(KEEPS_PLAIN)
             check_fit(self.raft_codec, call, members, is_command=False)
             method = self._raft_queries[call.name]
-            query_option = call.program  # only a command has a program id in this field
+            is_watched = call.program == WATCHED  # in a query, the field `program` holds an option
+            try:
+                typed = self.raft_codec.arguments(call)
+            except Exception as error:
+                raise _query_refusal(error) from error
         else:
             method = plain_method(self.raft_codec, call, members, is_command=False)
-            query_option = ""
-
-        try:
-            if isinstance(call, ExactCall):
-                typed = self.raft_codec.arguments(call)
-            else:
+            is_watched = False
+            try:
                 typed = method.checked(call.arguments, len(data))
-        except Exception as error:
-            raise Rejected(f"the state machine refuses the query: {error}") from error
+            except Exception as error:
+                raise _query_refusal(error) from error
 
         leases = self.raft_state.leases
         try:
             # A watched query judges leases only by their recorded ages, on which all nodes agree.
-            leases.ignores_clock = query_option == WATCHED and self.raft_state.is_recorded
+            leases.ignores_clock = is_watched and self.raft_state.is_recorded
             run = functools.partial(method.run, typed=typed)
             # With plain calls, a query runs in the context variables of its caller, and otherwise in those of the class.
             result = self.raft_reading(run) if keeps_plain_calls else self._raft_in_context(self.raft_reading, run)
@@ -543,21 +545,18 @@ class Replicated(ServedMachine):
         # Decode the call. An error in this step is not caught. A member that cannot carry out the call must stop,
         # or its state would differ from that of the others.
         method = self._raft_command(call)
-        hidden_attributes: Collection[str]  # those that some member lacks; the tracker hides their values
+        hidden_attributes: Collection[str]  # some member lacks these, so the command sees only their first values
         if isinstance(call, ExactCall):
             hidden_attributes = self._raft_replay.check_entry(call, index)
             typed = self.raft_codec.arguments(call)
-            wants_plain = call.wants_plain
         else:
             hidden_attributes = ()
             typed = _plain_arguments(method, call)
-            wants_plain = True
 
         self.now_ms = max(self.now_ms, call.now_ms)
         self.index = index
 
-        # The effect of a command may depend on this node's code. Note two such cases: the first calls for a
-        # snapshot (`State.wants_snapshot`), and the second speaks against one (`_raft_why_log_is_safer`).
+        # Remember which code runs the command. That later decides whether a snapshot or the log is safer.
         if not state.is_recorded:
             self._raft_ran_before_programs = True
         own_source_hash = state.code
@@ -570,6 +569,7 @@ class Replicated(ServedMachine):
         if keeps_sets_sorted:
             method.make_repeatable(typed)
 
+        # The tracker observes the application's commands. A built-in command needs it only to hide attributes.
         is_tracked = bool(hidden_attributes) or not method.is_built_in
         self.applying_thread = get_ident()
         try:
@@ -588,9 +588,12 @@ class Replicated(ServedMachine):
                 state.after_command()
 
         # Encode or copy the result now, before the next command can change the objects in it.
-        # In a cluster that keeps plain calls, an exact entry that a member has made from a plain call counts as plain.
-        counts_as_plain = isinstance(call, Call) or (wants_plain and state.keeps_plain_calls)
-        return detached(result, self) if counts_as_plain else _reply_or_copy(self, result, wants_plain=wants_plain)
+        # A plain call gets a copy. So does one that a member has converted, while the cluster keeps plain calls.
+        return (
+            detached(result, self)
+            if isinstance(call, Call) or (call.wants_plain and state.keeps_plain_calls)
+            else _reply_or_copy(self, result, wants_plain=call.wants_plain)
+        )
 
     def _raft_detached_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that
@@ -619,7 +622,10 @@ class Replicated(ServedMachine):
             self._raft_apply_report(note)
 
     def _raft_apply_report(self, report: Report) -> None:
-        """Record a reported version, and begin version 3 of the state once all members know it."""
+        """Record a reported version, and begin version 3 of the state once all members know it.
+
+        `report.node` is a key of `State.versions`. The key `CALLS` stands for the form of calls, and `CLUSTER` for the state.
+        """
         state = self.raft_state
         asks_for_plain_calls = report == Report(CALLS, PLAIN_VERSION)
         if asks_for_plain_calls and state.version >= TRACKED:
@@ -654,6 +660,10 @@ class Replicated(ServedMachine):
 
 async def _raise(error: Exception) -> None:
     raise error
+
+
+def _query_refusal(error: Exception) -> Rejected:
+    return Rejected(f"the state machine refuses the query: {error}")
 
 
 def _reply_or_copy(machine: Replicated, result: object, *, wants_plain: bool) -> object:
