@@ -243,27 +243,14 @@ def describe(
     annotations = _annotations_by_place(attributes, [*commands, *queries])
     classes = names.classes()
     places = _places_of(classes.values(), annotations, names.modules)
-
-    uses = used_by_commands(owner)  # the attributes that the bytecode of the commands names
-    assigned_or_read = uses.assigned | uses.loaded
-    undeclared = {name for name in assigned_or_read if may_be_state(owner, name)}
-
-    def changes(method: Method[..., Any]) -> list[str]:
-        method_uses = used_by_commands(owner, method.name)
-        changed_declared = method_uses.changed(attributes)
-        assigned_undeclared = method_uses.assigned & undeclared
-        return sorted(changed_declared | assigned_undeclared)
-
-    command_signatures = {method.name: _signature_of(method, names) for method in commands}
-    query_signatures = {method.name: _signature_of(method, names) for method in queries}
-    declared = {name: _type_of(annotation, names) for name, annotation in attributes.items()}
-    classes_and_aliases = names.aliases | classes
+    undeclared = _undeclared_attributes(owner)
+    own_commands = [method.name for method in commands if not method.is_built_in]
     return Program(
-        commands=command_signatures,
-        queries=query_signatures,
-        attributes=dict.fromkeys(undeclared) | declared,  # an undeclared attribute takes any value
-        classes={name: _record_of(cls, places[cls], names) for name, cls in classes_and_aliases.items() if places.get(cls)},
-        changes={method.name: changes(method) for method in commands if not method.is_built_in},
+        commands={method.name: _signature_of(method, names) for method in commands},
+        queries={method.name: _signature_of(method, names) for method in queries},
+        attributes=_attribute_types(attributes, undeclared, names),
+        classes=_records_by_name(classes, places, names),
+        changes={name: _changed_by(owner, name, attributes, undeclared) for name in own_commands},
     )
 
 
@@ -274,11 +261,6 @@ def _annotations_by_place(attributes: Mapping[str, Any], methods: Iterable[Metho
         for name, annotation in method.types_or_empty.items():
             annotations[f"{method.name}.{name}"] = annotation
     return annotations
-
-
-def _signature_of(method: Method[..., Any], names: Names) -> Signature:
-    types = {name: _type_of(method.types_or_empty.get(name, Any), names) for name in method.parameters}
-    return Signature(types, sorted(method.required))
 
 
 def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules: Collection[str]) -> dict[type, list[str]]:
@@ -303,25 +285,60 @@ def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules:
     return places
 
 
+def _undeclared_attributes(owner: Any) -> set[str]:
+    """Return the attributes that may be state because the bytecode of a command assigns or reads them."""
+    uses = used_by_commands(owner)
+    return {name for name in uses.assigned | uses.loaded if may_be_state(owner, name)}
+
+
+def _signature_of(method: Method[..., Any], names: Names) -> Signature:
+    types = {name: _type_of(method.types_or_empty.get(name, Any), names) for name in method.parameters}
+    return Signature(types, sorted(method.required))
+
+
+def _attribute_types(annotations: Mapping[str, Any], undeclared: set[str], names: Names) -> dict[str, Type]:
+    """Return the type of each attribute. An attribute without an annotation takes any value."""
+    declared = {name: _type_of(annotation, names) for name, annotation in annotations.items()}
+    return dict.fromkeys(undeclared) | declared
+
+
+def _changed_by(owner: Any, command: str, declared: Mapping[str, Any], undeclared: set[str]) -> list[str]:
+    """Return the declared attributes that a command may change, and the undeclared ones that it assigns."""
+    uses = used_by_commands(owner, command)
+    return sorted(uses.changed(declared) | (uses.assigned & undeclared))
+
+
+def _records_by_name(classes: Mapping[str, type], places: Mapping[type, list[str]], names: Names) -> dict[str, Record]:
+    """Describe each class under its name and its aliases. A class with neither a place nor `_NO_PLACE` is left out."""
+    by_name = {**names.aliases, **classes}
+    return {name: _record_of(cls, places[cls], names) for name, cls in by_name.items() if places.get(cls)}
+
+
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
-    """Return the description of one class. The fields of a class that no annotation leads to get no types."""
-    is_reachable = places != [_NO_PLACE]
-    fields = declared_fields(cls) if is_reachable else {}
+    fields = _fields_of(cls, names, is_reachable=places != [_NO_PLACE])
     kind = kind_of(cls)
     assert kind is not None, "only such classes have names"
+    bases = [name for base in cls.__mro__ if (name := names.given_name(base))]
+    record = Record(kind=_kind_name(kind), fields=fields, bases=bases, places=places)
+    if issubclass(cls, Enum):
+        members, flags = _members_and_flags(cls)
+        return msgspec.structs.replace(record, members=members, flags=flags)
+    if issubclass(cls, tuple) and hasattr(cls, "_fields"):  # a named tuple
+        required = [name for name in cls._fields if name not in cls._field_defaults]
+        return msgspec.structs.replace(record, members=[*cls._fields], fields=Signature(fields.types, required))
+    return record
+
+
+def _fields_of(cls: Any, names: Names, *, is_reachable: bool) -> Signature:
+    """Return the fields of a class. For an unreachable class, only their names are given."""
+    if not is_reachable:
+        return Signature(dict.fromkeys(field_names(cls)), required=[])
+    fields = declared_fields(cls)
     types: dict[str, Type] = dict.fromkeys(field_names(cls))
     if not hasattr(cls, "__post_init__"):  # `__post_init__` may give a field any type
         types |= {name: _type_of(field.annotation, names) for name, field in fields.items()}
     required = sorted(name for name, field in fields.items() if field.default is NO_DEFAULT)
-    members = list[str]()
-    flags = ""
-    if issubclass(cls, Enum):
-        members, flags = _members_and_flags(cls)
-    elif issubclass(cls, tuple) and hasattr(cls, "_fields"):
-        members = [*cls._fields]
-        required = [name for name in cls._fields if name not in cls._field_defaults]
-    bases = [name for base in cls.__mro__ if (name := names.given_name(base))]
-    return Record(_kind_name(kind), Signature(types, required), members, flags, bases, places)
+    return Signature(types, required)
 
 
 def _members_and_flags(cls: type[Enum]) -> tuple[list[str], str]:
@@ -384,9 +401,23 @@ class Check:
             return f"{name} does not take {', '.join(sorted(unknown))}"
         if missing := [required for required in signature.required if required not in arguments]:
             return f"{name} requires {', '.join(missing)}"
+
         for foreign in objects:
-            if problem := self._problem_of_object(foreign):
+            shape = foreign.shape
+            record = self._record(foreign)
+            if isinstance(shape, str):  # the value is a function or a class, which has only a name
+                problem = f"no annotation names {shape}"
+            elif record is None or record.kind != _kind_name(shape.kind):
+                problem = f"no annotation names {shape.name or shape.kind.name}"
+            elif shape.kind is ENUM:
+                problem = _problem_of_enum(shape, foreign.parts, record)
+            elif record.members:
+                problem = _problem_of_named_tuple(shape, foreign.parts, record)
+            else:
+                problem = self._problem_of_fields(shape, foreign.parts, record)
+            if problem:
                 return problem
+
         wrong = [parameter for parameter, value in arguments.items() if not self._fits(value, signature.types[parameter])]
         return f"the argument {wrong[0]} of {name} does not take this value" if wrong else ""
 
@@ -399,39 +430,14 @@ class Check:
         is_reachable = record is not None and record.places != [_NO_PLACE]
         return record if is_reachable else None
 
-    def _problem_of_object(self, foreign: Foreign) -> str:
-        """Return why the program cannot build this object, or an empty string.
+    def _problem_of_fields(self, shape: Shape, parts: list[Any], record: Record) -> str:
+        """Return why an object's fields do not fit its class in the program, or an empty string.
 
-        The program must know the object's class. An enum must then have the member, and a named tuple must
-        take that number of fields. Any other class must have each field that holds data, with a fitting
-        annotation, and must require no field that the object lacks. A field at its default is not checked.
+        The sender marks each attribute as a field with data (`NEEDED`), a field at its default (`DEFAULT`), or no field.
         """
-        shape = foreign.shape
-        record = self._record(foreign)
-        if isinstance(shape, str):  # the value is a function or a class, which has only a name
-            return f"no annotation names {shape}"
-        if record is None or record.kind != _kind_name(shape.kind):
-            return f"no annotation names {shape.name or shape.kind.name}"
-        field_count = len(shape.fields)
-        items = foreign.parts[field_count:]  # what follows the attributes: an enum's value, or the items of a tuple
-
-        if shape.kind is ENUM:
-            enum_value = items[-1]
-            is_value_of_flag = bool(record.flags) and type(enum_value) is int
-            has_only_known_bits = is_value_of_flag and (enum_value & ~int(record.flags, 16)) == 0
-            if has_only_known_bits or ascii(enum_value) in record.members:
-                return ""
-            return f"{shape.name} has no member {enum_value!r:.100}"
-
-        is_named_tuple = record.members != []  # apart from an enum, no other class has members
-        if is_named_tuple:
-            if len(record.fields.required) <= len(items) <= len(record.members):
-                return ""
-            return f"{shape.name} does not take {len(items)} fields"
-
-        # The sender marks each attribute as a field with data (`NEEDED`), a field at its default (`DEFAULT`), or no field.
         types = record.fields.types
-        for name, mark, value in zip(shape.fields, shape.marks, foreign.parts[:field_count], strict=True):
+        values = parts[: len(shape.fields)]
+        for name, mark, value in zip(shape.fields, shape.marks, values, strict=True):
             is_known_field = name in types
             if not is_known_field and mark == NEEDED:  # the field holds data, which would be lost
                 return f"{shape.name} has no field {name}"
@@ -450,25 +456,24 @@ class Check:
             return any(self._fits(value, option) for option in wanted[1:])
         if head == _LITERAL:
             return cls in SCALARS and ascii(value) in wanted[1:]
-        is_abstract = head == _COLLECTION
         if cls is Foreign:
             record = self._record(value)
-            return record is not None and (head in record.bases or is_abstract)
-        if head != cls.__name__ and not is_abstract:
+            return record is not None and (head in record.bases or head == _COLLECTION)
+        has_wanted_class = head == cls.__name__
+        if not has_wanted_class and head != _COLLECTION:
             return False
 
-        # The value has the wanted class, or an abstract collection is wanted. It remains to check the items.
         argument_count = len(wanted) - 1
-        if cls in MAPPINGS:
+        if cls in MAPPINGS:  # ["dict", key type, value type]
             key_type = wanted[1] if argument_count >= 1 else None
             value_type = wanted[2] if argument_count >= 2 else None
             return self._all_fit(value, key_type) and self._all_fit(value.values(), value_type)
-        has_type_for_each_item = cls is tuple and not is_abstract and argument_count > 0 and wanted[-1] != "..."
-        if has_type_for_each_item:  # as in `tuple[int, str]`
+        is_fixed_tuple = cls is tuple and head == "tuple" and argument_count > 0 and wanted[-1] != "..."
+        if is_fixed_tuple:  # ["tuple", type of the first item, type of the second item, and so on]
             return len(value) == argument_count and all(map(self._fits, value, wanted[1:]))
-        if cls in SEQUENCES:
+        if cls in SEQUENCES:  # ["list", item type], or just ["list"]
             return argument_count == 0 or self._all_fit(value, wanted[1])
-        if is_abstract:  # these are the only other collections, and their items are not checked
+        if head == _COLLECTION:  # these are the only other collections, and their items are not checked
             return cls in (str, bytes, bytearray, range)
         return True
 
@@ -478,6 +483,25 @@ class Check:
         if len(wanted) == 1 and {cls.__name__ for cls in {*map(type, items)}} == {wanted[0]}:
             return True  # the fast path: all items have exactly the wanted class
         return all(self._fits(item, wanted) for item in items)
+
+
+def _problem_of_enum(shape: Shape, parts: list[Any], record: Record) -> str:
+    """Return why a value is neither a member of the program's enum nor a combination of its flags, or an empty string."""
+    after_attributes = parts[len(shape.fields) :]
+    value = after_attributes[-1]
+    if record.flags and type(value) is int:
+        unknown_bits = value & ~int(record.flags, 16)
+        if not unknown_bits:
+            return ""
+    return "" if ascii(value) in record.members else f"{shape.name} has no member {value!r:.100}"
+
+
+def _problem_of_named_tuple(shape: Shape, parts: list[Any], record: Record) -> str:
+    """Return why the program's named tuple does not take this number of items, or an empty string."""
+    items = parts[len(shape.fields) :]  # they follow the attributes
+    if len(record.fields.required) <= len(items) <= len(record.members):
+        return ""
+    return f"{shape.name} does not take {len(items)} fields"
 
 
 # -- the record of the cluster ---------------------------------------------------------------------
@@ -561,6 +585,7 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 def _translated_name(name: str, source: Program, target: Program) -> str | None:
     """Return what `target` calls a class of `source`: an alias that both programs have, or else the class's successor."""
     record = source.classes[name]
+    # With `Booking = Reservation` in its code, `source` has the same record under both names.
     for alias in target.classes:
         if source.classes.get(alias) == record:
             return alias
