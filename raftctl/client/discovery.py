@@ -16,8 +16,9 @@ an *answer*, which has a status, or an error. A URL is *silent* if that error is
    repeated with the full timeout.
 2. Replies of another cluster become errors, and members that only such a reply named are dropped
    (`_identify_and_reject_strangers`). If that changes the expected cluster, the poll starts again.
-3. If no member answers at its own URL, the endpoints may be balancers. Each endpoint is asked repeatedly
-   until it has led to every member (`_search_behind_balancers`).
+3. An endpoint may be a balancer, and a `Search` asks it repeatedly to reach the nodes behind it. If no node
+   knows a leader, one search looks for a node that does (`_search_for_informed_node`). If no member answers at
+   its home, another search looks for every member (`_search_behind_balancers`).
 4. If the leader that the other nodes name does not answer, those nodes are asked again, because an election
    may have ended meanwhile.
 5. The leader and the nodes that the command acts on get the full timeout. Only for these nodes can a slow
@@ -101,7 +102,7 @@ class Discovery:
         self._errors_of_bypassed_homes: dict[str, CtlError] = {}
         """The error of each status URL at a silent home whose member answers through a balancer.
 
-        `get` returns this error without sending a request.
+        `get` returns this error at once, so that later polls do not wait for that home again.
         """
         self._leader: int | None = None
         self._has_polled = False
@@ -159,10 +160,20 @@ class Discovery:
         return outcomes
 
     def _ask_endpoints_and_members(self, within_s: float) -> dict[str, _Outcome]:
-        """Ask the endpoints, and each member as soon as a reply names it. Return the outcomes, the endpoints' first.
+        """Return the outcomes of the endpoints, followed by those of the members' homes.
 
-        A member that answered at an endpoint with another name is not awaited at its own address. A node is
-        left out if only an outdated membership, or the membership of another cluster, names it.
+        A URL is left out if only an outdated membership, or the membership of another cluster, names it. So is a
+        home that gave no status, if its member has answered elsewhere.
+        """
+        asked, outcomes = self._follow_memberships(within_s)
+        answers = self._answers_of_expected_cluster(outcomes)
+        id_by_home = _ids_by_home(_members(answers))
+        homes_with_status = id_by_home.keys() & _statuses(outcomes).keys()
+        relevant = {*self.endpoints, *homes_with_status, *_homes_of_unheard_members(id_by_home, answers)}
+        return {url: outcomes[url] for url in asked if url in outcomes and url in relevant}
+
+    def _follow_memberships(self, within_s: float) -> tuple[list[str], dict[str, _Outcome]]:
+        """Ask the endpoints, and each member as soon as a reply names it. Return the URLs asked, and the outcomes so far.
 
         `within_s` is the timeout of the endpoints. The other URLs always get the short timeout.
         """
@@ -174,40 +185,31 @@ class Discovery:
         asking = ParallelCalls(ask)
         asking.add(asked)
         outcomes: dict[str, _Outcome] = {}
-        # Each reply may bring a newer membership, so `awaited` is worked out anew and can also shrink. `asked` only grows.
-        awaited = self.endpoints
-        while any(url not in outcomes for url in awaited):
-            if (arrival := asking.next()) is None:
-                break
+        while (arrival := asking.next()) is not None:
             replying_url, reply = arrival
             outcomes[replying_url] = self._outcome_of(reply, replying_url)
             awaited = self._urls_to_await(outcomes)
             unasked = [url for url in awaited if url not in asked]
             asking.add(unasked)
             asked += unasked
-
-        reported = self._urls_to_report(outcomes)
-        return {url: outcomes[url] for url in asked if url in outcomes and url in reported}
+            if not awaited:
+                break  # any request that is still open no longer matters
+        return asked, outcomes
 
     def _urls_to_await(self, outcomes: Mapping[str, _Outcome]) -> list[str]:
-        """Return the endpoints, and the home of each member that has not answered anywhere so far."""
-        own_outcomes = _with_misplaced_as_errors(outcomes, self.identity.meant).values()
-        answering_ids = _answering_ids(own_outcomes)
-        id_by_home: Mapping[str, int] = _ids_by_home(_members(own_outcomes))
-        if answering_ids and not id_by_home:
+        """Return the URLs whose outcomes are still needed: endpoints, and homes of members that have answered nowhere."""
+        answers = self._answers_of_expected_cluster(outcomes)
+        id_by_home: Mapping[str, int] = _ids_by_home(_members(answers))
+        if answers and not id_by_home:
             # Nodes that know no members may have lost their disks, so try the members that were known earlier.
             id_by_home = self.identity.former_members
-        return [*self.endpoints, *_homes_of_unheard_members(id_by_home, answering_ids)]
+        needed = [*self.endpoints, *_homes_of_unheard_members(id_by_home, answers)]
+        return [url for url in needed if url not in outcomes]
 
-    def _urls_to_report(self, outcomes: Mapping[str, _Outcome]) -> set[str]:
-        """Return the URLs that get a row.
-
-        These are each endpoint, each home that gave a status, and the home of each member that answered nowhere.
-        """
-        own_outcomes = _with_misplaced_as_errors(outcomes, self.identity.meant).values()
-        id_by_home = _ids_by_home(_members(own_outcomes))
-        homes_with_status = id_by_home.keys() & _statuses(outcomes).keys()
-        return {*self.endpoints, *homes_with_status, *_homes_of_unheard_members(id_by_home, _answering_ids(own_outcomes))}
+    def _answers_of_expected_cluster(self, outcomes: Mapping[str, _Outcome]) -> list[_Answer]:
+        """Return the answers of the nodes that are not misplaced."""
+        judged = _with_misplaced_as_errors(outcomes, self.identity.meant)
+        return list(_answers(judged).values())
 
     # -- round 2: strangers -------------------------------------------------------------------------
 
@@ -246,7 +248,7 @@ class Discovery:
 
     def _locate_members(self, earlier: Mapping[str, _Outcome]) -> tuple[dict[str, _Outcome], _Whereabouts]:
         """Search behind the endpoints if that is needed. Return the updated outcomes, and where the members are."""
-        with_membership = self._search_for_membership(earlier)
+        with_membership = self._search_for_informed_node(earlier)
         outcomes, balancer_by_home = self._search_behind_balancers(with_membership)
 
         members = _members(outcomes.values())
@@ -255,13 +257,13 @@ class Discovery:
         missing_id_by_home = {home: node for home, node in id_by_home.items() if node not in answering_ids}
 
         # A member that has answered at another URL need not answer at its home.
-        homes_of_answering = {home for home, node in id_by_home.items() if node in answering_ids}
         for url in _silent_errors(outcomes):
-            if url in homes_of_answering and url not in self.endpoints:
+            has_answered_elsewhere = url in id_by_home and id_by_home[url] in answering_ids
+            if has_answered_elsewhere and url not in self.endpoints:
                 del outcomes[url]
         return outcomes, _Whereabouts(members, balancer_by_home, missing_id_by_home)
 
-    def _search_for_membership(self, earlier: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
+    def _search_for_informed_node(self, earlier: Mapping[str, _Outcome]) -> dict[str, _Outcome]:
         """If no node knows a leader, search behind the endpoints for one that does. Return the updated outcomes.
 
         A balancer may also lead to blank and removed nodes, which do not know the members.
@@ -319,13 +321,13 @@ class Discovery:
 
         balancer_by_home: dict[str, str] = {}
         for endpoint, first in statuses.items():
-            outcome_by_home = self._search_for_missing_members(endpoint, first, id_by_home, outcomes)
+            outcome_by_home = self._search_behind_endpoint(endpoint, first, id_by_home, outcomes)
             outcomes |= outcome_by_home
             for home_of_found_member in _answers(outcome_by_home):
                 balancer_by_home[home_of_found_member] = endpoint
         return outcomes, balancer_by_home
 
-    def _search_for_missing_members(
+    def _search_behind_endpoint(
         self, endpoint: str, first: NodeStatus, id_by_home: Mapping[str, int], outcomes: Mapping[str, _Outcome]
     ) -> dict[str, _Outcome]:
         """Search behind one endpoint, at which `first` has answered. Return new outcomes for the silent homes."""
@@ -632,7 +634,10 @@ def _status_or_error(outcome: _Outcome) -> NodeStatus | CtlError:
 
 
 def _with_misplaced_as_errors(outcomes: Mapping[str, _Outcome], meant: tuple[str, str] | None) -> dict[str, _Outcome]:
-    """Return the outcomes with an error for each node that is of another cluster, or has another node's id."""
+    """Return the outcomes with an error for each node that is of another cluster, or has another node's id.
+
+    `meant` has the name and the id of the expected cluster, or is None if that cluster is not known yet.
+    """
     return {**outcomes, **misplaced(_statuses(outcomes), meant)}
 
 
@@ -685,8 +690,9 @@ def _answering_ids(outcomes: Iterable[_Outcome]) -> set[int]:
     return {outcome.status.node_id for outcome in outcomes if isinstance(outcome, _Answer)}
 
 
-def _homes_of_unheard_members(id_by_home: Mapping[str, int], answering_ids: Container[int]) -> list[str]:
-    """Return the homes of the members that have answered nowhere."""
+def _homes_of_unheard_members(id_by_home: Mapping[str, int], answers: Iterable[_Answer]) -> list[str]:
+    """Return the homes of the members that have answered nowhere. A home without a known id is left out."""
+    answering_ids = _answering_ids(answers)
     return [home for home, node in id_by_home.items() if node != _UNKNOWN_NODE and node not in answering_ids]
 
 
