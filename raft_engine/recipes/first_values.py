@@ -146,11 +146,12 @@ def _adopt_first_values(state: State, data: bytes, settled: set[str]) -> None:
     """Adopt the announced first values, except for attributes that were settled or changed before."""
     announced, foreign = read_values(state, [data], state.programs, renames=None)
 
-    # Foreign attributes are those that this node's class lacks. If the node already stores a value for one, it keeps it.
-    new_foreign = {name: kept for name, kept in foreign.items() if name not in settled}
-    state.foreign = new_foreign | state.foreign
+    # Foreign attributes are those that this node's class lacks.
+    new_foreign = {name: stored for name, stored in foreign.items() if name not in settled}
+    state.foreign = new_foreign | state.foreign  # a value that the node already stores wins
 
     adopted = {name: value for name, value in announced.items() if name not in settled and state.tracker.is_untouched(name)}
+    # `tracker.first` has the encoded first values of this node's own class.
     differs_from_own = any(encoded(value, state.names) != state.tracker.first[name] for name, value in adopted.items())
     if differs_from_own:
         state.tracker.assign(adopted)  # the equal values too, because they may share objects with the others

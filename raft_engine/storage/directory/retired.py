@@ -142,7 +142,8 @@ def _may_be_only_copy(replaced: Path, cluster: _Cluster, data_dir: Path, files: 
     if cluster.is_present:
         return False
     if _is_earlier_incarnation(replaced, data_dir, files):
-        return True  # the node may have been in another cluster since
+        # `cluster` comes from a newer directory here, so the node may have left its present cluster and come back.
+        return True
     identity = _readable_identity(replaced, files)
     if identity is None:
         return True

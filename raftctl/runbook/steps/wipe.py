@@ -192,6 +192,7 @@ def retired_since(state: WipeState, listing: RetiredList) -> list[Retired]:
 def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
     """Ask the node, and return whether it shows that the order was carried out.
 
+    The node shows that by listing new retired data, or by recovering up to the order's barrier.
     If `state.retired_to` does not name the old data yet, the call sets it to what the node reports.
 
     Raises:
@@ -200,7 +201,7 @@ def look_for_wipe(run: Run, state: WipeState, target: int) -> bool:
     if state.wipe_order is None:
         return False
     status, listing = retry_on_leader_change(run, lambda: _status_and_retired(run, target))
-    if listing is None:  # without a list, the driver's word must do
+    if listing is None:  # a node of version 0.2 lists nothing, so a name from the driver is believed as an exception
         return _has_retired_name(state) or recovers(status, state.wipe_order)
 
     matching = _retired_by_order(state, listing)
@@ -298,7 +299,7 @@ def why_undo_is_impossible(run: Run, state: WipeState, target: int) -> str | Non
     if order is None or state.restore_asked:
         return None  # nothing was wiped, or the undo was already requested: the node decides
     status = status_if_answering(run.client, target)
-    if state.recovered:
+    if state.recovered:  # the reason that `forbid_undo` has saved
         return state.recovered
     if status is None or not _was_started_since(run, target, order):
         return None  # only a node that has run since the order can show new data
