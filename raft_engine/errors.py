@@ -297,6 +297,8 @@ def revert_refused(refusal: Refusal) -> RaftError:
         return AllowNextRevertNodeNotFound(refusal)
     if refusal.code in {RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER}:
         return AllowNextRevertForwardToLeader(refusal)
+    if refusal.code is RefusalCode.IS_LEADER:
+        return AllowNextRevertError(refusal)
     return refused(refusal)
 
 

@@ -271,6 +271,8 @@ async def test_the_revert_permission_is_refused_with_the_errors_of_its_own(leade
     with pytest.raises(AllowNextRevertError) as unknown:
         await leader.trigger.allow_next_revert(99)
     assert isinstance(unknown.value, NodeNotFound)
+    with pytest.raises(AllowNextRevertError, match="is the leader"):
+        await leader.trigger.allow_next_revert(leader.metrics().node_id)
 
 
 async def test_an_expectation_that_does_not_hold_refuses_before_anything_happens(leader):
