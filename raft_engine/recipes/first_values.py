@@ -144,7 +144,7 @@ def _record_program(state: State, announcement: Announcement, unsettled: list[st
 
 def _adopt_first_values(state: State, data: bytes, settled: set[str]) -> None:
     """Adopt the announced first values, except for attributes that were settled or changed before."""
-    announced, foreign = read_values(state, [data], state.programs, renames=None)
+    announced, foreign = read_values(state, [data], state.programs)
 
     # Foreign attributes are those that this node's class lacks.
     new_foreign = {name: stored for name, stored in foreign.items() if name not in settled}

@@ -148,17 +148,16 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
     chunks = chain((head[2:],), rest)
     if version == EXACT:
         return _read_version_3(state, [*chunks], Programs(), renames={})
-    return read_values(state, chunks, Programs(), renames=None)
+    return read_values(state, chunks, Programs())
 
 
-def read_values(state: State, chunks: Iterable[bytes], programs: Programs, renames: dict[str, Any] | None) -> _Decoded:
+def read_values(state: State, chunks: Iterable[bytes], programs: Programs) -> _Decoded:
     """Decode the frames of an announcement, or of a snapshot of version 4 or later.
 
     Args:
         programs: The programs that may have written the data, unless the data records them itself.
-        renames: The new class for each old name, if any are known in advance.
     """
-    source = _AttributeReader(state, chunks, programs, renames or {}, is_version_3=False)
+    source = _AttributeReader(state, chunks, programs, {}, is_version_3=False)
     while (attribute := source.next_own_attribute()) is not None:
         source.decoded.values[attribute.name] = _adapted(state, attribute)
     return source.decoded
