@@ -118,8 +118,8 @@ class ServiceMachine:
             self._served.raft_prepare()
         self._keys_file = keys_file
         self._results = results
-        self._protected_thread_id = get_ident() if may_use_threads else None
-        """The loop's thread, which `_raise_if_on_loop` protects from slow steps, or None if they must run there."""
+        self._may_use_threads = may_use_threads
+        self._loop_thread_id = get_ident()
         self.keys = OperatorKeys(self._take_content, views_in_thread=may_use_threads)
         self._gate = Lock()
         """Held during each use of the application's state: to apply, read, digest, snapshot or restore it."""
@@ -136,12 +136,18 @@ class ServiceMachine:
         """The last entry that the application has applied. `keys.last_applied` catches up once the
         digest request of that entry is recorded.
         """
+        self._add_optional_methods(inner, has_own_loop=has_own_loop)
 
-        # These methods are optional, so the engine must find them on the wrapper only if they have work to do.
+    def _add_optional_methods(self, inner: StateMachine, *, has_own_loop: bool) -> None:
+        """Give the wrapper the optional methods that the application has. The engine checks whether they exist.
+
+        With `has_own_loop`, the wrapper always has `may_take_long`, which is then also true while `is_slow`.
+        """
         for name in ("watch_failure", "check"):
             method = getattr(inner, name, None)
             if callable(method):
                 setattr(self, name, method)
+
         inner_may_take_long: Callable[[], bool] | None = getattr(inner, "may_take_long", None)
         if has_own_loop and callable(inner_may_take_long):
             self.may_take_long: Callable[[], bool] = lambda: self.is_slow or inner_may_take_long()
@@ -232,23 +238,25 @@ class ServiceMachine:
         """Call `function` with the application's state machine while no entry is applied. Return
         its result.
 
-        The function runs on the event loop, unless it needs a thread or another thread is using the state.
+        Where the function runs depends on its kind:
+
+            function                            runs in a thread
+            an ordinary function                while `is_slow`
+            `InThread`, and `unless()` is true  while `is_slow`, if entries are applied in a thread too
+            any other `InThread`                always
+
+        The loop must not block, so a function that finds the gate taken also runs in a thread.
         """
-        if isinstance(function, InThread):
-            prefers_loop = function.unless()
-            if not prefers_loop:
-                return await self._look_in_thread(function)
-            # The read leaves the loop only if commands do. A thread that holds the gate is waited for.
+        if not isinstance(function, InThread):
+            needs_thread = self.is_slow  # an ordinary read is expected to be as fast as the commands
+        elif function.unless():
             needs_thread = self.is_slow and self._applies_in_thread()
-            if self._gate.locked():
+            if self._gate.locked():  # the function may rely on the loop's thread, so first wait for the gate
                 await self._wait_for_gate()
         else:
-            needs_thread = self.is_slow  # an ordinary read is expected to be as fast as the commands
-        if needs_thread:
-            return await self._look_in_thread(function)
+            needs_thread = True
 
-        has_gate = self._gate.acquire(blocking=False)
-        if not has_gate:
+        if needs_thread or not self._gate.acquire(blocking=False):
             return await self._look_in_thread(function)
         try:
             return function(self.inner)
@@ -285,7 +293,7 @@ class ServiceMachine:
             NeedsThread: The caller is on the event loop. The engine catches this, and repeats its call
                 of `apply` or `snapshot` in a thread.
         """
-        if get_ident() == self._protected_thread_id:
+        if get_ident() == self._loop_thread_id and self._may_use_threads:
             raise NeedsThread
 
     def _apply_key_write(self, entry: Entry) -> object:
