@@ -87,16 +87,13 @@ class AwaitedPool:
             raise NoResponseError(str(error) or "timed out") from error
         except (aiohttp.ClientError, aiohttp.http.HttpProcessingError) as error:
             self.drop_idle()
-            # The `repr` of this error may show the token. So only its name is kept, and the error for the caller is
-            # raised below, outside this block, where it gets no `__context__`.
             error_name = type(error).__name__
         finally:
-            # An orderly close waits for the server, and could outlast the event loop. So it is cut short.
             for transport in transports:
                 if transport.is_closing():
-                    with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
-                        transport.abort()
-        raise NoResponseError(error_name)  # only the last `except` gets here
+                    _abort(transport)
+        # The error of the last `except` may show the token. Raising inside that block would keep it as `__context__`.
+        raise NoResponseError(error_name)
 
     def drop_idle(self) -> None:
         """Make the next requests use new connections."""
@@ -118,6 +115,12 @@ class AwaitedPool:
             if loop.is_closed():
                 session.detach()
                 self._sessions.pop(loop, None)
+
+
+def _abort(transport: asyncio.Transport) -> None:
+    """End a connection at once. An orderly close waits for the server, and could outlast the event loop."""
+    with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
+        transport.abort()
 
 
 async def _session_of_loop(tls: ssl.SSLContext) -> AsyncGenerator[aiohttp.ClientSession, None]:
@@ -163,7 +166,8 @@ def _addresses(host: str, port: int, wanted: socket.AddressFamily) -> list[Resol
     results = []
     flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
     for family, _, proto, _, address in socket.getaddrinfo(host, port, wanted, socket.SOCK_STREAM):
-        scope = f"%{address[3]}" if len(address) == 4 and address[3] else ""  # of a link-local IPv6 address
+        scope_id = address[3] if len(address) == 4 else 0  # the interface of a link-local IPv6 address
+        scope = f"%{scope_id}" if scope_id else ""
         results.append(
             ResolveResult(hostname=host, host=f"{address[0]}{scope}", port=port, family=family, proto=proto, flags=flags)
         )
@@ -194,19 +198,18 @@ class _Connector(aiohttp.TCPConnector):
             connection = await super().connect(*args, **kwargs)
             if (transport := connection.transport) is not None:
                 _TRANSPORTS_OF_REQUEST.get().append(transport)
+
             generation = self._generation_of.get(connection.protocol)
             is_new = generation is None
             if is_new:
                 self._generation_of[connection.protocol] = self.generation
                 return connection
-            if transport is None or generation != self.generation:
-                connection.close()
-                continue
-            kept_socket = transport.get_extra_info("socket")
-            is_open = kept_socket is not None and kept_socket.fileno() >= 0
-            is_usable = is_open and not connections.is_readable(kept_socket.fileno())
-            if is_usable:
-                return connection
+
+            if transport is not None and generation == self.generation:
+                kept_socket = transport.get_extra_info("socket")
+                is_open = kept_socket is not None and kept_socket.fileno() >= 0
+                if is_open and not connections.is_readable(kept_socket.fileno()):
+                    return connection
             connection.close()
 
     def __del__(self, _warnings: object = None) -> None:
