@@ -323,7 +323,7 @@ class Codec:
         """
         is_exact = data.startswith(EXACT_MARK)
         is_command = isinstance(method, Command)
-        if is_command and not self._got_exact:
+        if is_command and not self._got_exact:  # one exact result settles it for good
             self._got_exact = is_exact
         if not is_exact:
             return method.decode_plain_result(data)
@@ -334,7 +334,8 @@ class Codec:
         else:
             reader = _ResultReader(self.state, method)
             (result,) = [*reader.read([frames])]
-            if reader.has_columns and reader.has_met_known_and_unknown_classes():
+            may_have_guessed_wrong = reader.has_columns and reader.has_met_known_and_unknown_classes()
+            if may_have_guessed_wrong:
                 result = self._decode_in_row_order(method, frames)
 
         if is_command and is_own:

@@ -8,8 +8,8 @@ Data is *exact* if its encoding keeps the Python types, and *plain* if it is ord
 
 **Versions**
 
-Unless it says otherwise, a version here is one of this package's entries and snapshots
-(`announcing.RECIPES_VERSION`):
+The application numbers the versions of its commands, and releases have names such as 0.4.0. Any other version
+number here is that of the format of this package's entries and snapshots (`announcing.RECIPES_VERSION`):
 
 version  constant  what it adds
 1                  commands
@@ -26,7 +26,7 @@ key           value
 node          the latest version of the application's commands that the node knows
 -node         the version of this package that the node knows
 CLUSTER       the version of the state itself
-CALLS         the form of calls that the cluster uses: plain (stored as 3) or exact (stored as 4)
+CALLS         the form of calls that the cluster uses: plain (`PLAIN_VERSION`, 3) or exact (`RECORDED`, 4)
 CALLS + node  the form of calls that the node asks for
 
 For example, `{7: 2, -7: 5, CLUSTER: 4}` says that node 7 knows version 2 of the application's commands and
@@ -127,8 +127,9 @@ class State:
         """
         self.machine = machine
         self.types = attributes.declared(type(machine))
-        has_own_versions_attribute = "versions" in self.types and self.types["versions"] != dict[int, int]
-        if not has_own_versions_attribute:  # then `machine.versions` shows the reports
+        # `machine.versions` shows the reports, unless the class declares that name with another type for its own use.
+        shows_reports = "versions" not in self.types or self.types["versions"] == dict[int, int]
+        if shows_reports:
             self.types.pop("versions", None)
             machine.versions = self.versions
         for name, annotation in self.types.items():

@@ -79,7 +79,10 @@ class EndpointSelector:
         self._has_choice = len(history.order) > 1
 
     def next(self) -> str | None:
-        """Return the next endpoint, or None if every endpoint was tried or does not answer."""
+        """Return the next endpoint, or None if every endpoint was tried or does not answer.
+
+        Each pass of the loop either chooses an endpoint, or waits for the result of one probe.
+        """
         while self._untried:
             first = self._untried[0]
             if not self._has_choice or first in self._history.answered:
@@ -93,16 +96,16 @@ class EndpointSelector:
 
             # No endpoint can be chosen yet. The result of a probe makes one ready, or drops it from `_untried`.
             has_seen_trouble = bool(self.silent) or first in self._history.unanswered
-            if self._head_start_is_over or has_seen_trouble:  # phase 2: probe all endpoints
+            if self._head_start_is_over or has_seen_trouble:  # probe all endpoints
                 self._head_start_is_over = True
                 self._start_probes(self._untried)
                 has_result = self._await_probe(within_s=None)
                 if not has_result:
                     return None  # no probe is left to wait for
-            else:  # phase 1: probe only the first endpoint
+            else:  # give the first endpoint its head start
                 self._start_probes([first])
-                is_first_slow = not self._await_probe(within_s=ALONE_S)
-                self._head_start_is_over = is_first_slow
+                has_result = self._await_probe(within_s=ALONE_S)
+                self._head_start_is_over = not has_result  # `ALONE_S` has passed in silence
         return None
 
     def reach(self, url: str) -> None:

@@ -278,11 +278,11 @@ class CertificateFolder:
         """
         present_name = self._present_name_with_id(wanted.stem)
         if wanted.role:
-            # `_admit` is going to write a line. It must not bring back one that was revoked, or deleted by hand.
+            # The name will get a line in the tokens file. If it has none, it may have been revoked, or deleted by hand.
             admitted_names = {line.host for line in self.tokens()}
             if present_name not in admitted_names:
                 return None
-        elif self.is_revoked(wanted.stem):
+        elif self.is_revoked(wanted.stem):  # without a role no line is written, so only a revocation counts
             return None
         if present_name is None or wanted.has_new_id:
             return None

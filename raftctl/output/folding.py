@@ -64,11 +64,12 @@ def folded_step(words: str, command: str, width: int, indent: str) -> str:
     folded_text = _folded_line(text, width, indent)
     if not command:
         return folded_text
-    is_text_unchanged = folded_text == text
-    is_attached = not gap and is_text_unchanged  # there is no space at which to break before the command
+    is_only_indent = not text
+    # Without a space before it, the command stays attached to words that needed no folding, even past `width`.
+    is_attached = not gap and folded_text == text
     last_line = folded_text.rpartition("\n")[2]
     fits_on_last_line = _width(f"{last_line} {command}") <= width
-    if not text or is_attached or fits_on_last_line:
+    if is_only_indent or is_attached or fits_on_last_line:
         return folded_text + gap + command
     return f"{folded_text}\n{_indent_that_fits(indent, len(command), width)}{command}"
 

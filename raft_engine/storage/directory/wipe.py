@@ -400,7 +400,8 @@ def _state_before_wipe(path: Path, name: str, stored: _Stored, files: Files) -> 
     That state is unknown if the wipe's note is missing, or names another marker than the stored one.
     The undo then keeps the stored marker, so that the node goes on recovering.
     """
-    generations_of_log = {stored.restorable, _UNNAMED}  # a note of version 0.1.0 names no generation
+    # A note's `retires` is the generation of the log that its wipe has moved. A note of version 0.1.0 names none.
+    generations_of_log = {stored.restorable, _UNNAMED}
     notes_of_wipe = (note for note in notes_in(path, files) if note.retired == name and note.retires in generations_of_log)
     note = next(notes_of_wipe, None)
     if note is None or note.recovery != stored.marker:
@@ -466,12 +467,12 @@ def _upgrade_old_plan(path: Path, plan: Wipe, files: Files) -> Wipe | None:
     # A wipe stores the marker before it makes the directory, so a marker that is missing by now has been cleared.
     has_recovered = has_retired_directory and stored.marker is None
     has_generation = stored.current != _UNNAMED  # only a later version stores one
-    was_interrupted = not has_recovered and not has_generation
-    if was_interrupted:
+    is_wipe_complete = has_recovered or has_generation
+    if not is_wipe_complete:
         return _rewrite_with_generations(path, plan, stored.marker, files)
 
     if not has_generation:
-        # With a generation beside its vote, the node refuses the old log that was moved back.
+        # The node has recovered under version 0.1.0. A generation makes it refuse the old log that was moved back.
         save_generations(path, files, generation=new_generation(files))
     files.unlink(path / WIPE_NAME)
     files.fsync_dir(path)
