@@ -147,7 +147,7 @@ def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
         raise NewerFormat(f"the state has version {version}; this program reads up to {TRACKED}", path="snapshot")
     chunks = chain((head[2:],), rest)
     if version == EXACT:
-        return _read_version_3(state, [*chunks], Programs(), renames={})
+        return _read_version_3(state, [*chunks])
     return read_values(state, chunks, Programs())
 
 
@@ -157,29 +157,34 @@ def read_values(state: State, chunks: Iterable[bytes], programs: Programs) -> _D
     Args:
         programs: The programs that may have written the data, unless the data records them itself.
     """
-    source = _AttributeReader(state, chunks, programs, {}, is_version_3=False)
+    source = _AttributeReader(state, chunks, programs, renames={}, is_version_3=False)
+    values: dict[str, Any] = {}
     while (attribute := source.next_own_attribute()) is not None:
-        source.decoded.values[attribute.name] = _adapted(state, attribute)
-    return source.decoded
+        values[attribute.name] = _adapted(state, attribute)
+    return source.result(values)
 
 
 def _read_version_2(state: State, plain: dict[str, Any]) -> _Decoded:
-    # Version 2 merges an application's attribute called `versions` with the members' reports. The reports
-    # are the items that map an int to an int.
+    """Decode a snapshot of version 2, which is one dict of plain data.
+
+    Its key "versions" holds both the versions that the members have reported, and the application's own attribute
+    of that name. In `{1: 2, "readme": 7}`, the item that maps an int to an int is a report.
+    """
     merged = plain.pop("versions", {})
     reports = {key: item for key, item in merged.items() if type(key) is int and type(item) is int}
     plain["versions"] = {key: item for key, item in merged.items() if key not in reports}
 
     values = {name: _converted(state, name, value) for name, value in plain.items() if name in state.types}
-    not_foreign = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
-    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in not_foreign}
     values[VERSIONS] = reports
     if SESSIONS in plain:
         values[SESSIONS] = plain[SESSIONS]
+
+    known_names = {*state.tracker.used, *state.machine.raft_local, "versions", SESSIONS}
+    foreign = {name: (_PLAIN, value) for name, value in plain.items() if name not in known_names}
     return _Decoded(values, foreign)
 
 
-def _read_version_3(state: State, chunks: list[bytes], programs: Programs, renames: dict[str, Any]) -> _Decoded:
+def _read_version_3(state: State, chunks: list[bytes]) -> _Decoded:
     """Decode data of version 3, and start over whenever an attribute reveals a renamed class.
 
     Such data records no program, so only annotations reveal a rename. Suppose that `Booking` has become `Reservation`:
@@ -189,12 +194,17 @@ def _read_version_3(state: State, chunks: list[bytes], programs: Programs, renam
 
     The second pass knows the rename from the start, and builds the objects in both attributes.
     """
-    source = _AttributeReader(state, chunks, programs, renames, is_version_3=True)
+    renames: dict[str, Any] = {}
+    source = _AttributeReader(state, chunks, Programs(), renames, is_version_3=True)
+    values: dict[str, Any] = {}
     while (attribute := source.next_own_attribute()) is not None:
-        if new_renames := source.new_renames(attribute.unbuilt):
-            return _read_version_3(state, chunks, source.programs, renames | new_renames)
-        source.decoded.values[attribute.name] = _adapted_from_version_3(state, attribute)
-    return source.decoded
+        if new_renames := source.new_renames(attribute.unbuilt):  # start over
+            renames |= new_renames
+            source = _AttributeReader(state, chunks, source.programs, renames, is_version_3=True)
+            values = {}
+        else:
+            values[attribute.name] = _adapted_from_version_3(state, attribute)
+    return source.result(values)
 
 
 # -- own and foreign attributes --------------------------------------------------------------------
@@ -213,8 +223,8 @@ class _AttributeReader:
         self._described = ""
         self.programs = programs
         """The programs that may have written the data."""
-        self.decoded = _Decoded(values={}, foreign={})
-        """The result of the pass. The caller adds the class's own attributes, once it has adapted them."""
+        self._has_read_programs = False
+        self._foreign_attributes: dict[str, tuple[str, Any]] = {}
         names = state.names_of_version_3 if is_version_3 else state.tracker.names
         # The reader calls `_successor_of` in the middle of a value, whenever it meets a class that `names` lacks.
         self._reader: Reader = Reader(names, renamed=self._successor_of, is_old=is_version_3)
@@ -223,17 +233,23 @@ class _AttributeReader:
     def next_own_attribute(self) -> _Attribute | None:
         """Return the next attribute that belongs to the class, or None at the end of the data.
 
-        The programs and the foreign attributes on the way go into `decoded`. Local attributes are dropped.
+        The programs and the foreign attributes on the way are kept for `result`. Local attributes are dropped.
         """
         while (attribute := self._next_attribute()) is not None:
             if attribute.name == PROGRAMS:  # they explain the classes in the attributes that follow
                 self.programs = msgspec.msgpack.decode(attribute.value, type=Programs)
-                self.decoded.values[PROGRAMS] = self.programs
+                self._has_read_programs = True
             elif _belongs_to_class(self._state, attribute, self.programs):
                 return attribute
             elif attribute.name not in self._state.machine.raft_local:
-                self.decoded.foreign[attribute.name] = attribute.described, attribute.value
+                self._foreign_attributes[attribute.name] = attribute.described, attribute.value
         return None
+
+    def result(self, own_values: dict[str, Any]) -> _Decoded:
+        """Return the values of the class's own attributes, together with everything else that the pass has read."""
+        if self._has_read_programs:
+            return _Decoded({PROGRAMS: self.programs, **own_values}, self._foreign_attributes)
+        return _Decoded(own_values, self._foreign_attributes)
 
     def _next_attribute(self) -> _Attribute | None:
         """Read the three items of the next attribute: name, annotation and value. Return None at the end of the data."""
@@ -264,31 +280,41 @@ class _AttributeReader:
         if self.programs.knows(old_name):
             new_name = self.programs.name_in(state.program, old_name)
         else:
-            # No recorded program has the class, so only the data tells which classes its writer had.
-            names_in_annotation = re.findall(r"\w+", self._described)
-            names_read = [shape_read.name or "" for shape_read in self._reader.shapes]
-            new_name = state.program.successor_of_shape(shape, self._name, {*names_in_annotation, *names_read})
+            new_name = state.program.successor_of_shape(shape, place=self._name, old_names=self._classes_of_writer())
         return state.names.find(new_name or "")
+
+    def _classes_of_writer(self) -> set[str]:
+        """Return the class names that the data shows its writer to have had. A successor must have a new name."""
+        in_annotation = re.findall(r"\w+", self._described)
+        read_so_far = [shape.name or "" for shape in self._reader.shapes]
+        return {*in_annotation, *read_so_far}
 
 
 def _belongs_to_class(state: State, attribute: _Attribute, programs: Programs) -> bool:
     """Return whether an attribute belongs to this version of the class."""
     name = attribute.name
-    writer_declared_it = bool(attribute.described)
-    if name.startswith("-"):
-        return True  # every version has the parts of the state that are no attributes
-    tracker = state.tracker
-    new_object_has_it = name in tracker.first
-    if new_object_has_it:
-        # If only the writer declares the attribute, and no command here uses it, it is the state of another version.
-        is_state_here = name in tracker.used
-        return is_state_here or not writer_declared_it
-    # A new object lacks this attribute, but a helper function of a command may have created it. In
-    # that case it has no annotation, no program names it, and this version knows all its classes.
-    is_in_a_program = any(name in program.all_attributes for program in programs.by_id.values())
-    if writer_declared_it or is_in_a_program or attribute.unbuilt:
+    if name.startswith("-"):  # such as the sessions, which every version has
+        return True
+    has_first_value = name in state.tracker.first  # a *first value* is the value in a new object
+    if not has_first_value:
+        return _may_come_from_helper(state, attribute, programs)
+    is_declared_or_used_by_commands = name in state.tracker.used
+    if is_declared_or_used_by_commands:
+        return True
+    # This class has the attribute, but not as state so far. If the writer declares it, it is that version's state.
+    is_declared_by_writer = bool(attribute.described)
+    return not is_declared_by_writer
+
+
+def _may_come_from_helper(state: State, attribute: _Attribute, programs: Programs) -> bool:
+    """Return whether a helper function of this class's commands may have created an attribute that a new object lacks.
+
+    Such an attribute has no annotation, is in no program, and holds nothing that is unbuilt.
+    """
+    is_in_a_program = any(attribute.name in program.all_attributes for program in programs.by_id.values())
+    if attribute.described or is_in_a_program or attribute.unbuilt:
         return False
-    return tracker.may_be_state(name)
+    return state.tracker.may_be_state(attribute.name)
 
 
 # -- adapting a value to this class ----------------------------------------------------------------
@@ -365,11 +391,12 @@ def _converted(state: State, name: str, plain: Any) -> Any:
 def _adapted_from_version_3(state: State, attribute: _Attribute) -> Any:
     """Like `_adapted`, except that the objects of removed classes may be converted to other classes."""
     name, described, value, unbuilt = attribute
-    may_convert = name not in state.types or _names_application_class(state.types[name])
-    if may_convert and _is_due_to_removed_classes(unbuilt):
-        converted = _without_removed_classes(state, name, value, unbuilt)
-        return _fitted_to_annotation(state, name, described, converted)
-    return _adapted(state, attribute)
+    if name in state.types and not _names_application_class(state.types[name]):
+        return _adapted(state, attribute)  # an annotation such as `list` names no class to convert to
+    if not _is_due_to_removed_classes(unbuilt):
+        return _adapted(state, attribute)
+    converted = _without_removed_classes(state, name, value, unbuilt)
+    return _fitted_to_annotation(state, name, described, converted)
 
 
 def _names_application_class(annotation: Any) -> bool:
