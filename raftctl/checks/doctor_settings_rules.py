@@ -42,7 +42,10 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     node 1 is not reported.
     """
     yield from _open_to_everyone(facts)
-    yield from _differing_clients(facts)
+    if outdated := _outdated_nodes(facts):
+        yield from _differences_from_admins_file(facts, outdated)
+    else:
+        yield from _differences_between_nodes(facts)
     yield from _admitted_by_owner_name(facts)
 
 
@@ -57,21 +60,23 @@ def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
-def _differing_clients(facts: DoctorInput) -> list[Diagnosis]:
-    """Return the findings about nodes that lack clients, and about nodes that are outdated."""
-    with_tokens = [node for node, reported in _reported_settings(facts).items() if reported.clients]
-    outdated = _outdated_nodes(facts)
-    if not outdated:  # nothing shows which node is wrong, so the advice names all of them
-        return _missing_clients(facts, with_tokens, nodes_to_update=list(_reported_settings(facts)))
+def _differences_from_admins_file(facts: DoctorInput, outdated: Sequence[int]) -> Iterator[Diagnosis]:
+    """Report what is wrong in a cluster with outdated nodes."""
+    up_to_date = _up_to_date_nodes(facts)
+    other_nodes = [node for node in _nodes_with_tokens(facts) if node not in up_to_date]
+    about_missing_clients = _missing_clients(facts, other_nodes, nodes_to_update=outdated)
+    yield from about_missing_clients
 
-    suspects = [node for node in with_tokens if not facts.uses_admins_tokens.get(node)]
-    about_missing = _missing_clients(facts, suspects, nodes_to_update=outdated)
-    revoked = sorted({client.name for client in _accepted_clients(facts) if client not in facts.own_clients})
-    if not about_missing:
-        return [_outdated_tokens(facts, outdated, revoked)]
-    if revoked and _is_any_node_up_to_date(facts):  # a revocation has reached only some nodes
-        return [*about_missing, _outdated_tokens(facts, outdated, revoked)]
-    return about_missing  # these findings already advise updating the outdated nodes
+    # Those findings already advise updating the outdated nodes. Only a half-done revocation is worth one more.
+    revoked = _revoked_clients(facts)
+    is_revocation_half_done = bool(revoked and up_to_date)
+    if not about_missing_clients or is_revocation_half_done:
+        yield _outdated_tokens(facts, outdated, revoked)
+
+
+def _differences_between_nodes(facts: DoctorInput) -> list[Diagnosis]:
+    """Report the nodes that lack clients. No node is known to be outdated, so the advice names all of them."""
+    return _missing_clients(facts, _nodes_with_tokens(facts), nodes_to_update=list(_reported_settings(facts)))
 
 
 def _missing_clients(facts: DoctorInput, nodes: Iterable[int], nodes_to_update: Sequence[int]) -> list[Diagnosis]:
@@ -102,7 +107,8 @@ def _outdated_tokens(facts: DoctorInput, nodes: Sequence[int], revoked: Sequence
     The finding is a warning if the file seems to be this cluster's: some node already uses it, or it has an admin and
     so could serve to run the cluster. Any other file may be unrelated to these nodes, so the finding is only `info`.
     """
-    is_file_of_this_cluster = _is_any_node_up_to_date(facts) or any(client.role == "admin" for client in facts.own_clients)
+    has_admin = any(client.role == "admin" for client in facts.own_clients)
+    is_file_of_this_cluster = bool(_up_to_date_nodes(facts)) or has_admin
     evidence = f"the tokens on {node_list(nodes)} differ from those in {facts.certificate_folder / TOKENS_FILE}"
     fix = _to_copy_tokens(facts, nodes)
     if not is_file_of_this_cluster:
@@ -204,12 +210,21 @@ def _accepted_clients(facts: DoctorInput) -> set[Client]:
     return {client for reported in _reported_settings(facts).values() for client in reported.clients}
 
 
+def _revoked_clients(facts: DoctorInput) -> list[str]:
+    """Return the names of the clients that some node accepts, but the admin's tokens file lacks."""
+    return sorted({client.name for client in _accepted_clients(facts) if client not in facts.own_clients})
+
+
+def _nodes_with_tokens(facts: DoctorInput) -> list[int]:
+    return [node for node, reported in _reported_settings(facts).items() if reported.clients]
+
+
 def _outdated_nodes(facts: DoctorInput) -> list[int]:
     return [node for node, is_up_to_date in facts.uses_admins_tokens.items() if not is_up_to_date]
 
 
-def _is_any_node_up_to_date(facts: DoctorInput) -> bool:
-    return any(facts.uses_admins_tokens.values())
+def _up_to_date_nodes(facts: DoctorInput) -> list[int]:
+    return [node for node, is_up_to_date in facts.uses_admins_tokens.items() if is_up_to_date]
 
 
 def _to_copy_tokens(facts: DoctorInput, nodes: Iterable[int] = ()) -> Advice:
