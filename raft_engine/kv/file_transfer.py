@@ -111,7 +111,8 @@ class HeldDatabase:
         is_in_file: Whether the checkpoint before `view` was complete, so that the file has the whole state.
         for_digest: A second view of the same state, for the background pass.
         mark: Begins the background pass, and returns its handle.
-        check: Makes the store search itself for damage, after the receiver has rejected the file.
+        check: Makes the store search itself for damage, after the receiver has rejected the file. This search is
+            separate from the sender's check.
     """
 
     database: Database
@@ -234,7 +235,7 @@ class HeldDatabase:
             self._checker = _Checker.SENDER
         else:
             self._checker = _Checker.RECEIVER
-            self.for_digest.checks_structure = False
+            self.for_digest.checks_structure = False  # the background pass then only computes the digest
 
     def _would_finish_before_receiver(self) -> bool:
         """Return whether the sender's check would end before a check that the receiver begins now."""

@@ -107,7 +107,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         attributes: The annotated attributes, and any others that commands use.
         changes: For each command of the application, the attributes that it may change.
         held: The attributes that a new object has besides `attributes`. They are listed because a
-            command may use them through a helper function. None before version 5.
+            command may use them through a helper function. None before version 5 of the state (state.py).
         unstorable: The attributes of a new object that cannot be stored. Like `held`, they may differ
             between the processes of one version.
         indirect: Pairs of a command and an attribute that it changes only in a helper function, to
@@ -402,6 +402,7 @@ class Check:
         if missing := [required for required in signature.required if required not in arguments]:
             return f"{name} requires {', '.join(missing)}"
 
+        # Each object must fit its own class in the program, wherever it is in the arguments.
         for foreign in objects:
             shape = foreign.shape
             record = self._record(foreign)
@@ -418,6 +419,7 @@ class Check:
             if problem:
                 return problem
 
+        # Each argument must fit the annotation of its parameter.
         wrong = [parameter for parameter, value in arguments.items() if not self._fits(value, signature.types[parameter])]
         return f"the argument {wrong[0]} of {name} does not take this value" if wrong else ""
 
@@ -463,6 +465,7 @@ class Check:
         if not has_wanted_class and head != _COLLECTION:
             return False
 
+        # The value has the wanted class, or any collection is wanted. So check the items, if there are any.
         argument_count = len(wanted) - 1
         if cls in MAPPINGS:  # ["dict", key type, value type]
             key_type = wanted[1] if argument_count >= 1 else None
@@ -480,8 +483,10 @@ class Check:
     def _all_fit(self, items: Collection[Any], wanted: Type) -> bool:
         if wanted is None:
             return True
-        if len(wanted) == 1 and {cls.__name__ for cls in {*map(type, items)}} == {wanted[0]}:
-            return True  # the fast path: all items have exactly the wanted class
+        if len(wanted) == 1:  # a class without arguments, such as ["int"]
+            item_classes = {*map(type, items)}
+            if {cls.__name__ for cls in item_classes} == {wanted[0]}:
+                return True  # the fast path: all items have exactly the wanted class
         return all(self._fits(item, wanted) for item in items)
 
 

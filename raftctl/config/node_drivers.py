@@ -8,7 +8,12 @@ the first of these:
 3. the *default*, which is `kubeadm` if the context names a manifest, and otherwise `manual`.
 
 The table of a member has the key `member`, which raftctl fills in when it first sees the member. Up to 0.5.0, raftctl
-also wrote the default driver there. Such a *written default* is not a choice.
+also wrote the default driver there. Such a *written default* is not a choice. Those versions gave every member a driver,
+so the other tables tell the two apart. For example, if the default is `manual`:
+
+    table 1    table 2      `manual` in table 1 counts as
+    manual     any driver   a written default
+    manual     no driver    a choice
 """
 
 from __future__ import annotations
@@ -74,8 +79,7 @@ def with_members(context: ContextEntry, numbers: Mapping[str, int]) -> ContextEn
     updated = replace(context, nodes=nodes)
 
     if any(_looks_like_written_default(updated, node) for node in nodes.values()):
-        # For example, the operator chose `manual` in every table, and the context says `ssh`. With `member` filled in,
-        # `manual` would be ignored, and `ssh` would win. Without `ssh`, these members get `manual` as the default.
-        # No other member needs the context's driver, because each has its own.
+        # Every member has a driver, so a chosen `manual` looks like a written default, and a context's `ssh` would win.
+        # No member needs the context's driver. Without it, such a member gets `manual` as the default.
         return replace(updated, driver=None)
     return updated

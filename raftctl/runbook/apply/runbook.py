@@ -232,7 +232,11 @@ class Apply(Runbook):
     # -- noticing edits of the files ---------------------------------------------------------------
 
     def _digest_for_plan(self, survey: Survey, digest_before_survey: str) -> str:
-        """Return the digest that the files must keep throughout the run."""
+        """Return the digest that the files must keep throughout the run.
+
+        It covers only the tokens that the run leaves alone. Those to be revoked are ignored, and the kept strays
+        are not in the directory yet.
+        """
         if self._digest() != digest_before_survey:  # the survey is already out of date
             return _NO_DIGEST
         tokens_to_revoke = {one.id for one in survey.strays.revoked}
