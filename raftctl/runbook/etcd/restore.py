@@ -35,7 +35,6 @@ import shutil
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -153,7 +152,7 @@ class EtcdRestore(Runbook):
         This precheck comes before `_rules_to_load`, whose refusal would start an undo.
         """
         if self._successor(run) is None:  # otherwise the rule `latest-restore` refuses the step
-            self._check_members(run)
+            self._checked_answers(run)
 
     def _rules_to_stop(self, run: Run, observed: Observation) -> list[Finding]:
         """Return the rules of the stop. Members may have returned since the plan was made."""
@@ -210,13 +209,14 @@ class EtcdRestore(Runbook):
 
         A restore from another machine has no journal here, so it shows only in this way.
         """
+        sighted = self._sighted(run)
+        if not self.state.old_id:
+            return None  # any sighted cluster may be the old one
         old_and_new = {self.state.old_id, self._new_cluster_id}
         strangers = self.state.strangers  # this run has itself started these members in a wrong cluster
         members_by_cluster = Counter(
-            cluster for node, cluster in self._sighted(run) if cluster not in old_and_new and node not in strangers
+            cluster for node, cluster in sighted if cluster not in old_and_new and node not in strangers
         )
-        if not self.state.old_id:
-            return None  # any of these clusters may be the old one
         for cluster, count in members_by_cluster.items():
             if count >= majority(len(self._nodes)):
                 return cluster
@@ -316,7 +316,8 @@ class EtcdRestore(Runbook):
                 driver.stop(is_first=True)
                 driver.check_report()
             except CtlError as error:
-                error.add_hint(self._needs.if_unreachable if error.code == "command_failed" else "")
+                if error.code == "command_failed":
+                    error.add_hint(self._needs.if_unreachable)
                 raise
 
     def _stop_by_hand(self, run: Run, nodes: list[int]) -> None:
@@ -328,10 +329,11 @@ class EtcdRestore(Runbook):
 
     def _load(self, run: Run) -> str:
         """Load the new data, except on members that a person has started and that already serve the new cluster."""
-        waiting = self._check_members(run) if self.state.serves else self._nodes
+        answers = self._checked_answers(run) if self.state.serves else {}
+        not_serving = self._not_serving(answers)
         driven = self._driven(run)
         for node in driven:
-            if node in waiting:
+            if node in not_serving:
                 self._load_member(run, node)
         by_hand = [node for node in self._nodes if node not in driven]
         return f"you load the data of {node_list(by_hand)} in the next step" if by_hand else ""
@@ -353,11 +355,11 @@ class EtcdRestore(Runbook):
 
         A resumed run loads its driven members again first, because anything may have happened to them meanwhile.
         """
-        waiting = self._check_members(run)
+        not_serving = self._not_serving(self._checked_answers(run))
         driven = self._driven(run)
         self.state.initial_cluster = self._initial_cluster()  # a journal of version 0.3 lacks this field
-        to_start = [node for node in waiting if node in driven]
-        by_hand = [node for node in waiting if node not in driven]
+        to_start = [node for node in not_serving if node in driven]
+        by_hand = [node for node in not_serving if node not in driven]
         for node in to_start:
             if node not in self._loaded:
                 self._load_member(run, node)
@@ -365,7 +367,11 @@ class EtcdRestore(Runbook):
             self._act(run, node, "start")
         for node in by_hand:
             self._act(run, node, "stop load start", "stop it, load its data, and start it")
-        self._await(run, "running with the new data", waiting, lambda: self._check_members(run, started=to_start))
+
+        def still_not_serving() -> list[int]:
+            return self._not_serving(self._checked_answers(run, started=to_start))
+
+        self._await(run, "running with the new data", not_serving, still_not_serving)
         return f"all members belong to the new cluster {self._new_cluster_id}"
 
     def _prove(self, run: Run) -> str:
@@ -436,11 +442,7 @@ class EtcdRestore(Runbook):
                 return False
 
     def _put_back(self, run: Run) -> None:
-        """Give each member its old data back, and start the members that ran before. Continue past a member that fails.
-
-        All members are stopped before any member gets its old data, because the others could still form the
-        new cluster.
-        """
+        """Give each member its old data back, and start the members that ran before. Continue past a member that fails."""
         state = self.state
         driven = self._driven(run)
         answers = self._ask_cluster_ids(run)
@@ -450,18 +452,16 @@ class EtcdRestore(Runbook):
         self._has_begun_to_put_back = True
 
         should_run = {*state.running, *self._returned(run, answers)}
-        # `state.back` has the members that an earlier attempt has already put back.
-        stopped_by_run = [node for node in driven if node in state.stopping and node not in state.back]
+        already_put_back = state.back  # by an earlier attempt
+        stopped_by_run = [node for node in driven if node in state.stopping and node not in already_put_back]
         stopped_by_hand = self._possibly_stopped_by_hand(run, answering=answers)
-        # The run loads data in the step `load`, whereas a person does so in the step `start`.
-        loaded_by_run = stopped_by_run if run.has_begun("load") else []
-        loaded_by_hand = stopped_by_hand if run.has_begun("start") else []
-        to_start = [node for node in (*stopped_by_run, *stopped_by_hand) if node in should_run]
 
-        failed = self._carry_out_undo(run, loaded_by_run, loaded_by_hand, to_start)
-        state.back = [*state.back, *(node for node in stopped_by_run if node not in failed)]
+        failed = self._carry_out_undo(run, stopped_by_run, stopped_by_hand, should_run)
+        newly_put_back = [node for node in stopped_by_run if node not in failed]
+        state.back = [*already_put_back, *newly_put_back]
         run.save()
-        left_to_person = [node for node in stopped_by_hand if node in loaded_by_hand or node in to_start]
+
+        left_to_person = [node for node in stopped_by_hand if _person_may_have_loaded(run) or node in should_run]
         self._report_put_back(run, failed, left_to_person=left_to_person)
 
     def _possibly_stopped_by_hand(self, run: Run, answering: Collection[int]) -> list[int]:
@@ -471,12 +471,12 @@ class EtcdRestore(Runbook):
         """
         driven = self._driven(run)
         silent = [node for node in self._nodes if node not in driven and node not in answering]
-        if run.has_begun("start"):
+        if _person_may_have_loaded(run):
             return silent  # a member that listens may have been restarted with the new data
         return [node for node in silent if not self._driver(run, node).machine.listens()]
 
     def _carry_out_undo(
-        self, run: Run, loaded_by_run: Sequence[int], loaded_by_hand: Sequence[int], to_start: Sequence[int]
+        self, run: Run, stopped_by_run: Sequence[int], stopped_by_hand: Sequence[int], should_run: Collection[int]
     ) -> dict[int, CtlError]:
         """Stop, restore and start the members, and return those that failed. A member is left alone once it fails.
 
@@ -484,25 +484,34 @@ class EtcdRestore(Runbook):
             CtlError: `point_of_no_return` if the restored cluster has formed meanwhile.
         """
         old_initial_cluster = self._initial_cluster(*self.params.left_out.values())
-        request = "stop it, and put its old data back"
-        actions: list[tuple[int, Callable[[], None]]] = []
-        actions += [(node, self._driver(run, node).stop) for node in loaded_by_run]
-        actions += [(node, partial(self._act, run, node, "restore")) for node in loaded_by_run]
-        actions += [(node, partial(self._act, run, node, "stop restore", request)) for node in loaded_by_hand]
-        actions += [(node, partial(self._driver(run, node).start_as_before, old_initial_cluster)) for node in to_start]
-
         failed: dict[int, CtlError] = {}
-        for node, action in actions:
-            if node in failed:
-                continue
-            try:
-                action()
-            except CtlError as error:
-                if "not-serving" in error.rule_ids:
-                    self._note_serving(run, self._ask_cluster_ids(run))
-                    raise point_of_no_return(_SERVES) from error
-                failed[node] = error
+
+        def try_on_each(nodes: Sequence[int], action: Callable[[int], None]) -> None:
+            for node in nodes:
+                if node in failed:
+                    continue
+                try:
+                    action(node)
+                except CtlError as error:
+                    self._end_undo_if_serving(run, error)
+                    failed[node] = error
+
+        if run.has_begun("load"):
+            # Stop all of them before any gets its old data, because the others could still form the new cluster.
+            try_on_each(stopped_by_run, lambda node: self._driver(run, node).stop())
+            try_on_each(stopped_by_run, lambda node: self._act(run, node, "restore"))
+        if _person_may_have_loaded(run):
+            request = "stop it, and put its old data back"
+            try_on_each(stopped_by_hand, lambda node: self._act(run, node, "stop restore", request))
+        to_start = [node for node in (*stopped_by_run, *stopped_by_hand) if node in should_run]
+        try_on_each(to_start, lambda node: self._driver(run, node).start_as_before(old_initial_cluster))
         return failed
+
+    def _end_undo_if_serving(self, run: Run, error: CtlError) -> None:
+        """Raise `point_of_no_return` if a driver has refused to act because the restored cluster has formed."""
+        if "not-serving" in error.rule_ids:
+            self._note_serving(run, self._ask_cluster_ids(run))
+            raise point_of_no_return(_SERVES) from error
 
     def _rules_to_put_back(self, run: Run, _observed: Observation) -> list[Finding]:
         """Return the rule `not-serving`, which a driver checks before each stop and each restore of the undo.
@@ -571,25 +580,22 @@ class EtcdRestore(Runbook):
             guarded: As for `Run.poll`.
         """
         again = run.poll(self.params.timeout_s, every_s=0.2, guarded=guarded)
-        driven = set(self._driven(run))
+        by_hand = set(self._nodes) - set(self._driven(run))
         limit = human_seconds(self.params.timeout_s)
         resume = Command("runs resume", run.run_id)
 
-        def needs_person(nodes: list[int]) -> bool:
-            return any(node not in driven for node in nodes)
-
-        pending = acted_on  # until the first poll, which Ctrl-C may interrupt
+        pending = acted_on  # all of them count as pending if Ctrl-C comes before the first poll ends
         try:
-            if needs_person(acted_on):
+            if by_hand.intersection(acted_on):
                 run.output.say(Advice(f"waiting up to {limit}", "to continue after Ctrl-C", resume))
             pending = poll_pending()
             while pending and again():
                 pending = poll_pending()
         except KeyboardInterrupt:
-            if needs_person(pending):
+            if by_hand.intersection(pending):
                 raise _left_to_operator(pending, goal) from None
             raise
-        if needs_person(pending):
+        if by_hand.intersection(pending):
             raise _left_to_operator(pending, goal)
         if pending:
             message = f"{node_list(pending, 'is', 'are')} not {goal} after {limit}"
@@ -597,8 +603,12 @@ class EtcdRestore(Runbook):
 
     # -- which cluster answers ---------------------------------------------------------------------
 
-    def _check_members(self, run: Run, started: Sequence[int] = ()) -> list[int]:
-        """Check that no member answers for a wrong cluster, and return those that do not serve the new one yet.
+    def _not_serving(self, answers: _Answers) -> list[int]:
+        """Return the members that do not answer for the new cluster."""
+        return [node for node in self._nodes if answers.get(node) != self._new_cluster_id]
+
+    def _checked_answers(self, run: Run, started: Sequence[int] = ()) -> _Answers:
+        """Poll the members, and return their answers after checking that none is for a wrong cluster.
 
         The first answer for the new cluster switches the context to that cluster.
 
@@ -613,7 +623,7 @@ class EtcdRestore(Runbook):
         self._note_serving(run, answers)
         self._check_started_members(run, answers, started)
         self._refuse_if_old_cluster_is_back(run, answers)
-        return [node for node in self._nodes if answers.get(node) != self._new_cluster_id]
+        return answers
 
     def _ask_cluster_ids(self, run: Run, members: Mapping[int, Member] | None = None) -> _Answers:
         """Return the id of the cluster for which each member answers. By default, the restored members are asked.
@@ -708,6 +718,11 @@ class EtcdRestore(Runbook):
 def _latest_revision(run: Run, observed: Observation) -> int:
     """Return the highest revision that this poll shows, or that any command has recorded for the context."""
     return max(run.session.etcd.identity.known.revision, highest_revision(observed))
+
+
+def _person_may_have_loaded(run: Run) -> bool:
+    """Return whether the run has reached the step in which a person is asked to load the new data."""
+    return run.has_begun("start")
 
 
 def _left_to_operator(pending: list[int], goal: str) -> CtlError:
