@@ -303,7 +303,8 @@ class Settings:
         if written is None:
             return None
         is_of_context = written.where == self._where_in_file(name)
-        return path_of(written.text, written.where, config_path().parent if is_of_context else None, code=written.code)
+        relative_to = config_path().parent if is_of_context else None  # None means the current directory
+        return path_of(written.text, written.where, relative_to, code=written.code)
 
     @property
     def follows_etcdctl(self) -> bool:
@@ -410,10 +411,11 @@ class Settings:
         has_certificates_in_option = any(getattr(self.flags, name) for name in _TLS_FILES)
         if self.endpoints_are_of_context and has_certificates_in_option:
             return False  # an option takes precedence over the context, so TLS is meant
-        are_all_http = all(url.lower().startswith("http://") for url in self._written_endpoints().texts)
-        if not are_all_http or not self.always_tls:
+        written = self._written_endpoints().texts
+        if not written:
             return False
-        return bool(self.endpoints_if_any)  # without an endpoint, nothing says `http://`
+        are_all_http = all(url.lower().startswith("http://") for url in written)
+        return are_all_http and self.always_tls
 
     def use_plaintext(self) -> None:
         """Replace the cached settings, so that the endpoints are used without TLS, as they are written.
@@ -502,6 +504,12 @@ class Settings:
 
     # -- the login to etcd -------------------------------------------------------------------------
 
+    # A login has three sources. The user and the password each come from the first source that has one.
+    #
+    #   raftctl's login     NAME or NAME:PASSWORD   --user, RAFTCTL_USER or the context
+    #   separate password   PASSWORD                RAFTCTL_PASSWORD or a password file
+    #   etcdctl's login     NAME, PASSWORD or both  ETCDCTL_USER and ETCDCTL_PASSWORD, only for etcdctl's cluster
+
     @property
     def user(self) -> str | None:
         """The name of the etcd user: raftctl's own, or else etcdctl's if there is a password for it."""
@@ -534,31 +542,26 @@ class Settings:
 
     @property
     def _login_of_raftctl(self) -> _Login | None:
-        """The login in `--user`, RAFTCTL_USER or the context, or None.
-
-        As in etcdctl, a name may contain a colon if the password is given separately:
-
-            written   separate password   name
-            a:b       none, or b          a
-            a:b       c                   a:b
-        """
+        """The login in `--user`, RAFTCTL_USER or the context, or None."""
         written = self._written("user")
         if written is None:
             return None
         name, colon, after_colon = written.text.partition(":")
         if not colon:
             return _Login(name, password=None)
-        is_colon_in_name = self._has_separate_password_for(written.text) and self._separate_password != after_colon
-        if is_colon_in_name:
-            return _Login(written.text, password=None)
-        return _Login(name, password=after_colon)
+        separate_password = self._separate_password_for(written.text)
+        if separate_password is None or separate_password == after_colon:
+            return _Login(name, password=after_colon)
+        # As in etcdctl, `a:b` with the separate password `c` means the user `a:b`.
+        return _Login(written.text, password=None)
 
-    def _has_separate_password_for(self, written_user: str) -> bool:
+    def _separate_password_for(self, written_user: str) -> str | None:
+        """Return the separate password, or None if it is not meant for this user."""
         if self.flags.password_file or variable("PASSWORD") or variable("PASSWORD_FILE"):
-            return self._separate_password is not None
-        # The context's password file is only for the context's user.
-        is_user_of_context = self.context is not None and self.context.user == written_user
-        return is_user_of_context and self._separate_password is not None
+            return self._separate_password  # an option or a variable is for any user
+        if self.context is not None and self.context.user == written_user:
+            return self._separate_password  # the context's password file is for the context's user
+        return None
 
     @functools.cached_property
     def _separate_password(self) -> str | None:
