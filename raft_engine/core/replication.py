@@ -365,7 +365,7 @@ def current_target(state: RaftState, sender: PeerId, session: int) -> Progress |
 
 
 def on_append_response(state: RaftState, sender: PeerId, response: AppendResponse, now: Millis, out: Outbox) -> None:
-    """Handle the answer to an append request."""
+    """Handle the answer to an append request: note the contact, record the conflict or acknowledgement, and send more."""
     if response.vote.term > state.vote.term:
         adopt_higher_term(state, response.vote.term, now, out)
         return
@@ -579,9 +579,8 @@ def on_peer_replaced(state: RaftState, event: PeerReplaced, now: Millis, out: Ou
         if not (progress.is_armed(now) or state.config.allow_log_reversion):
             _panic_if_configured(state, detail)
         out.report("node_reverted", detail, event.peer.node_id, warning=True)
-    was_fenced = progress.mode is Mode.REVERTED
-    was_fenced_for_lost_data = was_fenced and not progress.is_only_replaced
-    is_only_replaced = not was_fenced_for_lost_data
+    is_newly_fenced = progress.mode is not Mode.REVERTED
+    is_only_replaced = is_newly_fenced or progress.is_only_replaced
     # `quarantine` clears the flag, so the flag is set afterwards.
     progress.quarantine(state.next_session())
     progress.is_only_replaced = is_only_replaced

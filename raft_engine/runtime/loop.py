@@ -474,8 +474,8 @@ class EngineLoop:
         """
         log_worker = self._log_worker
         if isinstance(log_worker, DirectLogWorker):
-            # If an earlier quiet append is durable, `poll` calls `_flushed`. The flag makes that callback leave
-            # its event to this pass, instead of starting a pass within this one.
+            # `poll` posts an event if an earlier quiet append has become durable. Mark this pass as pending
+            # first, so that the event does not start a second pass inside this one.
             self._is_pass_pending = True
             log_worker.poll()
             log_worker.may_be_quiet = quiet_append

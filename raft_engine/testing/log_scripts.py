@@ -308,7 +308,8 @@ def _purge_and_refill(first: int) -> list[Op]:
 
 # The first number of `_fill`, `_blank`, `_pairs`, `_purge_to` and `_reset_to` is a term: `_fill(2, 4, 9)` appends
 # the entries 4 to 9 of term 2. Five entries of its default size fit into a segment.
-# In a long script, a line holds the calls that become durable together. `*(...)` only keeps them on one line.
+# In a long script, a line holds the calls that become durable together. `*(a, b, SYNC)` means the same as
+# `a, b, SYNC`, and only stops the formatter from giving each call a line of its own.
 LOG_SCRIPTS: Final = (
     script("append one", _blank(1, 1, 1), SYNC),
     script("append in batches", _fill(1, 1, 4), SYNC, _fill(1, 5, 6), SYNC, _blank(1, 7, 9), SYNC),

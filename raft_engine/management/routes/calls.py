@@ -154,7 +154,7 @@ async def batch(call: Call) -> Reply:
         # One read for all queries saves a task, a timer and a request to the engine for each of them.
         try:
             results = await application.short_queries([body.data for body in bodies], call.wait_s)
-            if results:  # there are none if a query may take long or is invalid
+            if results:  # otherwise a query may take long or is invalid, and each is answered alone below
                 items = [BatchItem(200, CallReply(*astuple(result))) for result in results]
                 return json_reply(BatchReply(items))
         except RaftError as error:

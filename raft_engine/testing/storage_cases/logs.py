@@ -547,14 +547,13 @@ def check_random_operations_agree_with_a_list(log: LogStorage, reopen: OpenLog) 
 
 
 def _sync_and_purge_at_times(log: LogStorage, first: int) -> None:
-    """Sync after every third batch of five entries, and purge after every tenth from index 101 on.
-
-    `first` is the first index of the batch: 11, 16, 21 and so on. A purge keeps the last 64 entries. The readers
-    choose among the last 50, so only a delayed read meets purged entries.
-    """
-    if first % 3 == 0:
+    """Sync or purge after some batches. `first` is the first index of the batch: 11, 16, 21 and so on."""
+    is_sync_due = first % 3 == 0  # 21, 36, 51, …
+    if is_sync_due:
         log.sync()
-    if first in range(101, 600, 50):
+    is_purge_due = first in range(101, 600, 50)  # 101, 151, 201, …
+    if is_purge_due:
+        # The readers choose among the last 50 entries, so only a delayed read meets purged entries.
         log.purge(log_id(1, first - 60))
 
 

@@ -611,7 +611,10 @@ class Rejoin(Rebuild):
         grant_permission(run, node)
 
     def _start_again(self, run: Run) -> None:
-        """Undo the step `stop`. If the run found the engine stopped, it is enough that the process answers."""
+        """Undo the step `stop`. If the run found the engine stopped, it is enough that the process answers.
+
+        A node that may have run without its old data (`ran_wiped`) needs the permission to come back with that data.
+        """
         was_found_running = self.state.ran
         if self.state.ran_wiped:
             self._start_under_permission(run)
@@ -643,7 +646,8 @@ class Rejoin(Rebuild):
         def follows() -> bool:
             observed = run.client.observe()
             replication = observed.replication(self._target)
-            if not observed.has_caught_up(self._target, lag_max=math.inf):
+            leads_or_receives_entries = observed.has_caught_up(self._target, lag_max=math.inf)
+            if not leads_or_receives_entries:
                 return False
             if replication is None:  # the node itself leads
                 return True

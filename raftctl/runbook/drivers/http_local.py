@@ -77,7 +77,8 @@ class HttpDriver(Driver):
                     if not has_announced_retries:
                         self.run.quote(f"node {self.node}: {error.message}; retrying for up to {self.limit_s:g} s")
                         has_announced_retries = True
-                    if again():
+                    has_time_left = again()
+                    if has_time_left:
                         continue
 
                 # This was the last attempt: the error is final, or the time is up.
