@@ -203,54 +203,52 @@ class Holder:
             await watch.next(deadline)
 
     async def _ask_and_wait(self, place: Place, deadline: float) -> bool:
-        """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`.
-
-        Each round sends one request, which ends in one of three ways:
-
-        - It fails. If it was the first, the error is raised. Later the caller may have a place to keep, so a
-          refusal is retried until the deadline.
-        - It returns a token. The caller holds the lock, unless the answer took longer than the lease lasts.
-        - It returns `_QUEUED`. The caller waits in the queue, until it has the lock or a reason to ask again.
-        """
+        """Ask for the lock and wait in its queue, in turns. Return False at the deadline, or after `dismiss`."""
         expired_lease = _NO_LEASE  # the holder's lease, if the latest wait has seen it expire
         is_first_request = True
-        late_grants = 0
+        answers_with_token = 0
         while not self._is_dismissed:
             asked_at = time.monotonic()  # the clock of deadlines and of `Place.renewed_at`
             lease_from = self.now()  # the same moment on the clock of leases
             try:
                 token = await self._ask(expired_lease)
             except RaftError as error:
-                may_be_queued = not is_first_request or isinstance(error, OutcomeUnknown)
-                self.is_over = not may_be_queued
-                may_retry = not is_first_request and isinstance(error, Refused) and time.monotonic() < deadline
-                if not may_retry:
-                    raise
-                await self._style.sleep(RETRY_S)
+                await self._raise_or_pause(error, deadline, is_first_request=is_first_request)
                 continue
             is_first_request = False
 
-            if token != _QUEUED:
+            if token == _QUEUED:
+                place.renewed_at = asked_at
+                outcome = await self._wait_in_queue(place, deadline, queued_at=lease_from)
+                if outcome is None:  # the deadline has passed
+                    return False
+                if isinstance(outcome, _AskAgain):
+                    expired_lease = outcome.expired_lease
+                    continue
+                self._hold(outcome.token, outcome.lease_from)
+                expired_lease = _NO_LEASE
+            else:
                 self._hold(token, lease_from)
-                if self.is_held:
-                    return True
-                late_grants += 1  # the lease ran out before the answer arrived
-                if late_grants == LATE_GRANTS_MAX:
-                    raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
-                continue
+                answers_with_token += 1
 
-            place.renewed_at = asked_at
-            outcome = await self._wait_in_queue(place, deadline, queued_at=lease_from)
-            if outcome is None:  # the deadline has passed
-                return False
-            if isinstance(outcome, _AskAgain):
-                expired_lease = outcome.expired_lease
-                continue
-            self._hold(outcome.token, outcome.lease_from)
-            if self.is_held:  # even a fresh lease runs out if the process is paused
+            if self.is_held:
                 return True
-            expired_lease = _NO_LEASE
+            # The lease has already run out, because the answer was slow or this process was paused.
+            if answers_with_token == LATE_GRANTS_MAX:
+                raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
+
+    async def _raise_or_pause(self, error: RaftError, deadline: float, *, is_first_request: bool) -> None:
+        """Raise the error of a request for the lock, or pause before the request is repeated."""
+        if is_first_request:
+            may_be_queued = isinstance(error, OutcomeUnknown)
+            self.is_over = not may_be_queued
+            raise error
+        # The caller may have a place to keep, so a refused request is repeated until the deadline.
+        self.is_over = False
+        if not isinstance(error, Refused) or time.monotonic() >= deadline:
+            raise error
+        await self._style.sleep(RETRY_S)
 
     def _hold(self, token: int, lease_from: float) -> None:
         self.token = token
@@ -450,9 +448,10 @@ class Holder:
 
 
 def _earliest_start_of_lease(lease_index: int, place: Place, queued_at: float) -> float:
-    """Return the moment from which a waiter counts a granted lease. See "Hand-over" in the module's docstring."""
-    seen_upto, read_at = place.line.mark
-    if lease_index > seen_upto:  # the lease began after that read
+    """Return the latest moment that is known to precede the start of a granted lease."""
+    newest_index_seen, read_at = place.line.mark  # an earlier read, which `Holder._renew_for_line` has noted
+    began_after_read = lease_index > newest_index_seen
+    if began_after_read:
         return max(queued_at, read_at)
     return queued_at
 
@@ -495,25 +494,6 @@ class _Interruption:
         self._timer.cancel()
         self._renewing.cancel()
         return self._has_cancelled and self._task.uncancel() <= self._cancelling
-
-
-def _must_report_loss(
-    shared: SharedState, leaving_with: type[BaseException] | None, *, is_block: bool, was_interrupted: bool
-) -> bool:
-    """Return whether the release of a lost lock raises `LockLost`.
-
-    Args:
-        leaving_with: The type of the exception with which the `with` block ends, if any.
-        is_block: False for a call of `release`.
-        was_interrupted: Whether the loss has cancelled the holder's task, and nothing else has.
-    """
-    if leaving_with is not None:
-        # `LockLost` replaces only the cancellation that the loss itself has caused.
-        return was_interrupted and leaving_with is asyncio.CancelledError
-    if not is_block:
-        return True
-    # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
-    return not shared.raft_codec.is_known_to_keep_plain_calls
 
 
 class SharedLock(Recipe[Owner_co]):
@@ -646,23 +626,20 @@ class SharedLock(Recipe[Owner_co]):
             was_interrupted = self._interruption is not None and self._interruption.end()
             holder.is_over = True
             self._released.set()
-            if not was_held:  # the loss is known, so the caller need not wait for the cluster
-                holder.leave_later()
-                was_taken_away = holder.was_replaced
-            elif leaving_with in _INTERRUPTS:
+            if was_held and leaving_with in _INTERRUPTS:
                 await withdraw(holder)
                 return
-            else:
-                was_held_to_the_end = await holder.release()
-                if was_held_to_the_end:
+            if was_held:
+                cluster_agrees = await holder.release()
+                if cluster_agrees:
                     return
-                was_taken_away = True
+                loss = "was taken away"
+            else:
+                holder.leave_later()  # the loss is known, so the caller need not wait for the cluster
+                loss = "was taken away" if holder.was_replaced else f"was not renewed within {self._ttl_ms / 1000:g} s"
 
-        if not _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
-            return
-        if was_taken_away:
-            raise LockLost(f"the lock {self.name!r} was taken away")
-        raise LockLost(f"the lock {self.name!r} was not renewed within {self._ttl_ms / 1000:g} s")
+        if _must_report_loss(self._shared, leaving_with, is_block=is_block, was_interrupted=was_interrupted):
+            raise LockLost(f"the lock {self.name!r} {loss}")
 
     async def _enter(self, style: Style) -> Self:
         if not await self._acquire(style, interrupts=style is AWAITED):
@@ -680,3 +657,22 @@ class SharedLock(Recipe[Owner_co]):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         BLOCKING.run(self._release(kind))
+
+
+def _must_report_loss(
+    shared: SharedState, leaving_with: type[BaseException] | None, *, is_block: bool, was_interrupted: bool
+) -> bool:
+    """Return whether the release of a lost lock raises `LockLost`.
+
+    Args:
+        leaving_with: The type of the exception with which the `with` block ends, if any.
+        is_block: False for a call of `release`.
+        was_interrupted: Whether the loss has cancelled the holder's task, and nothing else has.
+    """
+    if leaving_with is not None:
+        # `LockLost` replaces only the cancellation that the loss itself has caused.
+        return was_interrupted and leaving_with is asyncio.CancelledError
+    if not is_block:
+        return True
+    # Before 0.4.0, the end of a block did not report a lost lock. A cluster with plain calls keeps that behaviour.
+    return not shared.raft_codec.is_known_to_keep_plain_calls
