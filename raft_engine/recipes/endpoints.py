@@ -266,7 +266,7 @@ class Endpoints:
         self._urls = urls
         self._access = access
         self._style = style
-        self._at = 0
+        self._position = 0
         """The position of the current URL, which gets the requests that do not go to the leader."""
         self._leader = LeaderSearch(urls)
         self._is_idle = False
@@ -274,8 +274,11 @@ class Endpoints:
         self._cluster = ""
         """The id of the cluster that answered first. A session is valid only in that cluster."""
         self._link: _Link | None = None
-        self._turned_away: dict[str, RaftError | None] = {}
-        """The URLs that have turned this client away since the last answer, each with its refusal, or None if unreachable."""
+        self._unusable_urls: dict[str, RaftError | None] = {}
+        """The URLs that have proved unusable since the last answer.
+
+        `{a: AccessDenied(…), b: None}` means that `a` has refused this client, and that `b` is unreachable.
+        """
         self._plain_until: dict[tuple[str, str], float] = {}
         """Until when a URL and path get calls only in the plain form."""
         self._alone_until: dict[str, float] = {}
@@ -292,7 +295,7 @@ class Endpoints:
 
     def move_on(self) -> None:
         """Send the next request to another member."""
-        self._at = (self._at + 1) % len(self._urls)
+        self._position = (self._position + 1) % len(self._urls)
         self._leader.url = None
         if len(self._urls) == 1 and (link := self._link) is not None:
             link.pool.drop_idle()  # a load balancer may choose a member once for each connection
@@ -332,21 +335,20 @@ class Endpoints:
         """
         link = self._link = self._link or _Link(self._access, self._urls, self._style)
 
-        # Choose between the leader and the current URL. `LEADER_WATCH_S` says why long polls leave the leader.
+        start_position = self._position
+        url = self._urls[start_position]
         is_poll = watch_s != 0
         is_idle_poll = is_poll and self._is_idle
-        start_position = self._at
-        current_url = self._urls[start_position]
-        leader_url = self._leader.url if to_leader and not is_idle_poll else None
-        url = leader_url or current_url
-
-        would_stay_at_leader = url != current_url and watch_s > LEADER_WATCH_S
-        if would_stay_at_leader:
-            watch_s = LEADER_WATCH_S
-            body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
+        prefers_leader = to_leader and not is_idle_poll
+        leader_url = self._leader.url
+        if prefers_leader and leader_url and leader_url != url:
+            url = leader_url
+            if watch_s > LEADER_WATCH_S:  # a frozen leader must not hold the poll for long
+                watch_s = LEADER_WATCH_S
+                body = body | {"watch_ms": int(LEADER_WATCH_S * 1000)}
 
         attempt = _Attempt(link, url, path, max(limit_s, _LIMIT_MIN_S), watch_s)
-        self._turned_away.pop(url, None)
+        self._unusable_urls.pop(url, None)
         try:
             if plain is None:
                 response = await self._send(attempt, body)
@@ -354,7 +356,7 @@ class Endpoints:
                 response = await self._send_exact_or_plain(attempt, body, plain, stay_until)
             reply = self._reply(url, response)
         except _REFUSED_BY_EVERY_MEMBER:
-            self._turned_away = {}
+            self._unusable_urls = {}
             raise
         except RaftError as error:
             self._avoid(url, start_position, error)
@@ -365,7 +367,7 @@ class Endpoints:
             raise
 
         # The member has answered. Forget the failures, and note what helps to choose the next URL.
-        self._turned_away = {}
+        self._unusable_urls = {}
         self.last_failure = ""
         if is_poll:
             self._is_idle = reply.value == body["unless"]
@@ -383,27 +385,28 @@ class Endpoints:
         timed_out = isinstance(failure, NoResponseError) and isinstance(failure.__cause__, TimeoutError)
         self._leader.leave(url, hangs=timed_out)
         if url == self._urls[start_position]:
-            self._at = (start_position + 1) % len(self._urls)
+            self._position = (start_position + 1) % len(self._urls)
 
     def _note_failure(self, attempt: _Attempt, error: RaftError) -> None:
-        """Record in `_turned_away` why an attempt has failed, or start afresh if there are new credentials."""
+        """Record in `_unusable_urls` why an attempt has failed, or start afresh if there are new credentials."""
         has_new_credentials = attempt.link.stamps != self._access.stamps()
         if has_new_credentials:
             self._link = None
-            self._turned_away = {}
+            self._unusable_urls = {}
         elif isinstance(error, _REFUSED_AT_THIS_URL):
-            self._turned_away[attempt.url] = error
+            self._unusable_urls[attempt.url] = error
         elif isinstance(error.__cause__, NotSentError):
-            self._turned_away[attempt.url] = None
+            self._unusable_urls[attempt.url] = None
 
     def _raise_if_most_refuse(self) -> None:
         """Raise the members' error if most members refuse this client and the others are unreachable."""
-        turned_away = self._turned_away.copy()  # other threads may change the original
-        refusals = [refusal for refusal in turned_away.values() if refusal is not None]
-        have_all_failed = len(turned_away) == len(self._urls)
-        do_most_refuse = 2 * len(refusals) > len(turned_away)
-        if have_all_failed and do_most_refuse:
-            self._turned_away = {}  # so that the next call tries every URL again
+        unusable = self._unusable_urls.copy()  # other threads may change the original
+        if len(unusable) != len(self._urls):  # some URL may still work
+            return
+        refusals = [refusal for refusal in unusable.values() if refusal is not None]
+        unreachable_count = len(unusable) - len(refusals)
+        if len(refusals) > unreachable_count:
+            self._unusable_urls = {}  # so that the next call tries every URL again
             raise refusals[0] from None
 
     def _status(self, link: _Link, url: str) -> Response:
