@@ -192,11 +192,8 @@ def _start_new_run(session: Session, runbook: Runbook, replaced: Sequence[RunFil
 
 def _decide_on_dead_runs(session: Session, runbook: Runbook, dead: DeadRuns) -> Decision:
     """Find out what `decide` needs to know, and return its decision."""
-    resumable = []
-    if without_successor := not_taken_over(dead.files, dead.past):
-        latest = without_successor[0]  # an older run is never resumed
-        if _can_be_resumed_by(session, runbook, dead.observed, latest):
-            resumable.append(latest.run_id)
+    candidates = not_taken_over(dead.files, dead.past)[:1]  # only the latest run is ever resumed
+    resumable = [file.run_id for file in candidates if _can_be_resumed_by(session, runbook, dead.observed, file)]
     past_result_holds = bool(dead.past) and runbook.still_holds(dead.observed)
     dead_ids = [file.run_id for file in dead.files]
     return decide(runbook, dead_ids, dead.past, holds=past_result_holds, resumable=resumable)
@@ -385,7 +382,7 @@ def _carry_out(session: Session, runbook: Runbook, planned: Planned, replaced_id
     journal = Journal.begin(f"{runbook.name}-{plan.node}" if plan.node is not None else runbook.name)
     session.changes.run = journal.run_id
     with closing(journal):
-        facts = _initial_facts(planned)
+        facts = _initial_facts(planned)  # the runbook's `State`, as a dict
         if took_over:
             facts["took_over"] = took_over
         if _is_repair(session, runbook, observed):
@@ -483,42 +480,36 @@ def _end_journal(run_id: str, ending: _Ending) -> None:
                 journal.write("run_ended", outcome=ending.outcome, exit_code=0, message=ending.message)
 
 
-class _Poll(enum.Enum):
-    """How the nodes are polled for a plan. A full poll gives silent nodes the full timeout, and a quick one does not."""
-
-    QUICK = enum.auto()
-    FULL = enum.auto()
-    FULL_WITHOUT_PAUSE = enum.auto()
-
-
 def _settled_plan(session: Session, runbook: Runbook, replaced: Sequence[RunFile]) -> Planned:
-    """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`."""
+    """Make the plan, and plan again while its failing rules may still come to hold. `replaced` is as for `approve`.
+
+    At first the polls are *quick*: they do not give a silent node the full timeout.
+    """
     waits = _PlanningWaits(session, runbook)
-    observed = session.seen or _poll_for_plan(session, runbook, waits, _Poll.QUICK, previous=None)
+    is_quick = True
+    observed = session.seen or _poll_for_plan(session, runbook, waits, is_quick=is_quick, previous=None)
     planned = _first_plan(session, runbook, observed, replaced)
-    poll = _Poll.QUICK
     while _failed_rules(planned.plan) and not session.deadline.is_over:
-        poll = _poll_after(session, poll, observed)
-        may_retry = poll is _Poll.FULL_WITHOUT_PAUSE or waits.wait_for_rules(planned)
-        if not may_retry:
+        if _has_taken_full_timeout(session, observed):
+            is_quick = False
+        if is_quick and any(node.status is None for node in observed.nodes):
+            is_quick = False  # the silent node may only be slow, so poll again at once, and wait for it
+        elif not waits.wait_for_rules(planned):
             break
-        observed = _poll_for_plan(session, runbook, waits, poll, previous=observed)
-        next_plan = _next_plan(session, runbook, observed, planned, replaced)
-        if next_plan is None:  # the time has run out
+
+        observed = _poll_for_plan(session, runbook, waits, is_quick=is_quick, previous=observed)
+        if observed is planned.observed:  # the deadline has left no time for a new poll
+            break
+        next_plan = _next_plan(session, runbook, observed, replaced)
+        if next_plan is None:
             break
         planned = next_plan
     return planned
 
 
-def _poll_after(session: Session, previous: _Poll, observed: Observation) -> _Poll:
-    """Return how to poll next, after the `previous` poll has returned `observed` and its plan was refused."""
-    if previous is not _Poll.QUICK:
-        return _Poll.FULL
-    if not observed.statuses and session.settings.engine is not Engine.ETCD:
-        return _Poll.FULL  # if no node of raft_engine answers, even a quick poll has taken the full timeout
-    if any(node.status is None for node in observed.nodes):
-        return _Poll.FULL_WITHOUT_PAUSE  # the quick poll may only have missed a slow node
-    return _Poll.QUICK
+def _has_taken_full_timeout(session: Session, observed: Observation) -> bool:
+    """Return whether no node of raft_engine has answered. Even a quick poll then takes the full timeout."""
+    return not observed.statuses and session.settings.engine is not Engine.ETCD
 
 
 def _failed_rules(plan: Plan) -> list[Finding]:
@@ -558,14 +549,14 @@ class _PlanningWaits:
 
 
 def _poll_for_plan(
-    session: Session, runbook: Runbook, waits: _PlanningWaits, poll: _Poll, *, previous: Observation | None
+    session: Session, runbook: Runbook, waits: _PlanningWaits, *, is_quick: bool, previous: Observation | None
 ) -> Observation:
     """Poll all nodes. If the deadline cuts the new poll short, return the `previous` poll itself.
 
     Raises:
         CtlError: No node answers, and the runbook needs a node that answers.
     """
-    full_timeout_for = () if poll is _Poll.QUICK else ALL_NODES
+    full_timeout_for = () if is_quick else ALL_NODES
     while True:
         try:
             if runbook.needs_nodes:
@@ -584,16 +575,11 @@ def _first_plan(session: Session, runbook: Runbook, observed: Observation, repla
         raise _planning_error(session, runbook, observed, error) from error
 
 
-def _next_plan(
-    session: Session, runbook: Runbook, observed: Observation, previous: Planned, replaced: Sequence[RunFile]
-) -> Planned | None:
+def _next_plan(session: Session, runbook: Runbook, observed: Observation, replaced: Sequence[RunFile]) -> Planned | None:
     """Plan again for a new poll. Return None if the time has run out, so that the previous plan stands.
 
     After the deadline, an error or a failed rule may only mean that a request had no time left.
     """
-    was_poll_cut_short = observed is previous.observed
-    if was_poll_cut_short:
-        return None
     session.check_name(session.cluster_name(observed))
     try:
         planned = plan_run(session, runbook, observed, replaced)
@@ -865,7 +851,7 @@ def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbo
     with closing(journal):
         runbook = typed or runbook_of(file.began)
         _require_matching_receipt(file)
-        lock_type = _lock_type(runbook, file.progress.facts, _NOT_POLLED)
+        lock_type = _lock_type(runbook, file.progress.facts, _NOT_POLLED)  # the journal alone decides
         if file.outcome not in RESUMABLE:  # the run has ended, but may have died before it released its lock
             lock_type(session.client, journal.run_id, runbook.name).release_for_dead_process()
             _report_ended(session, runbook, journal, file, undo=is_abort)
