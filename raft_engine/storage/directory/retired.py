@@ -1,13 +1,18 @@
 """Lists and deletes the directories `retired-<time>`, which wipes and new clusters leave behind.
 
-A directory may be deleted only if the cluster is known to hold all of its writes:
+A retired directory holds either the data of a *wipe*, or a whole former data directory that was *replaced*. It may be
+deleted only if the node's present cluster is known to hold all of its writes.
 
-- The cluster holds every write that a wipe has retired, because the wipe followed a barrier (see `wipe`).
-- It holds every write of an earlier incarnation, because a quorum of the other nodes has admitted the
-  present incarnation. This is not relied on if a newer directory belongs to another cluster, or may do
-  so, because the node may then have left the cluster in between.
-- It may lack writes to an earlier cluster, because it may have taken over only a part of that data, or
-  none of it.
+That depends on the directory's *era*. Each replaced directory that names another cluster, or may do so, ends an era.
+For example, a node has moved from cluster A to its present cluster B:
+
+    directory, oldest first       era       is kept
+    1. a wipe                     A         if its barrier is beyond what B took over from A
+    2. replaced, names A          A         if its log goes beyond what B took over, or if 1 is kept
+    3. a wipe                     present   no, because the wipe followed a barrier (see `wipe`)
+    4. replaced, names B          present   no, because a quorum has admitted the node's new incarnation
+
+A wipe names no cluster. So 2 must stay as long as 1 does, or 1 would seem to be of the present era.
 
 A directory that an operator has renamed or replaced by a link is left alone.
 """
@@ -42,12 +47,12 @@ class Retired(NamedTuple):
     kept: str | None
 
 
-class _Cluster(NamedTuple):
-    """The cluster to which some retired data belongs.
+class _Era(NamedTuple):
+    """A period that the node has spent in one cluster.
 
     Attributes:
-        is_present: Whether it is the node's present cluster.
-        taken_over: For an earlier cluster, the last entry that the present cluster has taken over from it.
+        is_present: Whether the period still lasts.
+        taken_over: For an earlier era, the last entry that the present cluster has taken over from that era's cluster.
             This is `BEFORE_LOG` if nothing is known to be taken over.
     """
 
@@ -55,20 +60,12 @@ class _Cluster(NamedTuple):
     taken_over: LogId = BEFORE_LOG
 
 
-_PRESENT_CLUSTER: Final = _Cluster(is_present=True)
-_UNKNOWN_CLUSTER: Final = _Cluster(is_present=False)
+_PRESENT_ERA: Final = _Era(is_present=True)
+_UNKNOWN_ERA: Final = _Era(is_present=False)
 
 
 def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> list[Retired]:
     """Return the retired data in a data directory, oldest first.
-
-    A directory is either *replaced*, which means that it is a whole former data directory, or holds the
-    data of a wipe. For example, the node has moved from cluster A to its present cluster B:
-
-        directory           cluster   is kept
-        a wipe (oldest)     A         if its barrier is beyond what B took over
-        replaced            A         if its log goes beyond what B took over, or if the wipe above is kept
-        a wipe (newest)     B         no
 
     Args:
         taken_over_by_cluster: The last entry that the node's cluster has taken over from each earlier
@@ -78,36 +75,32 @@ def list_retired(path: Path, taken_over_by_cluster: Mapping[str, LogId], files: 
         StorageFailed: The disk failed.
     """
     listed: list[Retired] = []
-    keeps_older_wipe = False
+    keeps_older_wipe = False  # such a wipe needs the newer replaced directories, which show its era
     with disk_errors("listing retired data", path):
-        for directory, cluster in _directories_with_clusters(path, taken_over_by_cluster, files):
+        for directory, era in _directories_with_eras(path, taken_over_by_cluster, files):
             if is_replaced(directory, files):
-                # Without this directory, an older wipe would seem to belong to the present cluster, and look removable.
-                is_kept = keeps_older_wipe or _may_be_only_copy(directory, cluster, path, files)
+                is_kept = keeps_older_wipe or _may_be_only_copy(directory, era, path, files)
                 reason = why_replaced(directory, files) or ""
                 retired = Retired(directory.name, _size_bytes(directory), reason, _ONLY_COPY if is_kept else None)
             else:
-                retired = _describe_wipe(directory, cluster, files)
-                if retired.kept == _ONLY_COPY:
+                retired = _describe_wipe(directory, era, files)
+                may_be_only_copy = retired.kept == _ONLY_COPY
+                if may_be_only_copy:
                     keeps_older_wipe = True
             listed.append(retired)
     return listed
 
 
-def _directories_with_clusters(
+def _directories_with_eras(
     data_dir: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files
-) -> list[tuple[Path, _Cluster]]:
-    """Return each retired directory with the cluster to which it is taken to belong, oldest first.
-
-    The data of a wipe names no cluster. So this goes back in time from the present cluster, and changes the
-    cluster at each replaced directory that is not just an earlier incarnation of the node.
-    """
+) -> list[tuple[Path, _Era]]:
+    """Return each retired directory with its era, oldest first. The eras are found by going back from the present."""
     found = []
-    cluster = _PRESENT_CLUSTER
+    era = _PRESENT_ERA
     for directory in _newest_first(data_dir, files):
         if is_replaced(directory, files) and not _is_earlier_incarnation(directory, data_dir, files):
-            cluster = _earlier_cluster(directory, taken_over_by_cluster, files)
-        found.append((directory, cluster))
+            era = _era_ended_by(directory, taken_over_by_cluster, files)
+        found.append((directory, era))
     return found[::-1]
 
 
@@ -120,34 +113,33 @@ def _newest_first(data_dir: Path, files: Files) -> Iterator[Path]:
             yield directory
 
 
-def _earlier_cluster(directory: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> _Cluster:
+def _era_ended_by(directory: Path, taken_over_by_cluster: Mapping[str, LogId], files: Files) -> _Era:
     identity = _readable_identity(directory, files)
     if identity is None:
-        return _UNKNOWN_CLUSTER
-    return _Cluster(is_present=False, taken_over=taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG))
+        return _UNKNOWN_ERA
+    return _Era(is_present=False, taken_over=taken_over_by_cluster.get(identity.cluster_id, BEFORE_LOG))
 
 
-def _describe_wipe(directory: Path, cluster: _Cluster, files: Files) -> Retired:
+def _describe_wipe(directory: Path, era: _Era, files: Files) -> Retired:
     size_bytes = _size_bytes(directory)
     wipe = read_note(directory, files)
     if wipe is None:
         return Retired(directory.name, size_bytes, why_replaced(directory, files) or "", _NO_NOTE)
     barrier = wipe.recovery.until  # the leader wrote it after the node had stopped for the wipe
-    is_removable = cluster.is_present or barrier <= cluster.taken_over
+    is_removable = era.is_present or barrier <= era.taken_over
     return Retired(directory.name, size_bytes, wipe.recovery.reason, None if is_removable else _ONLY_COPY)
 
 
-def _may_be_only_copy(replaced: Path, cluster: _Cluster, data_dir: Path, files: Files) -> bool:
+def _may_be_only_copy(replaced: Path, era: _Era, data_dir: Path, files: Files) -> bool:
     """Return whether a replaced directory may hold writes that the present cluster lacks."""
-    if cluster.is_present:
+    if era.is_present:
         return False
     if _is_earlier_incarnation(replaced, data_dir, files):
-        # `cluster` comes from a newer directory here, so the node may have left its present cluster and come back.
-        return True
+        return True  # the node may have left its present cluster after this directory, and have come back since
     identity = _readable_identity(replaced, files)
     if identity is None:
         return True
-    return identity.log_created and _may_have_entries_after(replaced, cluster.taken_over, files)
+    return identity.log_created and _may_have_entries_after(replaced, era.taken_over, files)
 
 
 def _may_have_entries_after(directory: Path, after: LogId, files: Files) -> bool:
