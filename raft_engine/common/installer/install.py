@@ -5,9 +5,11 @@ Every change is atomic or can be repeated, so a second call finishes one that wa
 A running node gets new software, and settings that need a restart, only with the request that precedes its restart.
 Until then, it survives a crash or a reboot with what it has.
 
-The *record* (record.py) is a file in which the installer notes what it has installed on the machine. The functions
-named `put_…` change nothing themselves, but add to `Changes`, which `install` carries out once all checks have passed.
-They also fill in their parts of `Changes.report`, which later ones read.
+The *record* (record.py) is a file in which the installer notes what it has installed on the machine. Its field
+`sent` has the settings that were installed last, and `previous` has what a rollback would put back.
+
+The functions named `put_…` change nothing themselves, but add to `Changes`, which `install` carries out once all checks
+have passed. They also fill in their parts of `Changes.report`, which later ones read.
 """
 
 from __future__ import annotations
@@ -79,14 +81,19 @@ def install(request: Request) -> Report:
         if request.rolls_back:
             return roll_back(request, record, service)
         changes = _plan(request, record, service, cleanup)
-        if changes.report.returning and not request.allows_revoked:
-            names = ", ".join(changes.report.returning)
-            raise InstallError(f"the {names} may have been revoked; use the latest copy of the files, or --allow-revoked")
+        _check_revoked(request, changes.report)
         _check_approved(request, changes.report)
         if not request.dry_run:
             changes.make()
             _sync(changes.report)
         return changes.report
+
+
+def _check_revoked(request: Request, report: Report) -> None:
+    """Refuse to bring back a credential that the machine has removed before."""
+    if report.returning and not request.allows_revoked:
+        names = ", ".join(report.returning)
+        raise InstallError(f"the {names} may have been revoked; use the latest copy of the files, or --allow-revoked")
 
 
 def _check_approved(request: Request, report: Report) -> None:
@@ -153,6 +160,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     software = prepare(request, changes, cleanup)
     _put_user(changes)  # comes first, because the user owns the record
 
+    # The node's files: settings, credentials, data and software.
     first_file_action = len(changes.actions)
     new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
     credentials = put_credentials(request, present, record.credentials, changes)
@@ -164,26 +172,15 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     report.starts = decision.starts
     _put_software(request, record, software, decision, changes)
 
+    # The record is saved twice: as unfinished before the files change, and as final afterwards.
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
-    restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
-    final_record = replace(record_with_settings, credentials=credentials.after, is_complete=True)
-    if restart_settings or decision.replaces_software:
-        final_record = _awaiting_restart(request, final_record, service, present, restart_settings)
-
-    stored_record = load_record()  # without the corrections of `_current_record`
-    origins_differ = final_record.origins != stored_record.origins
-    if changes.actions or _differ_beyond_origins(final_record, stored_record):
-        # The record is saved before and after the files, so the next installation can tell if this one was killed.
-        unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
-        changes.actions.insert(first_file_action, unfinished_record.save)
-        _put_reloads(service, changes)
-        changes.add(f"write {RECORD_FILE}", final_record.save)
-    elif origins_differ:  # the settings are the same, so this needs no reload and no line in the report
-        changes.actions.append(final_record.save)
+    installed = replace(record_with_settings, credentials=credentials.after, is_complete=True)
+    final_record = _with_due_restart(installed, request, service, decision, present, changed_values)
+    unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
+    _put_records(unfinished_record, final_record, service, changes, first_file_action=first_file_action)
 
     _put_service(request, final_record, decision, changes)
     put_timers(request, changes)
-    report.is_copy_behind = origins_differ
     report.needs_restart = _needs_restart(service, final_record, report, software_differs=decision.software_differs)
     return changes
 
@@ -271,18 +268,16 @@ def _check_and_report_version(request: Request, software: Software, report: Repo
         report.at_restart.append(str(difference))
 
 
-def _awaiting_restart(
-    request: Request, record: Record, service: Service, present: Settings, restart_settings: list[str]
+def _with_due_restart(
+    record: Record, request: Request, service: Service, decision: _Decision, present: Settings, changed_values: Settings
 ) -> Record:
-    """Return the record that marks the running process as outdated, and says what a rollback would put back."""
+    """Return the record. If the changes need a restart, mark the process as outdated and note what a rollback puts back."""
+    restart_settings = [name for name in changed_values if not name.startswith(RELOADED)]
+    if not restart_settings and not decision.replaces_software:
+        return record
     if not request.keeps_previous or not present:
         return replace(record, outdated=service.invocation, previous=None)
     return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings))
-
-
-def _differ_beyond_origins(one: Record, other: Record) -> bool:
-    """Compare two records without their `origins`, which say which copies of the cluster's directory sent each value."""
-    return replace(one, origins={}) != replace(other, origins={})
 
 
 def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
@@ -298,6 +293,24 @@ def _unfinished_record(before: Record, after: Record, changed_values: Settings, 
         credentials=credentials_before,
         is_complete=False,
     )
+
+
+def _put_records(unfinished: Record, final: Record, service: Service, changes: Changes, *, first_file_action: int) -> None:
+    """Save `unfinished` before the changes to the files, and `final` after those changes and the reloads.
+
+    A record's `origins` only say who has sent each setting. If nothing else changes, `final` is saved without a
+    reload, and without a line in the report.
+    """
+    stored = load_record()
+    origins_differ = final.origins != stored.origins
+    other_fields_differ = replace(final, origins={}) != replace(stored, origins={})
+    if changes.actions or other_fields_differ:
+        changes.actions.insert(first_file_action, unfinished.save)
+        _put_reloads(service, changes)
+        changes.add(f"write {RECORD_FILE}", final.save)
+    elif origins_differ:
+        changes.actions.append(final.save)
+    changes.report.is_copy_behind = origins_differ
 
 
 def _put_reloads(service: Service, changes: Changes) -> None:
