@@ -13,6 +13,8 @@ The *version of the state* is another matter. It is the version of the recipes t
 - From 3 (`is_exact`), snapshots keep all types. Calls are still plain.
 - From 4 (`is_recorded`), the members' programs are recorded, and calls may be exact.
 - From 5 (`TRACKED`), a program also lists the attributes that a command changes through helper functions.
+
+An upgraded cluster may *keep plain calls*: its calls behave as in 0.3.0 until all members pass `exact_calls=True`.
 """
 
 from __future__ import annotations
@@ -86,11 +88,13 @@ def _entry_for_call(codec: Codec, data: bytes, members: Collection[int], now_ms:
     call = decoded(data)
     if isinstance(call, Call):  # the plain form
         method = plain_method(codec, call, members, is_command=True)
-        converted = _made_exact(codec, method, call, data, members) if state.is_recorded else None
-        if converted is None:
-            return _plain_entry(state, method, call, data, members, now_ms)
-        return _exact_entry(codec, converted, members, now_ms)
+        if state.is_recorded:
+            converted = _made_exact(codec, method, call, data, members)
+            if converted is not None:
+                return _exact_entry(codec, converted, members, now_ms)
+        return _plain_entry(state, method, call, data, members, now_ms)
 
+    # The call has arrived in the exact form.
     if call.name in (EXPECTATION, RESET.name):
         return _built_in_entry(state, call, now_ms)
     if not state.is_recorded:
@@ -258,10 +262,9 @@ def _check_effect_is_kept(state: State, command: str, programs: dict[int, Progra
     """
     changes_per_program = [set(program.changes.get(command, ())) for program in programs.values()]
     if state.version >= TRACKED:  # earlier programs list too few changes for this comparison
-        fewest_changes = min(changes_per_program, key=len)
-        others_only_extend = all(changes >= fewest_changes for changes in changes_per_program)
-        if others_only_extend:
-            return
+        changed_by_all = set.intersection(*changes_per_program)
+        if changed_by_all in changes_per_program:
+            return  # one version changes only these attributes, and the other versions extend it
 
     changed_by_any = set.union(*changes_per_program)
     for name in sorted(changed_by_any):
@@ -285,14 +288,7 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
     own_program = state.program
 
     if own_problem := neutral.problem(own_program, is_command=is_command):
-        lacking = [
-            node
-            for node, program in programs.items()
-            if program.id == own_program.id or neutral.problem(program, is_command=is_command)
-        ]
-        if len(lacking) == len(programs):
-            raise NoSuchCall(f"{own_problem}; {OTHER_VERSION}")
-        raise _fits_only_some(own_problem, lacking)
+        raise _error_for_own_problem(own_problem, neutral, own_program, programs, is_command=is_command)
     if not is_command:
         return
 
@@ -309,6 +305,20 @@ def check_fit(codec: Codec, call: ExactCall, members: Collection[int], *, is_com
             codec.arguments(call)  # a trial: if building the objects fails in `apply`, every node stops
         except Exception as error:
             raise Rejected(f"the arguments of {call.name} cannot be read: {error!r:.200}") from error
+
+
+def _error_for_own_problem(
+    problem: str, call: Neutral, own_program: Program, programs: dict[int, Program], *, is_command: bool
+) -> NoSuchCall | NotYetSupported:
+    """Return the error for a call that does not fit this node. It depends on whether the call fits another member."""
+    lacking = [
+        node
+        for node, program in programs.items()
+        if program.id == own_program.id or call.problem(program, is_command=is_command)
+    ]
+    if len(lacking) == len(programs):
+        return NoSuchCall(f"{problem}; {OTHER_VERSION}")
+    return _fits_only_some(problem, lacking)
 
 
 def _fits_only_some(problem: str, lacking: list[int]) -> NotYetSupported:
@@ -340,13 +350,14 @@ def _check_reported_versions(state: State, method: Method[..., Any], members: Co
     with_older_commands = []
     with_older_recipes = []
     for node in sorted(members):
-        commands_key = node
-        recipes_key = -node
-        if recipes_key not in state.versions and state.is_exact:
-            continue  # from version 3 on, a member without a report is still joining
-        if state.versions.get(commands_key, 1) < method.since:
+        has_reported = -node in state.versions
+        if not has_reported and state.is_exact:
+            continue  # from version 3 on, such a member is still joining
+        commands_version = state.versions.get(node, 1)
+        recipes_version = state_version if all_know_recipes else state.versions.get(-node, 1)
+        if commands_version < method.since:
             with_older_commands.append(node)
-        if not all_know_recipes and state.versions.get(recipes_key, 1) < method.recipes_since:
+        if recipes_version < method.recipes_since:
             with_older_recipes.append(node)
 
     if with_older_commands:
