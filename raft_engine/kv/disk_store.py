@@ -18,9 +18,10 @@ the list after its commit, so a read finds each change either in a layer or in t
 keeps the current layers, cache and database together in one `Contents` value, its attribute `now`.
 
 A snapshot or a digest reads a *view*, which is the state at one entry. Taking a view ends (*freezes*) the
-current layer. Right after the thread has committed that layer, it *pins* the view: it begins a read
-transaction for it, and then continues. A *point* (a snapshot without data) makes the thread sync the
-database at that moment instead. A *mark* is an entry at which every node computes a digest (`digests.py`).
+current layer. Right after the thread has committed that layer, it begins a read transaction, which *pins* the view.
+A snapshot without data needs no view: the thread only syncs the database at that moment (`make_durable`).
+
+A *mark* is an entry at which every node computes a digest (`digests.py`).
 
 For a transfer, the database file is *held*: it is checkpointed, and a view keeps it unchanged while it is
 verified, hashed and sent. A *reserved* file is held ahead of time, at a mark, so that a later transfer finds

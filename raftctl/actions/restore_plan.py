@@ -15,7 +15,8 @@ revisions are compared. For example, a replay treats the writes on a disk with 1
     81 to 90    `History.confirmed`   were committed               copies them
     91 to 100   `History.possible`    may have been committed      copies them only with `--unconfirmed`
 
-A replay does not overwrite a key that the cluster has written since the backup (`History.newer`).
+A replay does not overwrite a key that the cluster has written since the backup (`History.newer`). It can delete a
+key only if both logs have the cluster's last write of that key (`History.shared`).
 
 Two kinds of disk are special:
 

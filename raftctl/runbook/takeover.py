@@ -118,6 +118,7 @@ def plan_run(session: Session, runbook: Runbook, observed: Observation, dead: Se
     if fresh is not None and _may_start_anew(session, runbook, fresh):
         return Planned(observed, fresh, earlier=None, took_over=replaced_ids)
 
+    # A start from the first step is ruled out, so the new run continues the run in the lock.
     holder_may_be_alive = dead_journal is None and not observed.quorum.reached
     lock_finding = _lock_finding(observed, held, blocker, holder_may_be_alive=holder_may_be_alive)
     plan = _finishing_plan(session, runbook, observed, continuable, fresh, lock_finding)

@@ -598,11 +598,13 @@ class Reader:
 
         if shape.name is not None:  # a class of the application, whose fields may have changed
             shape.dropped, shape.is_simple = _match_fields(cls, kind, shape)
+
+        # A dropped field may hold data. Only a lenient reader gives up that data silently.
         if shape.dropped and not self._is_lenient:
             shape.problem = _why_data_is_lost(cls, shape)
         if shape.problem and not self._is_old:
             return  # without a class, the objects become `Foreign`, and so keep their data
-        if shape.problem:
+        if shape.problem:  # a snapshot of version 3 is read despite the loss
             warn_once(cls, f"{shape.problem}; the next snapshot drops that data")
         shape.cls = cls
         shape.kind = kind
@@ -677,12 +679,14 @@ def _match_fields(cls: Any, kind: Kind, shape: Shape) -> tuple[tuple[str, ...], 
     # Version 3 stores no marks, so none of its fields is known to have its default.
     letters = shape.marks or EXTRA * len(shape.fields)
     marks = dict(zip(shape.fields, letters, strict=True))
+
     unknown = [name for name in shape.fields if name not in declared and name not in slots]
     has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
     dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
+
     has_only_dict = kind is OBJECT and has_dict and not slots
-    # A simple object needs no field removed, and no default for a declared field that is not stored.
-    is_simple = has_only_dict and not dropped and declared.keys() <= marks.keys()
+    stores_all_declared = declared.keys() <= marks.keys()
+    is_simple = has_only_dict and not dropped and stores_all_declared
     return dropped, is_simple
 
 

@@ -302,7 +302,7 @@ class SegmentLog:
         has_entry_to_follow = self._outline.runs and self._segments[-1].count > 0
         may_undo_wipe = self._hard_state.generations.retired  # the tail would skip `forbid_restore`
         if is_real_disk and has_entry_to_follow and not may_undo_wipe:
-            fill_limit = self._prepare_spare_if_due()
+            fill_limit = self._prepare_spare_if_due()  # the tail stops where the spare becomes due, or the file ends
             self._lent_tail = Tail(self._segments[-1], self._last, fill_limit, self._reader.lock)
         return self._lent_tail  # still None if nothing was lent
 
