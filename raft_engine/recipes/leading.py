@@ -71,6 +71,7 @@ def _while_leading_here(raft: SyncRaft, work: Callable[[int], object]) -> None:
     terms: SimpleQueue[int | None] = SimpleQueue()
     """The terms in which this node leads. None means that the engine has stopped."""
 
+    # `subscribe` creates these two, and `unsubscribe` ends them.
     watch: Any
     engine_end: asyncio.Task[None]
 

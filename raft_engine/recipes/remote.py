@@ -202,9 +202,10 @@ class RemoteClient:
             detail = f"no member answered the query in time: {self._process.get().endpoints.last_failure or 'timed out'}"
             raise ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail)) from error
 
-        if not unless or reply.value == unless:
-            return reply
-        if fingerprint(reply.value) == unless:  # an old member has not recognised the hash, and so has not waited
+        # A member before 0.5.0 does not recognise a hash in `unless`, and sends the unchanged result at once.
+        # The pause keeps the caller from polling such a member in a tight loop.
+        seems_changed = unless and reply.value != unless
+        if seems_changed and fingerprint(reply.value) == unless:
             await self.style.sleep(min(watch_s, REPEAT_S))
         return reply
 
@@ -231,7 +232,7 @@ class RemoteClient:
         body: dict[str, object] = {"data": data, "unless": unless, "watch_ms": watch_ms}
 
         endpoints = self._process.get().endpoints
-        other_members = len(endpoints) - 1
+        retries_left = len(endpoints) - 1  # enough requests to reach every member
         while True:
             try:
                 return await endpoints.post(
@@ -244,9 +245,9 @@ class RemoteClient:
                     to_leader=request.method.is_built_in,
                 )
             except NotYetSupported:
-                if other_members <= 0:
+                if retries_left <= 0:
                     raise
-                other_members -= 1
+                retries_left -= 1
                 endpoints.move_on()
 
 

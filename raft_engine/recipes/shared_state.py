@@ -48,8 +48,8 @@ Grant = tuple[int, int, int]
 
 1. The fencing token.
 2. `changed` of the lease with which the waiter holds the lock.
-3. The newest index among the token and all leases on this lock. A lease with a higher index must have
-   begun after this read, which lets the next waiters of the process bound its age (`Line.mark`).
+3. The newest index among the token and all leases on this lock. If that is 40, the waiter's process knows
+   that a lease with the index 41 began only after this read.
 """
 
 
@@ -249,7 +249,7 @@ class SharedState(Replicated):
         They name an expired claim if there is one, and are otherwise `_OLDEST_ITEM`.
         """
         if with_claims:
-            for token, (_, _, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items():
+            for token, (_item, _attempt, changed, ttl_ms) in self.dicts.get(CLAIMS + name, {}).items():
                 if self.raft_state.leases.is_over(changed, ttl_ms):
                     return int(token), changed
         return _OLDEST_ITEM if self.queues.get(name) else None
@@ -539,11 +539,12 @@ class SharedState(Replicated):
         place_leases_by_lock = self.raft_state.leases.recorded.waiters
         old_leases = place_leases_by_lock.pop(name, {})
 
+        # Many waiters share a lease, so the search ends as soon as each lease has one waiter.
         used_keys: set[str] = set()
         for waiter in waiting:
             is_every_lease_used = len(used_keys) == len(old_leases)
             if is_every_lease_used:
-                break  # the rest of the queue may be long, and cannot change the result
+                break
             waiter_key = _key_of(waiter)
             if waiter_key in old_leases:
                 used_keys.add(waiter_key)

@@ -65,7 +65,8 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
         observed = session.observe_with_leader(full_timeout_for=[node])
         if observed.leads(node):  # it won after the leader had given up
             return elected
-        if not may_retry or observed.leader is None or attempt == HANDOVERS:
+        tries_another_handover = may_retry and observed.leader is not None and attempt != HANDOVERS
+        if not tries_another_handover:
             return _campaign(session, observed, node, failure)
         attempt += 1
 

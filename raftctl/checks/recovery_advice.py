@@ -14,7 +14,9 @@ An *incarnation* identifies a data directory. A node can lack its data in these 
 - It was *wiped*, which keeps its vote, and is `recovering`. To the leader, this looks like a revert too.
 - Its directory was removed while it ran (`directory_gone`).
 
-Two functions tell these cases apart. To *retire* data is to set it aside, and `allow-next-revert` *permits* a revert.
+The advice depends on two questions. `lacks_acknowledged_entries` asks whether the node has forgotten entries, and so
+perhaps its vote. `must_retire` asks whether its data must be set aside (*retired*) before it can rejoin. An operator
+can *permit* a revert with `allow-next-revert`.
 
     The node has                      lacks_acknowledged_entries   must_retire
     an empty directory                no                           no
@@ -347,7 +349,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
     """
     others = [node for node in observed.membership.voters if node != without]
     down = [node for node in others if _is_known_down(observed, node)]
-    silent = [node for node in down if observed.status(node) is None]
+    silent = [node for node in down if observed.status(node) is None]  # the rest answer, but do not count as up
     leader_hears_all = bool(silent) and all(map(observed.answers_only_leader, silent))
     may_be_hidden_from_raftctl = observed.doubt_of_lost_quorum or leader_hears_all
     if may_be_hidden_from_raftctl:
@@ -373,9 +375,9 @@ def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: li
         silent: Those of `down` that do not answer.
     """
     without_data = [node for node in down if _answers_without_data(observed, node)]
-    statuses_of_down = [status for status in observed.statuses if status.node_id in down]
-    statuses_with_data = [status for status in statuses_of_down if status.node_id not in without_data]
-    reactivate = _to_reactivate_voters(observed, silent, statuses_with_data)
+    answering = [status for status in observed.statuses if status.node_id in down]
+    answering_with_data = [status for status in answering if status.node_id not in without_data]
+    reactivate = _to_reactivate_voters(observed, silent, answering_with_data)
     if observed.quorum.reached:
         # The caller needs more voters than are up, for example to take one away. The quorum can admit empty nodes.
         rejoins = [Advice(f"to bring back node {node}", Command("rejoin-node", node)) for node in without_data]

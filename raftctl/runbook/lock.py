@@ -371,6 +371,7 @@ class ClusterLock:
         """
         self._must_publish_stage = False  # if this attempt fails, the stage waits for the next renewal
         try:
+            # A run that began while the cluster accepted no writes has nothing to renew, and must take the lock first.
             is_confirmed = self._put(self._revision).is_confirmed if self.is_held else self._take_late()
             if not is_confirmed:
                 self._resolve_unconfirmed()
@@ -487,7 +488,7 @@ def visible_lock(session: Session, observed: Observation) -> StoredLock | None:
     if observed.is_etcd and not observed.quorum.reached:
         return None
     try:
-        poll_of_cached_lock, lock = session.seen_lock
+        poll_of_cached_lock, lock = session.seen_lock  # what an earlier call has stored below
         if poll_of_cached_lock is not observed:
             lock = read_lock(session.client, stale=not observed.quorum.reached)
             session.seen_lock = observed, lock

@@ -55,7 +55,7 @@ from raft_engine.recipes.values.kinds import (
 
 CYCLE_DEPTH: Final = 3
 LONG: Final = 4096
-"""A string of this length is hashed alone, so that no slice of tokens is large."""
+"""A string of at least this length is hashed alone, so that the batches of `Frozen._hash_all` stay small."""
 _LEAVES: Final = SCALARS | {Decimal, UUID, date, time, datetime, timedelta, timezone, ZoneInfo}
 """Immutable types whose parts are leaves too."""
 _GIVEN_FIELDS: Final = "__pydantic_fields_set__"
@@ -85,8 +85,10 @@ class Frozen:
     def digest(self) -> str:
         """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""
         cyclic = self._hash_acyclic()
-        for _ in range(CYCLE_DEPTH):  # a round stores its hashes only at its end, so the order of `cyclic` has no effect
-            self._hashes |= {id(item): self._hash(item) for item in cyclic}
+        for _ in range(CYCLE_DEPTH):
+            # Each round reads only the hashes of the round before, so the order of `cyclic` has no effect.
+            hashes_of_round = {id(item): self._hash(item) for item in cyclic}
+            self._hashes |= hashes_of_round
         root_token = self._token(self._root)
         cyclic_hashes = {self._hashes[id(item)] for item in cyclic}
         return self._hash_all(chain([root_token], in_order(cyclic_hashes))).hex()
@@ -123,10 +125,10 @@ class Frozen:
         return (child for child in values if type(child) not in _LEAVES)
 
     def _hash(self, item: object) -> bytes:
-        """Return the hash of an object's class name and contents."""
+        """Return the hash of an object's class name and contents. Each value in them is replaced by its `_token`."""
         contents = self._contents[id(item)]
         tokens: Iterator[Any]
-        if type(contents) is dict:
+        if type(contents) is dict:  # fields, whose order does not count; the parts of a real dict are a tuple
             names_and_values = chain.from_iterable(sorted(contents.items()))
             tokens = map(self._token, names_and_values)
         elif isinstance(item, set | frozenset):
