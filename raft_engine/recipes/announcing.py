@@ -3,13 +3,23 @@
 Members may run different releases of this package, and different versions of the application's class. So each
 member tells the others through the log what it runs:
 
-1. It *reports* the versions that it knows, in a form that all releases read. A report sets one key of
-   `State.versions`, and state.py lists those keys.
+1. It *reports* the versions that it knows, in a form that all releases read.
 2. Once every member has reported version 4, it *announces* its *program*, the description of its class (program.py).
    The first announcement moves the cluster to version 4.
 
 Numbers such as "version 4" refer to the format of this package's entries, and `RECIPES_VERSION` lists them.
+`state.is_exact` is true from version 3 on, and `state.is_recorded` from version 4 on.
 `due_entries` decides what a member has yet to tell, and `Announcer` writes it.
+
+**Reports**
+
+`Report(key, value)` sets one key of `State.versions` (state.py). For example, node 7 may write:
+
+    Report(7, 2)                     Node 7 knows version 2 of the application's commands.
+    Report(-7, 5)                    Node 7 knows version 5 of this package's entries.
+    Report(CLUSTER, SORTED)          All nodes must sort their dicts when version 3 begins.
+    Report(CALLS, _PLAIN_CALLS)      The cluster uses *plain* calls, which are ordinary msgpack.
+    Report(CALLS + 7, _EXACT_CALLS)  Node 7 wishes for *exact* calls, which keep the Python types.
 
 **Formats**
 
@@ -113,7 +123,10 @@ def members_of(raft: ServiceRaft) -> Collection[int]:
 
 def due_entries(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[bytes]:
     """Return the entries that a node still has to write. More may become due once these are applied."""
-    version_reports = _reports_on_versions(state, node, members, has_snapshot=has_snapshot)
+    version_reports = [
+        *_reports_on_commands(state, node),
+        *_reports_on_recipes(state, node, members, has_snapshot=has_snapshot),
+    ]
     reports = [*_reports_on_calls(state, node, members), *version_reports]
     entries = [entry_of(REPORT, report) for report in reports]
     if not _is_announcement_due(state, node, members):
@@ -124,13 +137,11 @@ def due_entries(state: State, node: int, members: Collection[int], *, has_snapsh
     return [_announcement(state, node, members), *entries]
 
 
-def _reports_on_versions(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
-    """Return this node's due reports on the versions of the application's commands and of the recipes."""
-    reports = []
+def _reports_on_commands(state: State, node: int) -> list[Report]:
+    """Return this node's due report on the version of the application's commands, if any."""
     commands_version = max((command.since for command in state.commands.values()), default=1)
-    if state.versions.get(node, 1) != commands_version:
-        reports.append(Report(node, commands_version))
-    return reports + _reports_on_recipes(state, node, members, has_snapshot=has_snapshot)
+    has_reported = state.versions.get(node, 1) == commands_version
+    return [] if has_reported else [Report(node, commands_version)]
 
 
 def _reports_on_recipes(state: State, node: int, members: Collection[int], *, has_snapshot: bool) -> list[Report]:
@@ -143,28 +154,30 @@ def _reports_on_recipes(state: State, node: int, members: Collection[int], *, ha
         may_begin_version_3 = not state.is_exact and state.all_know(EXACT, members)
         return [own_version] if may_begin_version_3 else []
 
-    has_snapshot_of_version_2 = has_snapshot and CLUSTER not in state.versions
-    if has_snapshot_of_version_2:
-        # Such a snapshot sorts dicts. To get the same order, all nodes must sort theirs when version 3 begins.
+    is_order_of_dicts_settled = CLUSTER in state.versions  # sorting is requested already, or version 3 has begun
+    if has_snapshot and not is_order_of_dicts_settled:
+        # A snapshot from before version 3 has sorted dicts. To get the same order, all nodes must sort theirs.
         request_to_sort = Report(CLUSTER, SORTED)
         return [request_to_sort, own_version]
     return [own_version]
 
 
 def _reports_on_calls(state: State, node: int, members: Collection[int]) -> list[Report]:
-    """Return this node's due reports on the choice between plain and exact calls ("Plain calls" in state.py)."""
+    """Return this node's due reports on the form of calls ("Plain calls" in state.py).
+
+    A cluster that has run an old release keeps plain calls until every member wishes for exact ones.
+    """
     versions = state.versions
     if not state.keeps_plain_calls or node not in members:
         return []
     if not state.is_recorded:
-        # An upgrade is under way. One member records that the cluster keeps plain calls.
+        # The upgrade will overwrite the old release's reports, so the choice of plain calls needs a key of its own.
         return [] if CALLS in versions else [Report(CALLS, _PLAIN_CALLS)]
 
-    # Each member reports the form that it wishes for. The last one to wish for exact calls switches the cluster instead.
     own_wish = _EXACT_CALLS if state.asks_for_exact_calls else _PLAIN_CALLS
     others_wish_exact = all(versions.get(CALLS + member) == _EXACT_CALLS for member in members if member != node)
     if own_wish == _EXACT_CALLS and others_wish_exact:
-        return [Report(CALLS, _EXACT_CALLS)]
+        return [Report(CALLS, _EXACT_CALLS)]  # switches the whole cluster
     own_wish_key = CALLS + node
     if versions.get(own_wish_key, _PLAIN_CALLS) == own_wish:
         return []
@@ -254,6 +267,7 @@ class Announcer:
         """Write each entry when it is due, until the engine stops."""
         self._has_waited_for_reports = False
         has_reported_own_versions = False
+        was_scan_slow = False
         pause_s = PAUSE_S
         while not raft.is_closed:
             try:
@@ -261,13 +275,13 @@ class Announcer:
                     await self._write_due_entries(raft)
                     has_reported_own_versions = True
                 self._log_set_aside(raft)
-                was_scan_slow = pause_s > PAUSE_S  # only a slow scan lengthens the pause
                 if was_scan_slow:
                     time_note, scan_s = await raft.look(InThread(self._forget_and_scan))
                 else:
                     time_note, scan_s = await raft.look(self._forget_and_scan)
                 await self._write_time_note(raft, time_note)
                 await self._snapshot_if_wanted(raft)
+                was_scan_slow = BUSY_PAUSE * scan_s > PAUSE_S
                 pause_s = max(PAUSE_S, BUSY_PAUSE * scan_s)
                 await self._pause(raft, pause_s)
             except Rejected:
@@ -355,16 +369,16 @@ class Announcer:
             Fatal: The engine has stopped.
         """
         situation = (members_of(raft), self._state.programs, self._state.versions.copy())
-        if self._has_waited_for_reports and situation == self._ready_with:
+        is_first_call = not self._has_waited_for_reports
+        if not is_first_call and situation == self._ready_with:
             return  # nothing has changed since this node was last found to be ready
         # A node that lags could miss the end of a deploy, and set aside attributes that all members have by now.
         # So during a deploy, each call catches up with the log.
         is_deploying = _programs_differ(self._state, members_of(raft))
-        is_first_call = not self._has_waited_for_reports
         if is_first_call or self._has_due_entry(raft) or is_deploying:
             await self._catch_up_and_await_announcement(raft, timeout_s)
-            return
-        self._ready_with = situation
+        else:
+            self._ready_with = situation
 
     async def _catch_up_and_await_announcement(self, raft: ServiceRaft, timeout_s: float) -> None:
         """Catch up with the log, and wait until `run` has written the entries that are due. See `until_ready`."""
