@@ -59,15 +59,16 @@ class Replay:
         own_program = state.program
         is_applications_command = call.name in own_program.changes  # built-in commands are not listed there
         if is_applications_command and state.code:
-            codes_of_members = state.programs.code.values()
-            other_codes = {*codes_of_members} - {state.code}
-            if other_codes:
+            other_codes = {*state.programs.code.values()} - {state.code}
+            if other_codes:  # the difference may be only a comment, so it never stops the node
                 self._warn(call, index, f"this node runs the code {state.code}, and a member ran {min(other_codes)}")
 
         if call.program == own_program.id:  # the usual case: the writer has the same commands and attributes
             return call.without
 
-        if problem := Neutral(call, state).problem(own_program, is_command=True):
+        # This node must have the command, and its signature must accept the arguments.
+        decoded_call = Neutral(call, state)
+        if problem := decoded_call.problem(own_program, is_command=True):
             raise UnknownCall(f"{problem} here; {OTHER_VERSION}")
         # If the writer's program is not recorded, no difference is known.
         writer = state.programs.by_id.get(call.program, own_program)
@@ -82,31 +83,6 @@ class Replay:
         only_this_node_has = own_program.missing_in(writer)
         set_aside_by_writer = own_program.all_attributes.intersection(call.without)
         return only_this_node_has.union(set_aside_by_writer)
-
-    def _check_lacking(self, call: ExactCall, index: int, writer: Program, lacking: AbstractSet[str]) -> None:
-        """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
-
-        The writer's program lists what the command changes, both directly and in helper functions. These lists come
-        from the bytecode, and can miss a change. So an attribute is suspect if it is replicated although no command
-        is known to use it: some command must use it, and that may be this one.
-
-        Before version 5 of the state (`TRACKED`, see state.py), the node only warns.
-        """
-        state = self._state
-        changed_directly = writer.changes[call.name]
-        changed_in_helpers = [name for command, name in writer.indirect if command == call.name]
-        replicated_but_lacking_here = state.foreign.keys()
-        without_known_use = writer.held or ()
-        suspect = replicated_but_lacking_here & without_known_use
-        lost = lacking & {*changed_directly, *changed_in_helpers, *suspect}
-        if lost and state.version >= TRACKED:
-            raise MissingAttribute(
-                f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
-                "every node needs a snapshot after the last change to that attribute, so retire it in two deploys, "
-                "or call prepare_deploy() if you roll back (docs/classes.md); "
-                f"{OTHER_VERSION}"
-            )
-        self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
 
     def _check_local(self, call: ExactCall, writer: Program) -> None:
         """Stop this node if the command would fail only here, for lack of an attribute.
@@ -125,6 +101,34 @@ class Replay:
                         f"{call.name} uses the attribute {name}, which has no value here: an annotation gives none "
                         f"to an attribute in raft_local, so assign it in __init__; {OTHER_VERSION}"
                     )
+
+    def _check_lacking(self, call: ExactCall, index: int, writer: Program, lacking: AbstractSet[str]) -> None:
+        """Stop this node if the command may change one of the attributes that are `lacking` here, and otherwise warn.
+
+        Before version 5 of the state (`TRACKED`, see state.py), the node only warns.
+        """
+        state = self._state
+        lost = {attribute for attribute in lacking if self._may_change(writer, call.name, attribute)}
+        if lost and state.version >= TRACKED:
+            raise MissingAttribute(
+                f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
+                "every node needs a snapshot after the last change to that attribute, so retire it in two deploys, "
+                "or call prepare_deploy() if you roll back (docs/classes.md); "
+                f"{OTHER_VERSION}"
+            )
+        self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")
+
+    def _may_change(self, writer: Program, command: str, attribute: str) -> bool:
+        """Return whether the writer's version of a command may change an attribute that this node lacks."""
+        is_changed_directly = attribute in writer.changes[command]
+        is_changed_in_helper = (command, attribute) in writer.indirect
+        if is_changed_directly or is_changed_in_helper:
+            return True
+        # Both lists come from the bytecode, and can miss a change. `held` has the attributes that no command seems
+        # to use. If one of them is replicated anyway, some command does use it, and it may be this command.
+        seems_unused = attribute in (writer.held or ())
+        is_replicated = attribute in self._state.foreign  # the values that this node stores for other versions
+        return seems_unused and is_replicated
 
     def note_failure(self, command: str, index: int, error: BaseException) -> None:
         """Log that a command has failed here, whose entry was written by other code. No caller gets this error."""
