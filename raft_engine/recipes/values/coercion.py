@@ -8,7 +8,7 @@ nothing tells the other processes which classes to expect.
 `KINDS` holds the standard types that the exact form knows, such as `list` and `Decimal`. An *object* is an
 instance of another class, such as a dataclass. It is converted field by field. A *misfit* is a value, or a part of
 one, that cannot be converted. Throughout, an annotation such as `dict[str, int]` is split into `cls`, here `dict`,
-and `arguments`, here `(str, int)`.
+and `arguments`, here `(str, int)`. `bare` strips wrappers such as `Annotated` and `NewType` from an annotation.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 import copy
 import enum
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, repeat
 from operator import attrgetter, is_
@@ -179,8 +179,9 @@ class _Walk:
             fitting_types = SCALARS if annotation is Any else {annotation}
             if {*map(type, values)} <= fitting_types:
                 return values
-        # A large result usually fits, and `_ColumnCheck` finds that out much faster than a visit of each item.
-        if len(values) >= ROWS_MIN and self._keeps_misfits:
+        is_large_result = len(values) >= ROWS_MIN and self._keeps_misfits  # only `Role.RESULT` keeps misfits
+        if is_large_result:
+            # It usually fits, and `_ColumnCheck` finds that out much faster than a visit of each item.
             with suppress(AttributeError, *_MISFIT_ERRORS):  # the check gives up, so the items are visited
                 if _ColumnCheck(self._converted_by_id).all_fit(values, annotation, outer=()):
                     return values
@@ -221,15 +222,15 @@ class _Walk:
             new_keys = [*value] if keeps_its_keys else self._visit_keys(value, key_type)
             new_items = self._visit_items(value.values(), item_type)
 
-        target: Any = cls if cls in MAPPINGS else dict
-        has_right_type = type(value) is target or (self._keeps_stored_types and isinstance(value, target))
-        if has_right_type:
-            has_same_keys = all(map(is_, value, new_keys))
-            if has_same_keys and all(map(is_, value.values(), new_items)):
-                return value
-            if type(value) in MAPPINGS:
-                target = type(value)  # a stored `Counter` stays one, even if it is annotated as a dict
+        annotated_type: Any = cls if cls in MAPPINGS else dict
+        has_right_type = type(value) is annotated_type or (self._keeps_stored_types and isinstance(value, annotated_type))
+        is_unchanged = has_right_type and all(map(is_, value, new_keys)) and all(map(is_, value.values(), new_items))
+        if is_unchanged:
+            return value
 
+        # A stored `Counter` stays one, even if it is annotated as a dict.
+        keeps_its_type = has_right_type and type(value) in MAPPINGS
+        target: Any = type(value) if keeps_its_type else annotated_type
         pairs = dict(zip(new_keys, new_items, strict=True))
         if target is defaultdict:
             return defaultdict(getattr(value, "default_factory", None), pairs)
@@ -259,13 +260,22 @@ class _Walk:
         for name, field in declared_fields(cls).items():
             old = getattr(value, name)
             is_fitting_scalar = type(old) is field.annotation and field.annotation in SCALARS
-            if is_fitting_scalar or old is field.default or field.is_default(old):
+            if is_fitting_scalar:
+                continue
+            is_at_default = old is field.default or field.is_default(old)
+            if is_at_default:  # a default need not fit, as in `count: int = None`
                 continue
             # If `__post_init__` turns `price: str` into a `Decimal`, the field is not converted back.
-            may_be_deliberate = hasattr(cls, "__post_init__") and not is_plain(old) and type(old) in KINDS
-            if may_be_deliberate and not _is_instance(old, bare(field.annotation)):
+            seems_converted_by_class = (
+                hasattr(cls, "__post_init__")
+                and not is_plain(old)
+                and type(old) in KINDS
+                and not _is_instance(old, bare(field.annotation))
+            )
+            if seems_converted_by_class:
                 continue
-            if (new := self.visit(old, field.annotation)) is not old:
+            new = self.visit(old, field.annotation)
+            if new is not old:
                 changes[name] = new
         if not changes:
             return value
@@ -345,12 +355,12 @@ class _ColumnCheck:
         values_by_id = dict(zip(map(id, values), values, strict=True))
         value_type: Any = type(values[0])
         are_objects = bool(declared_fields(value_type))
-        if are_objects and (visited_ids := values_by_id.keys() & self._converted_by_id.keys()):
-            # Some objects have occurred earlier in the result. They fit if they were left unchanged there, and
-            # the check then starts over without them.
-            was_any_converted = any(self._converted_by_id[key] is not values_by_id[key] for key in visited_ids)
-            if was_any_converted:
+        visited_ids: Collection[int] = values_by_id.keys() & self._converted_by_id.keys() if are_objects else ()
+        for key in visited_ids:
+            was_converted = self._converted_by_id[key] is not values_by_id[key]
+            if was_converted:
                 return False
+        if visited_ids:  # these objects fit, so only the others are left to check
             unvisited = [value for key, value in values_by_id.items() if key not in visited_ids]
             return self.all_fit(unvisited, annotation, outer)
 
