@@ -165,7 +165,7 @@ class _Exploration(Generic[S, V]):
     `legal` lists the contents that the store may show, `where` describes the crash point for the message
     of a failure, and `kind` is the name under which a check is counted in the report.
 
-    The check of power losses has two depths. `_judge_loss` starts the store, and sometimes adds a second fault.
+    The check of power losses has two depths. `_explore_loss` starts the store, and sometimes adds a second fault.
     `_check_after_loss` only starts the store and compares its content, so it serves for the last fault of a series.
     """
 
@@ -176,7 +176,7 @@ class _Exploration(Generic[S, V]):
         self._initial_content = subject.blank if script.before is None else script.before
         """The content of the store before the script opens it."""
         # Many crash points leave the same disk after the same calls. These sets have the keys of those already checked.
-        self._judged_losses: set[tuple[int, ...]] = set()
+        self._explored_losses: set[tuple[int, ...]] = set()
         self._judged_kills: set[tuple[int, ...]] = set()
         self._recovery_cache = starts
         self._occasions: Counter[str] = Counter()
@@ -192,7 +192,7 @@ class _Exploration(Generic[S, V]):
             if steps_done:
                 disk.repeat(self._recording.journal[steps_done - 1])
             calls_returned = self._recording.completed(steps_done)
-            self._judge_new_losses(disk, calls_returned, "power lost", f"{self._where(steps_done)}: power lost")
+            self._explore_new_losses(disk, calls_returned, "power lost", f"{self._where(steps_done)}: power lost")
 
     def kills(self) -> None:
         """Kill the process at every moment at which the kernel holds data that the disk lacks."""
@@ -243,7 +243,7 @@ class _Exploration(Generic[S, V]):
             f"call {number} of the disk, {name} of {path}, failed with {errno.errorcode[error]} ({extent.value}) "
             f"in {self._call_name(calls_returned)}"
         )
-        self._judge_new_losses(files.disk, calls_returned, "call failed", f"{where}, then power lost")
+        self._explore_new_losses(files.disk, calls_returned, "call failed", f"{where}, then power lost")
         self._judge_kill_after_failure(files.disk, calls_returned, f"{where}, then killed")
         return name
 
@@ -345,16 +345,16 @@ class _Exploration(Generic[S, V]):
 
     # --- judging ----------------------------------------------------------------------------------
 
-    def _judge_new_losses(self, disk: SimDisk, calls_returned: int, kind: str, where: str) -> None:
+    def _explore_new_losses(self, disk: SimDisk, calls_returned: int, kind: str, where: str) -> None:
         """Check each possible power loss on `disk`, unless an earlier crash point has left the same."""
         legal = self._recording.legal(calls_returned, self._initial_content)
         for loss in losses(disk):
             key = (loss.key, calls_returned)
-            if key not in self._judged_losses:
-                self._judged_losses.add(key)
-                self._judge_loss(loss, legal, kind, f"{where}, {loss.what}")
+            if key not in self._explored_losses:
+                self._explored_losses.add(key)
+                self._explore_loss(loss, legal, kind, f"{where}, {loss.what}")
 
-    def _judge_loss(self, loss: Loss, legal: list[V], kind: str, where: str) -> None:
+    def _explore_loss(self, loss: Loss, legal: list[V], kind: str, where: str) -> None:
         """Start the store on what a crash left. In some cases, interrupt or fail that start, or use
         the store further.
         """
@@ -389,7 +389,7 @@ class _Exploration(Generic[S, V]):
         recording = self._record_further_calls(store, disk, where)
         self._subject.close(store)
 
-        def is_sampled(_loss_number: int) -> bool:
+        def count_and_sample(_loss_number: int) -> bool:
             return self._count_and_sample("went on, then power lost", self._effort.losses_every)
 
         replica = recording.start  # a copy of the disk from before the further calls
@@ -399,7 +399,7 @@ class _Exploration(Generic[S, V]):
             replica.repeat(step)
             expected = recording.legal(recording.completed(steps_done), content_at_start)
             where_cut = f"{where}; then it went on until step {steps_done}, power lost"
-            self._check_losses(replica, is_sampled, expected, "killed, then went on", where_cut)
+            self._check_losses(replica, count_and_sample, expected, "killed, then went on", where_cut)
 
     def _record_further_calls(self, store: S, disk: SimDisk, where: str) -> Recording[V]:
         """Make some further calls on a started store. Return a recording that begins with its
@@ -436,11 +436,11 @@ class _Exploration(Generic[S, V]):
         store has shown its content, so only that content is allowed.
         """
 
-        def is_sampled(_loss_number: int) -> bool:
+        def count_and_sample(_loss_number: int) -> bool:
             return self._count_and_sample(kind, self._effort.cuts_every)
 
-        def is_extreme_or_sampled(loss_number: int) -> bool:
-            return loss_number in {_NOTHING_LOST, _ALL_LOST} or is_sampled(loss_number)
+        def take_extreme_or_sample(loss_number: int) -> bool:
+            return loss_number in {_NOTHING_LOST, _ALL_LOST} or count_and_sample(loss_number)
 
         replica = disk.copy()
         disk.kill()
@@ -449,9 +449,9 @@ class _Exploration(Generic[S, V]):
             replica.repeat(step)
             is_still_starting = steps_done < len(steps)
             if is_still_starting:
-                self._check_losses(replica, is_sampled, legal, kind, f"{where}; recovery cut after step {steps_done}")
+                self._check_losses(replica, count_and_sample, legal, kind, f"{where}; recovery cut after step {steps_done}")
         # The start is complete.
-        self._check_losses(replica, is_extreme_or_sampled, [shown], kind, f"{where}; recovery cut after step {len(steps)}")
+        self._check_losses(replica, take_extreme_or_sample, [shown], kind, f"{where}; recovery cut after step {len(steps)}")
 
     def _record_start(self, disk: SimDisk, legal: list[V], where: str) -> tuple[list[Step], V]:
         """Start the store and close it. Return the steps of the start, and the content that it has shown."""
@@ -517,22 +517,22 @@ class _Exploration(Generic[S, V]):
             self._check_is_legal(found, legal, where)
             return
         files = WatchedFiles(loss.disk(), _dice(_RECOVERY_SEED))
-        store, found = self._open_and_check(files, legal, where)
+        store, found = self._start_and_check_on_files(files, legal, where)
         self._subject.close(store)
         self._recovery_cache.note(loss, files, found)
 
     def _start_check_and_close(self, disk: SimDisk, legal: list[V], where: str) -> V:
         """Start the store, check its content, close it, and return the content."""
-        store, found = self._open_and_check(SimFiles(disk, dice=_dice(_RECOVERY_SEED)), legal, where)
+        store, found = self._start_and_check_on_files(SimFiles(disk, dice=_dice(_RECOVERY_SEED)), legal, where)
         self._subject.close(store)
         return found
 
     def _start_and_check(self, disk: SimDisk, legal: list[V], where: str) -> S:
         """Start the store, check its content, and return the open store."""
-        store, _found = self._open_and_check(SimFiles(disk, dice=_dice(_RECOVERY_SEED)), legal, where)
+        store, _found = self._start_and_check_on_files(SimFiles(disk, dice=_dice(_RECOVERY_SEED)), legal, where)
         return store
 
-    def _open_and_check(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
+    def _start_and_check_on_files(self, files: SimFiles, legal: list[V], where: str) -> tuple[S, V]:
         """Start the store. Return the store and its content, which must be one of `legal`."""
         try:
             store = self._subject.open(files)

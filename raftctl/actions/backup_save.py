@@ -476,11 +476,13 @@ class Saver:
                 if error.code in _NODE_FAILED:
                     self._skip_node_or_raise(node, error)
                 elif error.code in _NO_QUORUM:
-                    if time.monotonic() >= quorum_deadline:
+                    has_waited_enough = time.monotonic() >= quorum_deadline
+                    if has_waited_enough:
                         hint = "to save the data of one node without a quorum, add --stale"
                         raise CtlError(error.code, f"{error.message}; nothing was saved", hint=hint) from error
                 else:
-                    raise
+                    raise  # neither another node nor waiting would help
+
                 needs_pause = error.code != "busy"
                 if needs_pause:
                     has_time_after_pause = self._session.deadline.again(every_s=0.5)
@@ -597,7 +599,7 @@ class Saver:
                     bar.update(fetched_bytes, max(fetched_bytes, part.size_bytes), "bytes")
                     yield part.data
 
-            # Reading this stream drives the download.
+            # The verification reads the bytes that are here already. After those, a part is downloaded whenever it needs more.
             whole_backup = _Arriving(chain(downloaded, download_and_write()))
             summary = BackupFile(whole_backup, name).read_to_the_end()
         if summary.sha256 != reported_sha256:

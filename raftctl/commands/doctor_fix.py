@@ -111,12 +111,12 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
         return _healing(only_round, only_round.due)
 
     # One poll is enough to find a fix. If it finds none, diagnose again, because the final report needs two polls.
-    first = diagnose(polls_twice=False)
-    latest = first if first.due else diagnose()
+    before_fixes = diagnose(polls_twice=False)
+    latest = before_fixes if before_fixes.due else diagnose()
 
     def wait_to_settle(current: _Round, limit: Deadline) -> _Round:
         """Pause and diagnose again, for as long as waiting may help. Return the last diagnosis."""
-        while _is_worth_waiting(current, first, fixes) and limit.again():
+        while _is_worth_waiting(current, before_fixes, fixes) and limit.again():
             current = diagnose()
         return current
 
@@ -125,7 +125,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     while latest.due:
         fix = _carry_out(session, latest.due[0])
         fixes.append(fix)
-        time_to_settle = Deadline(_SETTLE_S)
+        time_to_settle = Deadline(_SETTLE_S)  # the next diagnosis counts towards this time
         latest = diagnose()
         if fix.exit_code == ExitCode.DONE:
             latest = wait_to_settle(latest, time_to_settle)
@@ -140,11 +140,11 @@ def _healing(last_round: _Round, fixes: list[Fix]) -> Healing:
 # -- whether to wait ---------------------------------------------------------------------------------
 
 
-def _is_worth_waiting(latest: _Round, first: _Round, fixes: list[Fix]) -> bool:
+def _is_worth_waiting(latest: _Round, before_fixes: _Round, fixes: list[Fix]) -> bool:
     """Return whether no fix is due, and a problem of the latest diagnosis may end by itself."""
     if latest.due:
         return False
-    return _may_be_due_to_restart(latest) or _may_be_after_effect(latest.report, first.report, fixes)
+    return _may_be_due_to_restart(latest) or _may_be_after_effect(latest.report, before_fixes.report, fixes)
 
 
 def _may_be_due_to_restart(latest: _Round) -> bool:

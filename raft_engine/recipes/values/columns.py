@@ -133,7 +133,7 @@ class ColumnWriter(Writer):
 
         if kinds.has_identity(cls):
             self._claim_addresses([*map(id, values)])
-        elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):
+        elif kind is kinds.ENUM or cls in (timezone, ZoneInfo):  # few distinct values, which many rows share
             return self._constant_column(cls, kind, values, levels_left - 1)
         return self._object_column(cls, kind, values, dicts, levels_left - 1)
 
@@ -173,14 +173,14 @@ class ColumnWriter(Writer):
 
     def _shape_numbers_of(self, cls: Any, kind: Kind, values: list[Any], fields: dict[str, list[Any]]) -> list[int]:
         """Return the shape of each object. It is looked up once for all objects with the same fields at their defaults."""
-        patterns = _default_patterns(cls, fields)
-        if not patterns:
+        flags_by_object = _default_flags(cls, fields)
+        if not flags_by_object:  # no field has a default, so all objects have one shape
             return [self._shape_number(cls, kind, fields_of(values[0]))] * len(values)
-        example_by_pattern = dict(zip(patterns, values, strict=False))
-        shape_by_pattern = {}
-        for pattern, example in example_by_pattern.items():
-            shape_by_pattern[pattern] = self._shape_number(cls, kind, fields_of(example))
-        return [*map(shape_by_pattern.__getitem__, patterns)]
+        example_by_flags = dict(zip(flags_by_object, values, strict=False))
+        shape_by_flags = {}
+        for flags, example in example_by_flags.items():
+            shape_by_flags[flags] = self._shape_number(cls, kind, fields_of(example))
+        return [*map(shape_by_flags.__getitem__, flags_by_object)]
 
     def _table(self, shapes: list[int], columns: list[list[Any]], levels_left: int) -> tuple[Any, ...]:
         return TABLE, shapes, [self._column(column, levels_left) for column in columns]
@@ -204,7 +204,7 @@ def _field_columns(cls: Any, values: list[Any], dicts: list[Any]) -> dict[str, l
     return columns
 
 
-def _default_patterns(cls: Any, fields: dict[str, list[Any]]) -> list[tuple[bool, ...]]:
+def _default_flags(cls: Any, fields: dict[str, list[Any]]) -> list[tuple[bool, ...]]:
     """Return for each object which fields are at their defaults. The result is empty if no field has a default.
 
     If `x` and `y` default to 0, the points (0, 1) and (2, 3) give `[(True, False), (False, False)]`.
@@ -288,10 +288,11 @@ class ColumnReader(Reader):
         if any(len(column) != len(shape_numbers) for column in columns):
             raise ValueError(_MALFORMED)
         drops_fields = any(self.shapes[number].dropped for number in {*shape_numbers})
-        if not drops_fields and (built := _build_all_at_once(self.shapes[shape_numbers[0]], columns)):
+        built = None if drops_fields else _build_all_at_once(self.shapes[shape_numbers[0]], columns)
+        if built:
             return built
         # Zipping with the shapes gives each object a row, even if the table has no columns.
-        rows = (row for _, *row in zip(shape_numbers, *columns, strict=True))
+        rows = (row for _shape_number, *row in zip(shape_numbers, *columns, strict=True))
         return self._from_rows(shape_numbers, rows)
 
     def _from_rows(self, shape_numbers: list[int], rows: Iterable[list[Any]]) -> list[Any]:

@@ -1,6 +1,9 @@
 """Faults that operators cause with directories and machines: copies, moved clusters, clones, undone
 wipes, suspended machines.
 
+In the typical fault, an operator copies a node's directory, the node acknowledges further writes, and the operator
+then restarts the node on the copy. The cluster must not lose those writes.
+
 Terms:
 - A copy is *put back* when it replaces the directory on which the node runs. The node then lacks
   everything that it has stored since the copy was made.
@@ -150,13 +153,13 @@ class Copies:
         def put_back() -> None:
             if not self._may_put_copy_back(node, copy):
                 if moment is not None:
-                    moment.end()
+                    moment.end()  # reopens the links, and spares the leader
                 return
             original = self._start_on_copy(serial, node, copy)
             if plan.original_returns:
                 self._simulation.at(plan.copy_stays_ms, partial(self.return_to_original, node, copy.saved, original, dice))
             if moment is not None:
-                moment.strike()
+                moment.strike()  # kills the leader
 
         self._simulation.at(plan.delay_ms + writes_ms, put_back)
 

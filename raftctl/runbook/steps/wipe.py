@@ -1,24 +1,23 @@
 """Wipes a node, and undoes a wipe, safely even after a crash or a lost reply.
 
+Terms:
+
+- Before a wipe, the node's engine is stopped, and the leader appends a *barrier*. Once enough other voters hold
+  that entry, every later leader has all entries up to it, even if the node loses its data.
+- A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*.
+- The wiped node reports that it is *recovering*, until its log holds the barrier again.
+- A *run of the engine* lasts until the engine is started again. The parameter `run` is the run of the runbook.
+
 The problem: a wipe is the one step that destroys data, and raftctl often cannot know whether the wipe
 happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0 without
 having done anything. Meanwhile a service manager or a person may start the node.
-
-Before a wipe, the node's engine is stopped, and the leader appends a *barrier*. Once enough other voters hold
-that entry, every later leader has all entries up to it, even if the node loses its data.
 
 The simple answer is to wipe again whenever in doubt. But a node that has run since the barrier has
 acknowledged entries that the barrier does not protect, and a second wipe could lose them. The
 opposite answer, to assume that the wipe happened, reports a rejoin of a node that kept its old data.
 
-The design: the wipe is an *order* that is valid for one run of the engine, that is, until the engine is started
-again. Only the node itself is believed about the result.
-
-A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*. The wiped node
-then reports that it is *recovering*, until its log holds the barrier again.
-
-The driver's reply to an order names the retired data. The exception is the driver that asks a person to wipe: its
-`reports_retired_path` is false.
+The design: the wipe is an *order* that is valid for one run of the engine, and only the node itself is believed
+about the result. That gives five rules:
 
 1. The order is in the journal before it is sent. An order that is sent twice wipes once, and gets
    the same reply twice.
@@ -30,6 +29,10 @@ The driver's reply to an order names the retired data. The exception is the driv
    decides.
 5. No reply and no exit status proves a wipe, and neither does equal data. Only the node proves a wipe: it
    recovers up to the barrier of the order, or lists retired data that it did not have before.
+
+The driver's reply to an order names the retired data. The exception is the driver that asks a person to wipe: its
+`reports_retired_path` is false.
+
 Source: docs/rejoin.md.
 """
 
@@ -445,8 +448,8 @@ def _restore_data(run: Run, state: WipeState, target: int, driver: Driver, order
         if not _has_node_refused(error):
             raise
         driver.start()
-        # A refusal means that the node has newer entries, or that an earlier request succeeded and its reply was
-        # lost. A node that has its old data back no longer recovers up to the barrier.
+        # The node refuses if it has newer entries. It also refuses if an earlier request, whose reply was lost, has
+        # restored the data already. In that case, the node no longer recovers up to the barrier.
         is_restored_already = was_asked_before and not recovers(run.client.status(target), order)
         if not is_restored_already:
             state.restore_asked = None
