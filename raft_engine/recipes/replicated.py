@@ -165,8 +165,12 @@ class Replicated(ServedMachine):
     _raft_commands: ClassVar[dict[str, Command[..., Any]]] = {}
     _raft_queries: ClassVar[dict[str, Query[..., Any]]] = {}
     _raft_plain_names: ClassVar[dict[str, Command[..., Any]]] = {}
-    _raft_definition: ClassVar[tuple[int, contextvars.Context]] = (0, contextvars.Context())
-    """The thread that defined the class, and the context variables of that thread."""
+    _raft_defining_thread: ClassVar[int] = 0
+    """The thread that defined the class. Commands see its context variables, such as the precision of `decimal`,
+    so that a result does not depend on the thread that computes it.
+    """
+    _raft_context_at_definition: ClassVar[contextvars.Context] = contextvars.Context()
+    """A copy of those variables, for objects that another thread creates."""
     _raft_sets: Collection[str] = ()
     """The attributes that are annotated as sets."""
     _raft_tracker: Tracker | None = None
@@ -190,7 +194,8 @@ class Replicated(ServedMachine):
         # This call creates the context of `decimal` if there is none. The copy below then shares that
         # object, and so sees the settings that the module makes after it has defined the class.
         decimal.getcontext()
-        cls._raft_definition = get_ident(), contextvars.copy_context()
+        cls._raft_context_at_definition = contextvars.copy_context()
+        cls._raft_defining_thread = get_ident()
 
     def __init__(self, *, exact_calls: bool = False) -> None:
         self.raft_readers: set[int] = set()
@@ -202,9 +207,8 @@ class Replicated(ServedMachine):
         """The latest failures, by session and write number. The failures are not part of the state,
         because their texts may differ between versions of Python.
         """
-        defining_thread, context_at_definition = self._raft_definition
-        # The context comes from the thread that defined the class. Only that thread can read its present values.
-        self._raft_context = contextvars.copy_context() if defining_thread == get_ident() else context_at_definition.copy()
+        is_defining_thread = get_ident() == self._raft_defining_thread
+        self._raft_context = contextvars.copy_context() if is_defining_thread else self._raft_context_at_definition.copy()
         """Commands and queries run in copies of this context, on whichever thread. With plain calls,
         a query runs in the context of its caller.
         """
@@ -383,27 +387,39 @@ class Replicated(ServedMachine):
                     raise PlainOnly(KEEPS_PLAIN)
             check_fit(self.raft_codec, call, members, is_command=False)
             method = self._raft_queries[call.name]
-            is_watched = call.program == WATCHED  # in a query, the field `program` holds an option
             try:
                 typed = self.raft_codec.arguments(call)
             except Exception as error:
                 raise _query_refusal(error) from error
         else:
             method = plain_method(self.raft_codec, call, members, is_command=False)
-            is_watched = False
             try:
                 typed = method.checked(call.arguments, len(data))
             except Exception as error:
                 raise _query_refusal(error) from error
+        run = functools.partial(method.run, typed=typed)
+        return self._raft_answer_query(call, run, in_callers_context=keeps_plain_calls)
+
+    def _raft_answer_query(
+        self, call: Call | ExactCall, run: Callable[[Any], Any], *, in_callers_context: bool
+    ) -> Reply | Failure:
+        """Run an accepted query, and return its encoded result or its error."""
+        if isinstance(call, ExactCall):
+            is_exact_call = True
+            option = call.program  # a query has no program, so the field holds an option
+        else:
+            is_exact_call = False
+            option = ""
 
         leases = self.raft_state.leases
         try:
             # A watched query judges leases only by their recorded ages, on which all nodes agree.
-            leases.ignores_clock = is_watched and self.raft_state.is_recorded
-            run = functools.partial(method.run, typed=typed)
-            # With plain calls, a query runs in the context variables of its caller, and otherwise in those of the class.
-            result = self.raft_reading(run) if keeps_plain_calls else self._raft_in_context(self.raft_reading, run)
-            return Reply(self._raft_encoded(result, call))
+            leases.ignores_clock = option == WATCHED and self.raft_state.is_recorded
+            result = self.raft_reading(run) if in_callers_context else self._raft_in_context(self.raft_reading, run)
+            if is_exact_call:
+                with contextlib.suppress(TypeError):  # the plain form below may still hold the result
+                    return Reply(self.raft_codec.encode_result(result, by_columns=option == WANTS_COLUMNS))
+            return Reply(encode_in_order(result))
         except (Exception, SystemExit, asyncio.CancelledError) as error:  # noqa: BLE001 (returned to the caller)
             if failure := self._raft_detached_failure(error):
                 return failure
@@ -411,14 +427,6 @@ class Replicated(ServedMachine):
             return Failure(cast("Exception", error))
         finally:
             leases.ignores_clock = False
-
-    def _raft_encoded(self, result: object, call: Call | ExactCall) -> bytes:
-        """Encode a query's result. If the exact form cannot hold the result, try the plain form."""
-        if isinstance(call, ExactCall):
-            query_option = call.program
-            with contextlib.suppress(TypeError):
-                return self.raft_codec.encode_result(result, by_columns=query_option == WANTS_COLUMNS)
-        return encode_in_order(result)
 
     def raft_prepare(self) -> None:
         if "raft_state" not in vars(self):
@@ -576,11 +584,9 @@ class Replicated(ServedMachine):
             with state.tracker.command(hidden_attributes) if is_tracked else contextlib.nullcontext():
                 result = self._raft_in_context(method.run, self, typed)
         except BaseException as error:
-            failure = self._raft_detached_failure(error)
+            failure = self._raft_failure_of_command(error, method, call.name, index)
             if failure is None:  # a fault of this node, which the other nodes do not have
                 raise
-            if self._raft_ran_other_code and not method.is_built_in:
-                self._raft_replay.note_failure(call.name, index, error)
             return failure
         finally:
             self.applying_thread = None
@@ -588,12 +594,19 @@ class Replicated(ServedMachine):
                 state.after_command()
 
         # Encode or copy the result now, before the next command can change the objects in it.
-        # A plain call gets a copy. So does one that a member has converted, while the cluster keeps plain calls.
-        return (
-            detached(result, self)
-            if isinstance(call, Call) or (call.wants_plain and state.keeps_plain_calls)
-            else _reply_or_copy(self, result, wants_plain=call.wants_plain)
-        )
+        # `wants_plain` marks an exact entry whose caller expects the result of a plain call.
+        if isinstance(call, Call) or (call.wants_plain and state.keeps_plain_calls):
+            return detached(result, self)
+        return _reply_or_copy(self, result, wants_plain=call.wants_plain)
+
+    def _raft_failure_of_command(
+        self, error: BaseException, method: Command[..., Any], name: str, index: int
+    ) -> Failure | None:
+        """Return a command's failure, or None for a fault of this node. Warn if the caller may have seen a success."""
+        failure = self._raft_detached_failure(error)
+        if failure is not None and self._raft_ran_other_code and not method.is_built_in:
+            self._raft_replay.note_failure(name, index, error)
+        return failure
 
     def _raft_detached_failure(self, error: BaseException) -> Failure | None:
         """Return `failure_of(error)`, after copying the error's arguments and attributes so that
