@@ -5,7 +5,7 @@ The *first value* of an attribute is its value in a new object. An attribute wit
 of these holds:
 
 - A command has assigned it or changed its value, directly or through any function.
-- Its value is mutable, and the bytecode of the class's commands names it (uses.py).
+- The bytecode of the class's commands assigns it, or reads it and its value is mutable (uses.py).
 - Its value is mutable and too large to compare, and a command has read it.
 
 So a cache that only queries fill stays out of snapshots, and so does a scalar that commands only read:
@@ -90,7 +90,10 @@ class Tracker:
         all_names = {*dir(machine), *uses.assigned, *uses.loaded}
         undeclared = {name for name in all_names if self.may_be_state(name)}
         self._mutable = {name for name in undeclared if type(getattr(machine, name, None)) not in SCALARS}
+        """The undeclared attributes whose first values are not scalars, and so may change in place."""
         self._assigned = undeclared & uses.assigned
+        """The undeclared attributes that commands assign."""
+
         mutable_and_read = self._mutable & uses.loaded
         self.used = {*declared, *self._assigned, *mutable_and_read}
         self._used_from_start = frozenset(self.used)
@@ -259,27 +262,32 @@ class Tracker:
                     self._filled.add(name)
                     self._not_yet_filled.remove(name)
 
-            changed: set[str] = set()
-            # Find changes like `vars(self)["x"] = 1`.
-            for name in self._vars.keys() - self._ignored_vars - self.used:
-                is_replaced = self._vars.get(name) is not values_before.get(name, ABSENT)
-                by_another_thread = name in self._ignored_vars  # `note_assignment` may add it during this loop
-                if is_replaced and not by_another_thread:
-                    changed.add(name)
+            for name in self._changed_but_unused(values_before):
+                if self.may_be_state(name):
+                    self._mark_used_after_change(name)
 
-            # Find changes like `self.x.append(1)`.
-            for name, at_read in self._encodings_at_read.items():
-                if not isinstance(at_read, Exception) and at_read != self._encoded(name):
-                    changed.add(name)
-
-            for name in filter(self.may_be_state, changed - self.used):
-                self._mark_used_after_change(name)
-
-            # Undo the changes to the attributes that were set aside.
-            self.assign(self._real_values)
+            if self._real_values:  # undo the changes to the attributes that were set aside
+                self.assign(self._real_values)
             self._set_aside = ()
             self._real_values = {}
             self._encodings_at_read = {}
+
+    def _changed_but_unused(self, values_before: dict[str, Any]) -> set[str]:
+        """Return the attributes that the command has changed, and that are not in `used` yet."""
+        changed: set[str] = set()
+
+        # Find changes like `vars(self)["x"] = 1`.
+        for name in self._vars.keys() - self._ignored_vars - self.used:
+            is_replaced = self._vars.get(name) is not values_before.get(name, ABSENT)
+            by_another_thread = name in self._ignored_vars  # `note_assignment` may add it during this loop
+            if is_replaced and not by_another_thread:
+                changed.add(name)
+
+        # Find changes like `self.x.append(1)`.
+        for name, at_read in self._encodings_at_read.items():
+            if not isinstance(at_read, Exception) and at_read != self._encoded(name):
+                changed.add(name)
+        return changed - self.used
 
     def note_assignment(self, name: str) -> None:
         """Note that any thread is about to assign an attribute that is not in `used`."""
@@ -301,8 +309,8 @@ class Tracker:
             return
         if name not in self._mutable or name in self.used:
             return
-        encoding = self._encodings_at_read.get(name, _ENCODED_ABSENT)
-        if encoding == _ENCODED_ABSENT:  # this is the command's first read of a value
+        encoding = self._encodings_at_read.get(name)
+        if encoding is None or encoding == _ENCODED_ABSENT:  # the command has not read a value of this attribute yet
             encoding = self._encoded(name)
             self._encodings_at_read[name] = encoding
         can_be_compared = not isinstance(encoding, Exception) and sum(map(len, encoding)) <= COMPARED_BYTES_MAX
