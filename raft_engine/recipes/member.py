@@ -88,6 +88,7 @@ async def decoding(data: bytes, work: Callable[[], T]) -> T:
 
 
 async def _finished(request: Request, outcome: Reply | Failure) -> Any:
+    """Return the decoded result of a call, or raise its error."""
     data = outcome.value if isinstance(outcome, Reply) else b""
     return await decoding(data, lambda: request.finish(outcome, is_own=True))
 
@@ -182,6 +183,7 @@ class MemberClient:
         self._machine = machine
         self._writer = once.SessionWriter(AWAITED, lambda: missing_quorum(handle.metrics()))
         self._in_progress = asyncio.Semaphore(RESULTS_MAX // 2)
+        """Limits the commands in progress, because a session keeps only `RESULTS_MAX` results for retries."""
         raft = handle.raft if isinstance(handle, SyncRaft) else handle
         if isinstance(raft, ServiceRaft):
             raft.before_shutdown = lambda: leaving.before_shutdown(handle)
@@ -192,6 +194,8 @@ class MemberClient:
         return self._machine.raft_codec.state.all_know_sessions(self.handle.metrics().membership.membership.nodes)
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
+        """Run a query. While its encoded result equals `unless`, hold the reply back for up to `wait_s`."""
+
         def watch_on_loop(raft: ServiceRaft) -> Coroutine[Any, Any, Reply]:
             return _any_form(self._machine, request, lambda query: _watch(self._machine, raft, query, unless, wait_s))
 
@@ -205,7 +209,7 @@ class MemberClient:
         return self.handle.run(call_on_loop)
 
     async def _write(self, raft: ServiceRaft, request: Request) -> object:
-        """Write a command to the log, and return its result."""
+        """Write a command to the log, and return a `Reply`, a `Failure`, or a result that was not encoded."""
         machine = self._machine
         deadline = AWAITED.now() + once.WITHIN_S
         # The renewal of a lease is exempt from the limit on the commands in progress.
@@ -233,8 +237,9 @@ class MemberClient:
         """
         data = request.plain()
         codec = self._machine.raft_codec
-        # A member that has never started looks like an old one, and so causes `PlainOnly` in a new cluster too.
-        all_have_reported = self.all_know_sessions  # a member without a report counts as version 1, which has no sessions
+        # Each member reports its version when it starts, and counts as version 1, without sessions, until then.
+        # So before all have reported, `PlainOnly` may only mean that a member of a new cluster has not started yet.
+        all_have_reported = self.all_know_sessions
         is_known_to_need_plain = all_have_reported or codec.state.keeps_plain_calls
         if is_known_to_need_plain or _survives_plain_form(codec, request, data):
             return data

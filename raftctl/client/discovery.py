@@ -169,7 +169,8 @@ class Discovery:
         answers = self._answers_of_expected_cluster(outcomes)
         id_by_home = _ids_by_home(_members(answers))
         homes_with_status = id_by_home.keys() & _statuses(outcomes).keys()
-        relevant = {*self.endpoints, *homes_with_status, *_homes_of_unheard_members(id_by_home, answers)}
+        homes_of_unheard = _homes_of_unheard_members(id_by_home, answers)
+        relevant = {*self.endpoints, *homes_with_status, *homes_of_unheard}
         return {url: outcomes[url] for url in asked if url in outcomes and url in relevant}
 
     def _follow_memberships(self, within_s: float) -> tuple[list[str], dict[str, _Outcome]]:
@@ -225,6 +226,7 @@ class Discovery:
             url: one for url, one in judged.items() if isinstance(one, CtlError) and one.code == "other_cluster"
         }
 
+        # Every node of the expected cluster may name the members, even one that has another node's id.
         own_outcomes = [outcome for url, outcome in outcomes.items() if url not in self.strangers]
         homes = _ids_by_home(_members(own_outcomes)).keys()
         left_out = self.strangers.keys() - {*self.endpoints, *homes}

@@ -207,7 +207,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
 
     # What the seals of a reused file have shown so far.
     proven_end = offset  # the bytes before this offset have proof A or C
-    announced_end = offset  # writes may have reached this offset
+    announced_end = offset  # the end of the last announced batch, which is needed only for `data_end`
     is_batch_start = False  # whether a seal has announced a batch that begins at `offset`
 
     # These names are looked up once, outside the loop.

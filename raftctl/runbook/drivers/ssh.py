@@ -65,7 +65,10 @@ _FIRST_VALUE: Final = """head -n 1 | cut -d '"' -f 4"""
 node has none if `replaces` comes first.
 """
 _IDS_AGREE: Final = '[ "${id:-$2}" = "${2:-$id}" ]'
-"""Fails only if the machine's cluster id (`$id`) and the expected one (`$2`) are both known, and differ."""
+"""Fails only if the machine's cluster id (`$id`) and the expected one (`$2`) are both known, and differ.
+
+`${a:-b}` gives `b` if `a` is empty. So if one id is empty, the other is compared with itself.
+"""
 
 _IF_THIS_NODE: Final = f"""
 [ -f {SERVICE_CONFIG} ] || {{ echo there is no {SERVICE_CONFIG}; exit {_NOT_INSTALLED}; }}
@@ -79,7 +82,8 @@ shift 2 && exec "$@"
 """
 """Runs the command in `$3` and the later arguments, but only on the machine of the intended node.
 
-The script needs no Python, so that it can stop a node whose environment is broken.
+The script needs no Python, so that it can stop a node whose environment is broken. It reads the cluster id
+from within /etc/raft, because `data_dir` may be a relative path.
 """
 
 

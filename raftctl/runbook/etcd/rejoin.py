@@ -355,8 +355,8 @@ class EtcdRejoin(Runbook):
     def _is_typed_wipe_safe(self, run: Run) -> bool:
         at_stake = self._at_stake(run)
         if at_stake is _AtStake.A_VOTE:
-            # If the member has voted, the person has already typed the wipe and the start. Typing that wipe again does
-            # nothing, as long as it has the same name for the old data. A failed start changes the name.
+            # If the person has not typed the wipe and the start yet, the member has no vote to lose. If the person has,
+            # a second wipe with the same `retired` name does nothing. But a failed start changes that name.
             return not self.state.start_failed
         return at_stake is _AtStake.NOTHING
 
