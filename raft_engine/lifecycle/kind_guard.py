@@ -9,9 +9,17 @@ machine that subclasses or holds one of them, or sets `backup_kind = "raft_engin
 `store` or `application`. A state machine accepts a log with its own mark without looking further.
 
 **The evidence.** A log may have the other mark, or none, as in an earlier release. `_kind_of_log` then judges from
-the files who wrote the log. If the node's `MachineKind` refuses the result, a start or a recovery raises
-`WrongDirectory`. A state machine refuses only evidence that it cannot have left. A refusal on mere suspicion could
-stop a whole cluster, because all its nodes have the same evidence.
+the files who wrote the log. The node's `MachineKind` says which results it refuses:
+
+    kind of the log   meaning                                        refused by
+    `APPLICATION`     an application wrote the log                   the store (`KEY_VALUE`)
+    `STORE`           the store wrote the log                        applications, unless they are `BUILT_ON_STORE`
+    `DATABASE`        there is only a database `sm/state-<n>.db`     applications without files of their own
+    `STORE_FORMAT`    there is only data in the store's format       replicated classes (`REPLICATED`)
+    `_NO_EVIDENCE`    nothing shows who wrote the log                none
+
+A start or a recovery on a refused log raises `WrongDirectory`. A state machine refuses only evidence that it cannot
+have left. A refusal on mere suspicion could stop a whole cluster, because all its nodes have the same evidence.
 
 **Peers.** Nodes report their kind in handshakes as `machine_kind`, and refuse a peer of the other kind.
 The field is empty if the node may work with both, and is missing before version 0.5. If the leader reports no
@@ -72,12 +80,13 @@ class KindGuard:
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
         self._may_be_in_wrong_cluster = is_empty
         if is_empty:
-            log_kind = machine.mark  # an empty log takes the kind of its node, even if it stays unmarked
             write_mark(data_dir.path, _mark_for_empty_log(machine))
-        else:
-            log_kind = check_kind(data_dir.path, machine)
-            if log_kind == machine.mark:  # the mark spares later starts the search for evidence
-                write_mark(data_dir.path, machine.mark)
+            self.announced = _kind_to_announce(machine, _NO_EVIDENCE)
+            return
+        log_kind = check_kind(data_dir.path, machine)
+        is_own_log = log_kind == machine.mark
+        if is_own_log:
+            write_mark(data_dir.path, machine.mark)  # spares later starts the search for evidence
         self.announced = _kind_to_announce(machine, log_kind)
 
     def why_refused(self, announced: str) -> str:
@@ -109,8 +118,9 @@ class KindGuard:
         """
         path = self._data_dir.path
         if self._may_be_in_wrong_cluster and format_of_data(path) == APPLICATION:
-            write_mark(path, _NO_MARK)  # the mark `store` from `admit` has proved wrong
-            check_kind(path, MachineKind.KEY_VALUE)  # raises the refusal that every later start gets too
+            # `admit` has marked the log as the store's. Without that mark, this check and every later start refuse it.
+            write_mark(path, _NO_MARK)
+            check_kind(path, MachineKind.KEY_VALUE)
         self._may_be_in_wrong_cluster = False
 
 
@@ -139,8 +149,7 @@ def check_kind(path: Path, machine: MachineKind) -> str:
     """Check that this state machine may use the log in a data directory. Nothing is changed.
 
     Returns:
-        The kind of the log: `STORE` or `APPLICATION`. If the evidence is weaker, `STORE_FORMAT` or
-        `DATABASE`. Otherwise `_NO_EVIDENCE`.
+        The kind of the log, from the table at the top of this module.
 
     Raises:
         WrongDirectory: The log belongs to the other kind of state machine.
@@ -159,16 +168,8 @@ def check_kind(path: Path, machine: MachineKind) -> str:
 def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> str:
     """Return who wrote the log, according to the strongest evidence.
 
-    The last two results leave the writer open, so fewer state machines refuse them:
-
-        result           meaning                                        refused by
-        `APPLICATION`    an application wrote the log                   the store
-        `STORE`          the store wrote the log                        applications that are not built on the store
-        `DATABASE`       there is only a database `sm/state-<n>.db`     applications without files of their own
-        `STORE_FORMAT`   there is only data in the store's format       replicated classes
-
     Args:
-        data_format: The result of `format_of_data`.
+        data_format: What the snapshot and the entries suggest (`format_of_data`).
         served_class: The class that the file `sm/served-class` names, or "".
     """
     if data_format == APPLICATION:  # this outweighs the mark, which a store that joined by mistake may have left
@@ -177,9 +178,11 @@ def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> 
         return mark
     if served_class and not served_class.startswith("raft_engine.kv."):
         return APPLICATION
-    if _has_database(path):
-        return STORE if data_format == STORE_FORMAT else DATABASE
-    return data_format  # no other evidence is left
+    if not _has_database(path):
+        return data_format  # `STORE_FORMAT` or `_NO_EVIDENCE`
+    if data_format == STORE_FORMAT:
+        return STORE  # the database and the format together identify the store
+    return DATABASE
 
 
 def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirectory:
