@@ -83,7 +83,8 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     keeping_vote = Rejoin(replace(params, blank=False))
     admitting = RejoinBlank(replace(params, blank=True), is_asked=params.blank)
     requested = admitting if params.blank else keeping_vote
-    # Dead runs are this machine's unfinished runs whose process is gone. `goals` covers the runs of both procedures.
+
+    # Look for earlier runs of either procedure. A dead run has an unfinished journal on this machine, but no process.
     dead_runs = runner.dead_runs(session, requested)
     unfinished = _latest_unfinished_run(session, observed, requested.goals, dead_runs)
 
@@ -97,9 +98,13 @@ def rejoin(session: Session, params: RejoinParams, start_driver: str) -> None:
     if _may_have_been_rebuilt(params, unfinished, has_dead_run=bool(dead_runs.files)):
         doubt = printable(_examine_earlier_rebuild(session, observed, params, unfinished.progress))
 
-    # A run whose result is in doubt is not continued, so it does not decide the procedure.
-    is_being_admitted = unfinished.goal == admitting.goal and not doubt
-    must_admit = params.blank or _needs_admission(observed, node, unfinished.progress, is_being_admitted=is_being_admitted)
+    has_unfinished_admission = unfinished.goal == admitting.goal
+    if params.blank:
+        must_admit = True
+    elif has_unfinished_admission and not doubt:
+        must_admit = _must_continue_admission(observed, node, unfinished.progress)
+    else:
+        must_admit = _must_begin_admission(observed, node, unfinished.progress)
     runbook = admitting if must_admit else keeping_vote
     runbook.doubt = doubt
     runner.start(session, runbook, dead_runs._replace(observed=observed))
@@ -166,7 +171,9 @@ def _may_have_been_rebuilt(params: RejoinParams, unfinished: _UnfinishedRun, *, 
     """Return whether the node's data may be the result of an earlier run, which then has to be checked."""
     if unfinished.progress.undoing:  # a run that is being rolled back has no result
         return False
-    if unfinished.goal or has_dead_run:
+    if unfinished.goal:
+        return True
+    if has_dead_run:  # another run has taken it over, and may have finished the rebuild
         return True
     # `--blank` never wipes a node that has data. But the command may repeat one that has already admitted the node.
     return params.blank
@@ -235,23 +242,26 @@ def _reported_fault(node: int, error: CtlError) -> str:
     raise error
 
 
-def _needs_admission(observed: Observation, node: int, progress: RunProgress, *, is_being_admitted: bool) -> bool:
-    """Return whether the node needs `RejoinBlank`. Its vote decides, unless the unfinished run explains its state.
-
-    Args:
-        progress: The progress of the unfinished run, which is empty if there is no such run.
-        is_being_admitted: Whether that run is an admission that can be continued.
-    """
+def _must_continue_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
+    """Return whether the node still needs `RejoinBlank`, given the progress of its unfinished admission."""
     status = observed.status(node)
     if status is None:
-        return is_being_admitted  # a silent node gives no reason to begin an admission, or to give one up
-    if is_being_admitted and progress.undoing:
+        return True  # silence is no reason to give up the admission
+    if progress.undoing:
         return True  # the rollback must be finished
     if _has_incarnation_of_run(status, progress):
-        if is_being_admitted:
-            return True  # if the node has a vote by now, this admission has given it that vote
-        if status.recovering is not None or progress.undoing:
-            return False  # the run's own wipe keeps the vote, although the leader may fence the node like an older copy
+        return True  # if the node has a vote by now, this admission has given it that vote
+    return has_lost_vote(observed, node)
+
+
+def _must_begin_admission(observed: Observation, node: int, progress: RunProgress) -> bool:
+    """Return whether the node needs a new run of `RejoinBlank`. `progress` is that of the unfinished run, if any."""
+    status = observed.status(node)
+    if status is None:
+        return False  # silence does not show that the vote is lost
+    may_have_been_wiped = status.recovering is not None or progress.undoing
+    if may_have_been_wiped and _has_incarnation_of_run(status, progress):
+        return False  # the run's own wipe keeps the vote, although the leader may fence the node like an older copy
     return has_lost_vote(observed, node)
 
 
