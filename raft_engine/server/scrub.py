@@ -270,8 +270,8 @@ class Scrub:
     def _first_pause_s(self, age_s: float) -> float:
         """Return the pause before the first round, given the age of the last clean read.
 
-        The pause that began before the restart continues. Even an overdue round waits after the start:
-        for most of `PAUSE_MIN_S`, or for most of a pause if that is shorter.
+        The pause that began before the restart continues. With a pause of 600 s and a read that is 200 s old, the
+        round begins after 400 s. If the read is 900 s old, the round is overdue, but still waits for 48 s.
         """
         rest_of_pause_s = self._draw_pause_s() - age_s
         wait_after_start_s = min(PAUSE_MIN_S, self._draw_pause_s()) * _SHARE_AFTER_START
@@ -279,8 +279,8 @@ class Scrub:
 
     def _draw_pause_s(self) -> float:
         """Return a randomised pause before the next round, or infinity if no round is wanted."""
-        if not self._compares_with_voters and not self._has_finding:
-            return math.inf  # regular rounds are switched off, and there is no alarm to clear
+        if not self._wants_rounds:
+            return math.inf
         pause_s = self._usual_pause_s()
         if self._is_unverified_copy:
             # A copy serves no requests until a round succeeds, so it retries early, and backs off after each failure.
@@ -289,6 +289,11 @@ class Scrub:
         if self._compares_with_voters:
             pause_s = min(pause_s, self._interval_s)
         return pause_s * random.SystemRandom().uniform(*SHARE_OF_PAUSE)
+
+    @property
+    def _wants_rounds(self) -> bool:
+        """Whether regular rounds are switched on, or there is an alarm that a round may clear."""
+        return self._compares_with_voters or self._has_finding
 
     def _usual_pause_s(self) -> float:
         """Return the pause with which reading takes its fixed share of the time."""
@@ -308,28 +313,22 @@ class Scrub:
         if delay_s == math.inf:
             return
         await asyncio.sleep(delay_s)
-        is_log_growing = await self._observe_log()
-        if is_log_growing:
-            await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
+        is_log_growing = await self._until_round_may_begin()
+        if is_log_growing and await self._request_mark():
+            await self._until_mark_is_lost()
         await self._read_without_mark(next_step=self._finish_or_repeat)
 
     async def _repeat_with_mark(self) -> None:
         """Repeat a round whose entry a voter has missed, with a mark even if the log is idle. This happens only once."""
         await asyncio.sleep(0)  # yields once, like `_begin_after` without a delay
-        await self._observe_log()  # only to wait until a round may begin
-        await self._hand_over_to_mark()  # if the mark comes, this task is cancelled here
+        await self._until_round_may_begin()
+        if await self._request_mark():
+            await self._until_mark_is_lost()
         await self._read_without_mark(next_step=self._finish)
 
-    async def _hand_over_to_mark(self) -> None:
-        """Ask for a mark, and wait to be cancelled by `_on_mark`, which continues the round in a new task.
-
-        This returns only if no mark comes: comparisons are off, the leader appends none, or the mark is lost.
-        """
-        if not self._compares_with_voters:
-            return
-        is_mark_coming = await self._request_mark()
-        if is_mark_coming:
-            await asyncio.sleep(max(self._draw_pause_s(), _MARK_WAIT_MIN_S))
+    async def _until_mark_is_lost(self) -> None:
+        """Wait until the requested mark is overdue. Normally the mark arrives first, and `_join_round` cancels this step."""
+        await asyncio.sleep(max(self._draw_pause_s(), _MARK_WAIT_MIN_S))
 
     async def _read_without_mark(self, *, next_step: Callable[[Digest], Coroutine[Any, Any, None]]) -> None:
         """Begin to read the present state, and pass its digest to `next_step`. After an error, plan another round."""
@@ -341,7 +340,7 @@ class Scrub:
             self._record_read_error(error)
             self._continue_with(self._begin_after(max(self._draw_pause_s(), IDLE_S)))
 
-    async def _observe_log(self) -> bool:
+    async def _until_round_may_begin(self) -> bool:
         """Wait until a round may begin, and return whether the log has grown during the last `IDLE_S`."""
         while True:
             last_log_before = self._raft.metrics().last_log
@@ -360,9 +359,9 @@ class Scrub:
         return not (self.damage.is_halted or awaits_leader or metrics.recovery or metrics.restoring)
 
     async def _request_mark(self) -> bool:
-        """Ask the leader for a mark, and return whether the leader appends it. A leader of an
-        earlier release does not.
-        """
+        """Ask the leader for a mark, and return whether one is coming. A leader of an earlier release appends none."""
+        if not self._compares_with_voters:
+            return False
         leader = self._raft.current_leader
         if leader is None or leader == self._raft.node_id:
             return await self._append_mark()
@@ -383,7 +382,7 @@ class Scrub:
 
     def _on_mark(self, digest: Digest) -> None:
         """Take the digest of a mark that the store has applied. The store calls this in any thread."""
-        if self._compares_with_voters or self._has_finding:
+        if self._wants_rounds:
             with suppress(RuntimeError):  # the event loop is closed
                 self._loop.call_soon_threadsafe(self._join_round, digest)
 
@@ -526,20 +525,23 @@ class Scrub:
         runs_other_code = any(answer.version != self._machine.version for answer in differing_answers)
         if runs_other_code and not self._is_unverified_copy:
             return _Verdict.EXPLAINED_BY_DEPLOY
-        if comparison.has_majority:
+        if comparison.has_majority:  # the majority has another state than this node
             return _Verdict.WRONG
+        return self._verdict_without_majority(comparison)
 
-        # No majority agrees. One voter with the same state is then enough, and so is having none to compare with.
+    def _verdict_without_majority(self, comparison: Comparison) -> _Verdict:
+        """Judge this node's state by the voters whose digests are `equal`, `differing` or `missing`."""
         if comparison.equal:
-            return _Verdict.CONFIRMED
-        if not comparison.differing:
-            return _Verdict.UNDECIDED if comparison.missing else _Verdict.CONFIRMED
-
-        # Every digest that has arrived differs. That counts only against a copy.
-        if not self._is_unverified_copy:
+            return _Verdict.CONFIRMED  # one voter with the same state is enough
+        if not comparison.differing and not comparison.missing:
+            return _Verdict.CONFIRMED  # there is no voter to compare with
+        is_contradicted_copy = self._is_unverified_copy and bool(comparison.differing)
+        if not is_contradicted_copy:
             return _Verdict.UNDECIDED
-        if comparison.missing and self.damage.may_blame:
-            return _Verdict.UNDECIDED  # blame would keep the copy out of service, and a missing voter may yet confirm it
+        if not self.damage.may_blame:
+            return _Verdict.WRONG  # this only raises an alarm, and lets the copy serve, so there is no need to wait
+        if comparison.missing:
+            return _Verdict.UNDECIDED  # a missing voter may yet confirm the copy
         return _Verdict.WRONG
 
     def _update_disagreement(self, comparison: Comparison, difference: str) -> None:
