@@ -221,14 +221,14 @@ class Member:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        waiting = []
+        own_alarms = []
         if bootstrap.waits_to_join(self.identity):
-            waiting.append(self._not_added())
+            own_alarms.append(self._not_added())
         elif self.first.alarm is not None and self.bootstrap_state is not BootstrapState.STARTED:
-            waiting.append(self.first.alarm)
+            own_alarms.append(self.first.alarm)
         if self._rebuild_alarm is not None:
-            waiting.append(self._rebuild_alarm)
-        return (*waiting, *self._replaced.alarms(), *self._copy.alarms())
+            own_alarms.append(self._rebuild_alarm)
+        return (*own_alarms, *self._replaced.alarms(), *self._copy.alarms())
 
     @property
     def directory_alarms(self) -> tuple[Alarm, ...]:
@@ -471,13 +471,13 @@ class Member:
                 self._rebuild_alarm = None
                 await self._start_engine()
         except RaftError as error:
-            if may_pass(error):
+            if may_pass(error):  # the caller may plan a retry
                 raise
             self._end_retries()
             if self._is_first_start:  # the caller decides whether the process goes on at all
                 raise
             damage = self._as_rebuildable_damage(error)
-            if damage is None:
+            if damage is None:  # the failure is final
                 raise
             self._set_rebuild_alarm(damage)
             raise damage from error

@@ -133,8 +133,8 @@ def _has_expected_end(state: Replayed, expected: LogId) -> bool:
         return True
     if state.last < expected:
         return False
-    # A later state fits only if the log does not end there too. For example, damage has cut the log short
-    # at the expected entry 90, but the state machine's files already include entry 100.
+    # Suppose that entry 90 is expected, and the state includes entry 100. If the log ends at 100 too, the expectation
+    # is wrong. But damage may have cut the log short at 90, after the state machine had stored entry 100.
     return state.log_end != state.last
 
 
@@ -223,8 +223,8 @@ def _best_beginning(beginnings: list[_Beginning], log_end: LogId, report: Report
     intact = [beginning for beginning in beginnings if beginning.origin is not _Origin.SALVAGED]
     allowed = beginnings if skip_damaged else intact
 
-    has_excluded_salvage = len(allowed) < len(beginnings)
-    damage_hint = SKIP_DAMAGED_HINT if has_excluded_salvage else REBUILD_NODE_HINT
+    skipping_would_help = len(allowed) < len(beginnings)
+    damage_hint = SKIP_DAMAGED_HINT if skipping_would_help else REBUILD_NODE_HINT
     if not allowed:
         _raise_if_damaged(report, damage_hint)
         message = "its log is purged, and neither a snapshot nor the state machine has the purged entries"

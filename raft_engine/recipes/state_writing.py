@@ -115,12 +115,14 @@ def snapshot(state: State) -> Iterator[bytes]:
     writer = _writer(state)
     values = {**_engine_values(state, state.sessions.to_bytes()), **state.values()}
     # The attributes that only other versions of the class have are passed on unchanged.
-    of_other_versions = {name: value for name, (_, value) in state.foreign.items() if name not in values}
+    of_other_versions = {name: value for name, (_annotation, value) in state.foreign.items() if name not in values}
     write_values(state, writer, values | of_other_versions, with_types=True)
-    exact_version = max(state.version, EXACT)  # an older state is encoded in version 3 too
-    exact_chunks = [MARK + bytes([exact_version]), *writer.finish()]
+
+    # A state of version 1 or 2 is encoded in version 3 (`EXACT`), and then wrapped for the older members.
+    encoded_version = max(state.version, EXACT)
+    exact_chunks = [MARK + bytes([encoded_version]), *writer.finish()]
     chunks = exact_chunks if state.is_exact else _wrapped_in_version_2(state, exact_chunks)
-    return _read_back(state, writer, chunks, is_version_3=exact_version == EXACT)
+    return _read_back(state, writer, chunks, is_version_3=encoded_version == EXACT)
 
 
 def _writer(state: State) -> Writer:
@@ -200,11 +202,11 @@ def write_values(state: State, writer: Writer, values: dict[str, Any], *, with_t
     """Write the name, the annotation and the value of each item. Without `with_types`, the annotation is empty."""
     for name, value in values.items():
         if name in state.types:
-            described = attributes.describe(state.types[name])
+            annotation = attributes.describe(state.types[name])
         else:
-            described, _ = state.foreign.get(name, ("", None))
+            annotation, _value = state.foreign.get(name, ("", None))
         writer.write(name)
-        writer.write(described if with_types else "")
+        writer.write(annotation if with_types else "")
         try:
             writer.write(value)
         except CannotKeep as error:

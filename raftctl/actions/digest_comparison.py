@@ -62,7 +62,8 @@ def _has_prevailing_digest(judged: DigestReply, replies: Collection[DigestReply]
     A node that runs another program can support the digest by having it too, but never counts against it.
     """
     votes = [reply.digest for reply in replies if reply.is_comparable(judged) or reply.digest == judged.digest]
-    return multimode(votes) == [judged.digest]
+    most_common = multimode(votes)  # several digests in a tie
+    return most_common == [judged.digest]
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
@@ -194,8 +195,8 @@ def compare(session: Session, at: int | None) -> Comparison:
 def _at_a_common_entry(session: Session, observed: Observation, nodes: Sequence[int]) -> _Digests:
     """Return the digests of the nodes at rest if possible, and otherwise at a mark.
 
-    The nodes are asked at rest up to `ROUNDS_MAX` times in all. If a mark seems possible, it may be tried
-    sooner. The remaining rounds are then used only if the client is denied the mark.
+    The nodes are asked at rest up to `ROUNDS_MAX` times in all. For example, nodes that look idle are asked once.
+    If they are then at different entries, a mark is written. A client that may not write it asks twice more instead.
 
     Raises:
         CtlError: The nodes were not found at rest, and the mark cannot be written.

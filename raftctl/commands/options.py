@@ -180,7 +180,8 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
         invocation.begin(_flags(**common_values))
         if alias_value:
             [node] = node_parameters  # only a command with one such parameter has an alias
-            if own_values[node.name] != alias_value:  # as in `drain 2 --node 3`
+            declared_value = own_values[node.name]
+            if declared_value != alias_value:  # as in `drain 2 --node 3`
                 raise usage("the node is named twice", "give it either as NODE or with --node")
 
         if typer_context.invoked_subcommand is None:
@@ -190,6 +191,8 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
             _refuse_group_options(typer_context, path, own_values)
 
     command.__dict__["raftctl_function"] = function  # for the reference and the man pages
+
+    # The signature that Typer reads has the command's own parameters, and then the common options.
     own = _own_parameters(path, parameters, node_parameters)
     common = [_with_timeout_help(one, function) if one.name == TIMEOUT_NAME else one for one in _COMMON_PARAMETERS]
     return _with_signature(command, [_TYPER_CONTEXT, *own, *common], function)

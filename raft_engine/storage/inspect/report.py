@@ -361,6 +361,7 @@ class _Inspection:
 
         marks = read_marks(self._path, self._files)
         by_first_index = segment_paths(directory, self._files)
+        # Like a start, leave out any segment that is newer than the newest one in the marks.
         paths = [by_first_index[index] for index in sorted(by_first_index) if index <= marks.newest]
         self._attempt(Part.LOG, directory, lambda: check_segment_names(paths, marks, directory))
         self._log_state = None  # `inspect_until_stable` may have called this method before
@@ -496,7 +497,7 @@ class _Inspection:
         if report is not None:
             _mark_salvageable(report, faults)
 
-        # `_mark_salvageable` has removed "applied" if the data is from another cluster.
+        # The report has no "applied" if the data is unreadable or from another cluster. Such data counts as empty.
         applied = BEFORE_LOG if report is None else log_id_in(report.get("applied"))
         only_application_can_read = report is None and bool(self.application_files())
         applied_if_known = None if only_application_can_read else applied

@@ -41,7 +41,8 @@ class Identity:
         is_usable = recalled is not None and (named is None or named == recalled.id)
         self._last_record = recalled if is_usable else None
         """The last record of a cluster. If a restore has changed `id` since, the property `known` ignores this record."""
-        self.id = named or (self._last_record.id if self._last_record is not None else "")
+        recorded_id = self._last_record.id if self._last_record is not None else ""
+        self.id = named or recorded_id
         self.urls: tuple[str, ...] = tuple(self._last_record.nodes) if self._last_record is not None else ()
         self._next_save_at = 0.0
         self.is_in_use = False
@@ -138,11 +139,13 @@ class Identity:
 
 
 def _has_gone_back(before: KnownCluster, peers: Mapping[int, tuple[str, ...]], revision: int, *, is_latest: bool) -> bool:
-    """Return whether the cluster counts as gone back, given the highest `revision` of a poll."""
+    """Return whether the cluster counts as gone back, given the highest `revision` of a poll.
+
+    That state begins when a leader confirms a lower revision; without a leader, the members may merely lag.
+    It ends when the cluster has regained both its earlier revision and most of its earlier voters.
+    """
     if revision < before.revision:
-        # The members that answer may merely lag. So a leader must confirm the lower revision, in this poll or before.
         return is_latest or before.went_back
-    # The revision is high enough. But a cluster that has gone back must also regain most of its earlier voters.
     earlier_voters_present = [urls for urls in before.peers.values() if urls in peers.values()]
     has_its_voters = 2 * len(earlier_voters_present) > len(before.peers)
     return before.went_back and not has_its_voters
