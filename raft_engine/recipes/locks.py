@@ -213,7 +213,9 @@ class Holder:
             try:
                 token = await self._ask(expired_lease)
             except RaftError as error:
-                await self._raise_or_pause(error, deadline, is_first_request=is_first_request)
+                if not self._note_failed_request(error, deadline, is_first_request=is_first_request):
+                    raise
+                await self._style.sleep(RETRY_S)
                 continue
             is_first_request = False
 
@@ -238,17 +240,15 @@ class Holder:
                 raise LockLost(f"the lock {self.name!r} expires before the cluster answers; give it a longer ttl_s")
         return False
 
-    async def _raise_or_pause(self, error: RaftError, deadline: float, *, is_first_request: bool) -> None:
-        """Raise the error of a request for the lock, or pause before the request is repeated."""
+    def _note_failed_request(self, error: RaftError, deadline: float, *, is_first_request: bool) -> bool:
+        """Set `is_over` after a failed request for the lock. Return whether to repeat the request."""
         if is_first_request:
             may_be_queued = isinstance(error, OutcomeUnknown)
             self.is_over = not may_be_queued
-            raise error
+            return False
         # The caller may have a place to keep, so a refused request is repeated until the deadline.
         self.is_over = False
-        if not isinstance(error, Refused) or time.monotonic() >= deadline:
-            raise error
-        await self._style.sleep(RETRY_S)
+        return isinstance(error, Refused) and time.monotonic() < deadline
 
     def _hold(self, token: int, lease_from: float) -> None:
         self.token = token
