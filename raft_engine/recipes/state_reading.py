@@ -10,8 +10,8 @@ Other code may have written the snapshot, so a restore has three steps:
        5  `TRACKED`    also has the attributes that only helper functions assign
 
 2. Set aside the *foreign* attributes, which this class lacks. They are written to later snapshots unchanged.
-3. Adapt the other attributes to this class. If data would be lost, the restore fails. Only version 3 allows
-   the losses that release 0.3.0 allows, with a warning.
+3. Adapt the other attributes to this class. If data would be lost, the restore fails. Versions 2 and 3 allow
+   the losses that release 0.3.0 allows, and version 3 warns of them.
 
 An object or function is *unbuilt* if its code is gone, or if its class cannot hold its data. The `Reader` puts a
 stand-in in its place.
