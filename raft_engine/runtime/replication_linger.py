@@ -91,7 +91,7 @@ class LingeringSender:
         last = self._held[-1]
         self._held.clear()
         # The joined range begins at `first.prev`, and `check` says whether the target has acknowledged that entry.
-        # All other fields come from the newest range.
+        # `may_wait` stays False, and the other fields come from the newest range.
         self._sender.replicate(
             ReplicateEntries(
                 last.target, last.vote, last.session, first.check, last.round, first.prev, last.upto, last.committed
