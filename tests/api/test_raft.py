@@ -272,7 +272,7 @@ async def test_the_revert_permission_is_refused_with_the_errors_of_its_own(leade
         await leader.trigger.allow_next_revert(99)
     assert isinstance(unknown.value, NodeNotFound)
     with pytest.raises(AllowNextRevertError, match="is the leader"):
-        await leader.trigger.allow_next_revert(leader.metrics().node_id)
+        await leader.trigger.allow_next_revert(leader.node_id)
 
 
 async def test_an_expectation_that_does_not_hold_refuses_before_anything_happens(leader):
