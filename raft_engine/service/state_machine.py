@@ -21,7 +21,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from threading import Lock, get_ident
 from time import monotonic
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from raft_engine.api.exactly_once import ExactlyOnce, prefixed
 from raft_engine.common.threads import in_thread
@@ -406,7 +406,7 @@ class MachineMaker:
         self._directory = directory
         self._results = results
         self._was_given_instance = is_object(source)
-        self._kept: StateMachine | None = self._source if self._was_given_instance else None
+        self._kept: StateMachine | None = cast("StateMachine", source) if self._was_given_instance else None
         """The object that all engines share because the application holds it: its own object, or a `ServedMachine`."""
         self._empty_snapshot: list[bytes] | None = None
         """A snapshot of that object from before its first engine, or None if none could be taken."""
