@@ -183,9 +183,21 @@ def parse_numbers(text: str) -> frozenset[int]:
         return frozenset()
     serials: set[int] = set()
     for part in text.split(","):
-        first, _, last = part.partition("..")
-        serials.update(range(int(first), int(last or first) + 1))
+        serials.update(parse_range(part))
     return frozenset(serials)
+
+
+def parse_range(text: str) -> range:
+    """Return the numbers that `A..B` (both inclusive) or a single number names.
+
+    Raises:
+        ValueError: The text has another format, or B is less than A.
+    """
+    first, _, last = text.partition("..")
+    named = range(int(first), int(last or first) + 1)
+    if not named:
+        raise ValueError(f"the range {text} is empty; write the smaller number first")
+    return named
 
 
 def code_version() -> str:

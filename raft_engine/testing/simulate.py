@@ -29,7 +29,7 @@ from functools import partial
 from itertools import count
 
 from raft_engine.testing.campaign import Setting, Tally, missing, progress, repeat, report, tallies, tally_of
-from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, selection
+from raft_engine.testing.failure_report import BUDGET_S, explain, parse_numbers, parse_range, selection
 from raft_engine.testing.fault_profile import FAULT_PROFILES, simulate
 from raft_engine.testing.minimising import Runner, Schedule
 from raft_engine.testing.sim.failure import SimulationFailed
@@ -45,8 +45,7 @@ _PROGRESS_EVERY_S = 10
 
 def parse_seeds(text: str) -> range:
     """Return the seeds that `A..B` (both inclusive) or a single number names."""
-    first, _, last = text.partition("..")
-    return range(int(first), int(last or first) + 1)
+    return parse_range(text)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -121,6 +121,13 @@ def test_a_checkout_on_a_machine_without_git_names_its_release(tmp_path, monkeyp
     assert code_version().startswith("raftctl ")
 
 
+@pytest.mark.parametrize("options", ["--seeds 500..200", "--seed 1 --only 12..11", "--seed 1 --without 3,12..10"])
+def test_a_backward_range_is_refused(options, capsys):
+    with pytest.raises(SystemExit, match="2"):
+        main([*options.split(), "--seconds", "0.01", "--nodes", "1"])
+    assert options.split()[-1] in capsys.readouterr().err
+
+
 def test_serials_are_written_as_ranges():
     assert "3,7,10..12" == numbers([12, 3, 10, 7, 11, 3])
     assert frozenset([3, 7, 10, 11, 12]) == parse_numbers("3,7,10..12")
