@@ -43,11 +43,13 @@ class Step:
         prose: Comment lines and empty lines.
         commands: Each command with its line number, from 1.
         happened: The output that the file expects.
+        typed: The lines above `----`, which are the commands and any comments among them.
     """
 
     prose: tuple[str, ...] = ()
     commands: tuple[tuple[int, str], ...] = ()
     happened: tuple[str, ...] = ()
+    typed: tuple[str, ...] = ()
 
 
 def parse(text: str) -> list[Step]:
@@ -66,9 +68,9 @@ def parse(text: str) -> list[Step]:
         else:
             separator = _find_separator(lines, start)
             end = _end_of_block(lines, separator, _has_text)
-            numbered_lines = enumerate(lines[start:separator], start + 1)
-            commands = tuple((number, line) for number, line in numbered_lines if not line.startswith("#"))
-            steps.append(Step(commands=commands, happened=tuple(lines[separator + 1 : end])))
+            typed = tuple(lines[start:separator])
+            commands = tuple((number, line) for number, line in enumerate(typed, start + 1) if not line.startswith("#"))
+            steps.append(Step(commands=commands, happened=tuple(lines[separator + 1 : end]), typed=typed))
         start = end
     return steps
 
@@ -110,7 +112,7 @@ def replay(text: str) -> str:
             result += step.prose
             continue
         output = _perform_step(cluster, step) or [NO_OUTPUT]
-        result += [command for _, command in step.commands]
+        result += step.typed
         result.append(SEPARATOR)
         result += [line.rstrip() for line in output]
     return "\n".join(result) + "\n"

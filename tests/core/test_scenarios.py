@@ -94,6 +94,11 @@ def test_a_count_beyond_the_messages_in_flight_selects_all_of_them():
     assert 2 == replay("nodes 3\n----\nok\n\nquiet campaign 1\ndrop last count=3\n----\n").count("lost 1->")
 
 
+def test_comments_among_the_commands_of_a_step_are_kept():
+    text = "nodes 1\n# between commands\nquiet status\n# before the separator\n----\nok\n"
+    assert text == replay(text)
+
+
 def test_rewriting_records_what_happens(tmp_path: Path):
     path = tmp_path / "fresh.txt"
     path.write_text("# one node\nnodes 1\n----\n\nstatus\n----\n")
