@@ -18,7 +18,7 @@ def detached(value: Any, machine: object) -> Any:
     try:
         if hasattr(value, "mapping") and type(value).__name__ in ("dict_keys", "dict_values", "dict_items"):
             # A view of a dict cannot be copied, so return the same view of a copy of the dict.
-            copied = copy.deepcopy(dict(value.mapping))
+            copied = copy.deepcopy(dict(value.mapping), {id(machine): machine})
             view = getattr(copied, type(value).__name__.removeprefix("dict_"))
             return view()
         return copy.deepcopy(value, {id(machine): machine})

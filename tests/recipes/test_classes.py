@@ -24,7 +24,7 @@ from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, qu
 from raft_engine.recipes.admission import entry_for
 from raft_engine.recipes.values.exact import NESTING_MAX
 from raft_engine.testing.drawn_arguments import draw
-from raft_engine.testing.replicated import check_replicated
+from raft_engine.testing.replicated import check_replicated, in_memory
 from tests.recipes.nodes import Node
 from tests.service.services import Services
 
@@ -315,6 +315,15 @@ async def test_a_snapshot_that_fails_is_an_alarm_until_one_succeeds(raft):
     assert await raft.state_machine.dict("bad").delete()
     await raft.trigger.snapshot()
     await raft.wait().metrics(lambda seen: not seen.alarms, "the end of the alarm")
+
+
+def test_a_view_of_a_dict_is_copied_without_the_machine_that_it_refers_to():
+    shop = in_memory(Shop)
+    shop.order("tea")
+    orders, owner = shop.look(lambda state: {"orders": state.by_name, "owner": state}.values())
+    orders["tea"].paid = True
+    assert not shop.look(lambda state: state.by_name["tea"].paid)
+    assert shop.look(lambda state: state is owner)
 
 
 def test_a_later_version_of_the_class_reads_the_state():
