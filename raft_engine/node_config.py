@@ -514,11 +514,11 @@ def _check_not_misplaced(prefix: str, key: str) -> None:
 
 def _raft(document: Mapping[str, object]) -> Config:
     values = _as_table(document.get("raft", {}), "raft")  # `config_from_mapping` refuses unknown keys
-    defaults = msgspec.structs.asdict(Config())
-    for key in values.keys() - defaults.keys():
+    kinds = {field.name: field.type for field in msgspec.structs.fields(Config)}
+    for key in values.keys() - kinds.keys():
         _check_not_misplaced("raft.", key)
-    # A quoted number or boolean is converted to the type of the setting's default.
-    converted = {key: unquoted(value, type(defaults.get(key))) for key, value in values.items()}
+    # A quoted number or boolean is converted to the declared type of the setting.
+    converted = {key: unquoted(value, kinds.get(key, object)) for key, value in values.items()}
     return config_from_mapping(converted)
 
 

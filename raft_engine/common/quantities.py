@@ -20,6 +20,8 @@ _WHOLE_NUMBER: Final = re.compile(r"[0-9]{1,19}|[0-9]{1,3}(?:_[0-9]{3}){1,6}")
 """Plain digits, or thousands that are separated by underscores."""
 _GROUPED: Final = re.compile(r"\d{1,3}(?:[., '\u00a0\u202f]\d{3})+")
 """Thousands that are separated by points, commas, apostrophes or spaces, including no-break spaces."""
+_FRACTION: Final = re.compile(r"(?![1-9][0-9]{0,2}\.[0-9]{3}$)[0-9]+\.[0-9]+")
+"""A number with a decimal point, unless the point could separate thousands, as in `1.000`."""
 DURATION_HINT: Final = "write 500ms, 30s, 5m, 1h30m, or seconds as a plain number"
 
 
@@ -89,6 +91,8 @@ def unquoted(value: object, kind: type) -> object:
     """
     if isinstance(value, str) and kind is bool:
         return {"true": True, "false": False}.get(value.strip().lower(), value)
+    if isinstance(value, str) and kind is float and _FRACTION.fullmatch(value.strip()):
+        return float(value)
     if isinstance(value, str) and kind in {int, float}:
         with suppress(ValueError):
             return whole_number(value)

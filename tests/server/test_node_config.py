@@ -168,6 +168,21 @@ def test_numbers_and_switches_may_be_quoted_as_templates_write_them(tmp_path):
     assert (200, False) == (config.raft.election_timeout_min_ms, config.raft.enable_elect)
 
 
+@pytest.mark.parametrize("number", [0.5, 0.125, 1.5, 2])
+def test_a_fraction_may_be_quoted(tmp_path, number):
+    path = tmp_path / "node.toml"
+    path.write_text(f'{GOOD}[raft]\napi_batch_linger_ms = "{number}"\n', "utf-8")
+    assert number == load_node_config(path).raft.api_batch_linger_ms
+
+
+@pytest.mark.parametrize("text", ["1.000", "0,5", "nan"])
+def test_a_quoted_fraction_that_is_unclear_is_refused(tmp_path, text):
+    path = tmp_path / "node.toml"
+    path.write_text(f'{GOOD}[raft]\napi_batch_linger_ms = "{text}"\n', "utf-8")
+    with pytest.raises(ConfigError, match="must be a number"):
+        load_node_config(path)
+
+
 def test_endless_nesting_is_no_traceback(tmp_path):
     path = tmp_path / "node.toml"
     path.write_text("cluster = " + "[" * 2000, "utf-8")
