@@ -33,7 +33,9 @@ BUSY_PAUSE: Final = 10
 tenth of a busy node's time.
 """
 IDLE_PAUSE: Final = 200
-"""The multiple that replaces `BUSY_PAUSE` while no entry is applied."""
+"""While no entry is applied, the time between checks is this multiple of the time that the last pass took,
+but at least `CHECK_S` and at most `PAUSE_MAX_S`.
+"""
 PAUSE_MIN_S: Final = 0.002
 """The further pause after each pass over the queries, and after each query that ran in another thread."""
 PAUSE_MAX_S: Final = 2.0
