@@ -3,8 +3,8 @@ elections and membership changes the node saw.
 
 Each change has one line before it and one line after it, with the same `id`. A change without its
 second line was interrupted. Refused tokens are counted instead of listed, so that guessing cannot
-fill the disk. The lines contain neither tokens nor values, and reads and writes of keys are not
-logged.
+fill the disk. The lines contain neither tokens nor values. Reads of keys are not logged, and a write
+of keys is logged only if it comes from an operator and names a command of raftctl.
 """
 
 from __future__ import annotations
@@ -41,8 +41,10 @@ repairing a disk that hangs may itself need a change.
 COUNTING_S: Final = 60.0
 """The refusals of one address within this time share one line."""
 _ADDRESSES_MAX: Final = 1024
-_WAITING_MAX: Final = 256
-"""The most lines that may wait for a disk that hangs. Further lines go only to the logger."""
+_WAITING_MAX: Final = 2 * _ADDRESSES_MAX
+"""The most lines that may wait for the disk. Further lines go only to the logger. The limit leaves room for
+`close`, which writes a line for every counted address at once.
+"""
 _TEXT_MAX: Final = 500
 logger = logging.getLogger("raft_engine.audit")
 
@@ -63,7 +65,7 @@ class _RepeatedRefusals(msgspec.Struct):
 
 
 class AuditLog:
-    """The audit log of one node. `alarms` reports whether lines are missing.
+    """The audit log of one node. `alarms` reports a line that is lost or late, until the next successful write.
 
     Each line is appended to the file by a task in `_writing`, and a lock keeps these tasks in order. A caller waits
     at most `WRITE_S` for its task, which goes on afterwards. So `_writing` grows while the disk hangs.
@@ -77,6 +79,8 @@ class AuditLog:
         self._node_id = node_id
         self._in_order = asyncio.Lock()
         self._writing = Tasks()
+        self._logging = Tasks()
+        """The calls of `_log_and_append` that no request waits for."""
         self._refused: dict[str, _RepeatedRefusals] = {}
         """The addresses whose refusals are being counted."""
 
@@ -136,7 +140,7 @@ class AuditLog:
             self._log_refused(client, repeated.count, repeated.last)
 
     def _log_refused(self, client: str, count: int, last: ProblemError) -> None:
-        self._writing.start(
+        self._logging.start(
             self._log_and_append(event="refused", **{"from": client}, count=count, code=last.code, detail=last.detail)
         )
 
@@ -148,7 +152,7 @@ class AuditLog:
         if old != new or newly_refused:
             granted = sorted(f"{one.role} {one.name}" for one in new - old)
             revoked = sorted(f"{one.role} {one.name}" for one in old - new)
-            self._writing.start(self._log_and_append(event="access", granted=granted, revoked=revoked, refuse=newly_refused))
+            self._logging.start(self._log_and_append(event="access", granted=granted, revoked=revoked, refuse=newly_refused))
 
     def note(self, event: str, **facts: object) -> None:
         """Write a line about an event that the node's log also reports. No caller waits for the
@@ -158,6 +162,8 @@ class AuditLog:
             self._writing.start(
                 self._append_in_order(self._line({"event": event, **facts}).encode(), is_loss_alarming=False)
             )
+        else:
+            self.dropped += 1
 
     async def newest(self, limit: int) -> tuple[list[dict[str, Any]], bool]:
         """Return the last lines, oldest first and without refused clients, and whether the log has
@@ -190,8 +196,8 @@ class AuditLog:
         await self._wait_for_writes()
 
     async def _wait_for_writes(self) -> None:
-        if self._writing:
-            await asyncio.wait(self._writing, timeout=WRITE_S)
+        if tasks := self._logging | self._writing:
+            await asyncio.wait(tasks, timeout=WRITE_S)
 
     def _line(self, facts: dict[str, object]) -> str:
         at = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -212,8 +218,9 @@ class AuditLog:
 
     async def _append_with_timeout(self, line: bytes) -> bool:
         """Append a line, and return whether that has succeeded within a second."""
-        if len(self._writing) > _WAITING_MAX:
+        if len(self._writing) >= _WAITING_MAX:
             self.dropped += 1
+            self._set_alarm("too many lines are waiting for the disk")
             return False
         appending = self._writing.start(self._append_in_order(line))
         done, _ = await asyncio.wait([appending], timeout=WRITE_S)

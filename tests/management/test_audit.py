@@ -15,6 +15,7 @@ from raft_engine.commands.logs import JsonFormatter
 from raft_engine.errors import InitializeError
 from raft_engine.management import audit
 from raft_engine.management.access import Role, Security, Token
+from raft_engine.management.problems import ProblemError
 from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.secured import TOKENS, secured
 from tests.messages import mentions
@@ -103,6 +104,24 @@ async def test_refused_tokens_are_one_line_and_a_count(node, app, client):
     assert ("refused", "127.0.0.1", 1, "unauthorized") == tuple(first[key] for key in ("event", "from", "count", "code"))
     assert ("refused", "127.0.0.1", 4, "unauthorized") == tuple(counted[key] for key in ("event", "from", "count", "code"))
     assert "wrong" not in json.dumps([first["detail"].replace("wrong tokens", ""), counted])
+
+
+async def test_the_counts_of_all_refused_addresses_are_written_at_the_end(node, monkeypatch):
+    monkeypatch.setattr(audit, "WRITE_S", 60)
+    addresses = audit._ADDRESSES_MAX + 1
+    for number in range(addresses):
+        for _ in range(3):
+            node.audit.record_refusal({"client": (f"client-{number}", 1)}, ProblemError("unauthorized", "no token"))
+        await node.audit._wait_for_writes()
+    await node.audit.close()
+    assert (0, 3 * addresses) == (node.audit.dropped, sum(line["count"] for line in node.audited))
+
+
+async def test_lines_that_find_the_queue_full_are_counted_and_a_change_raises_the_alarm(node, client, monkeypatch):
+    monkeypatch.setattr(audit, "_WAITING_MAX", 0)
+    await client.post("/v1/trigger/snapshot", json={})
+    node.audit.note("leader_elected", term=3)
+    assert (3, ["audit_not_written"]) == (node.audit.dropped, [alarm.code for alarm in node.audit.alarms])
 
 
 async def test_a_client_with_too_low_a_role_is_named(node, client):
