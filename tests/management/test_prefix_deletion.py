@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+from unittest.mock import Mock
+
 import msgspec
 import pytest
 
-from raft_engine.kv.commands import encode_put
+from raft_engine.kv.commands import ConditionFailed, encode_put
 from raft_engine.management.routes import kv
 from raft_engine.management.schema import DeletionReply
-from raft_engine.types.outcomes import Refusal, RefusalCode
+from raft_engine.types.log_id import LogId
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 
 async def put(client, *keys):
@@ -48,6 +52,26 @@ async def test_a_key_that_changes_between_the_read_and_the_entry_is_kept(node, c
     monkeypatch.setattr(kv, "next_deletion", overtaken)
     assert await delete(client, f"prefix=&upto_revision={seen}") == (2, [b"b"], None)
     assert keys_of(node) == [b"b"]
+
+
+async def test_a_follower_catches_up_after_a_conflict_within_the_time_that_is_left(node, client, monkeypatch):
+    seen = await put(client, "a")
+    loop = asyncio.get_running_loop()
+    clock = loop.time
+    skipped_s = 0
+    monkeypatch.setattr(loop, "time", lambda: clock() + skipped_s)
+
+    async def conflict_after_the_deadline(*_):
+        nonlocal skipped_s
+        skipped_s = 11
+        node.raft.read_answer = Refusal(RefusalCode.TIMED_OUT, "still behind")
+        return WriteOutcome(LogId(term=7, node_id=2, index=seen + 2), ConditionFailed(b"a", seen + 1))
+
+    monkeypatch.setattr(kv.KeyValueRoutes, "_write", conflict_after_the_deadline)
+    node.raft.submit_read = Mock(wraps=node.raft.submit_read)
+    await client.delete(f"/v1/kv?prefix=&upto_revision={seen}&timeout=10s")
+    waits_ms = [call.args[1] for call in node.raft.submit_read.call_args_list]
+    assert waits_ms == [10_000, 0]
 
 
 @pytest.mark.parametrize("prefix", ["", "raft", "raftctl/", "raftctl/l"])

@@ -286,7 +286,7 @@ class KeyValueRoutes:
             had_conflict = True
             limit = max(1, limit // 4)
             if store.last_applied.index < outcome.log_id.index:  # a follower has not seen the other client's write yet
-                await self._until_readable(query)
+                await self._until_readable(query, max(0.0, deadline - now()))
 
     async def _post_operations(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         query = read_query(scope["query_string"], WRITE_QUERY)
@@ -471,13 +471,13 @@ class KeyValueRoutes:
             return await in_thread(packed_page, store, packed, prefix, after, limit)
         return await read_off_loop(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
 
-    async def _until_readable(self, query: dict[str, bytes]) -> None:
-        """Return when the store may be read with the requested consistency."""
+    async def _until_readable(self, query: dict[str, bytes], left_s: float | None = None) -> None:
+        """Return when the store may be read with the requested consistency. `left_s` replaces the query's timeout."""
         consistency = query.get("consistency", b"linearizable")
         if consistency not in _CONSISTENCIES:
             word = printable(consistency.decode("latin-1"))
             raise malformed(f"consistency={word} must be one of linearizable, lease, stale")
-        timeout_s = _timeout_s(query)
+        timeout_s = _timeout_s(query) if left_s is None else left_s
         raft = self._context.raft()
         if consistency == b"stale":
             check_has_data(self._context.node)
