@@ -83,6 +83,7 @@ async def test_http_1_0_knows_no_chunks(endpoint):
 async def test_a_number_sign_is_no_part_of_a_path(endpoint):
     [reply] = await endpoint.talk([b"PUT /v1/kv/a#b HTTP/1.1\r\n" + HOST + b"Content-Length: 1\r\n\r\nv"], ["PUT"])
     assert (reply.status, endpoint.node.store.get(b"a")) == (400, None)
+    assert b"write # as %23" in reply.body
 
 
 # --- bodies ---------------------------------------------------------------------------------------

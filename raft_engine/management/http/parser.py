@@ -24,7 +24,7 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 from raft_engine.management.authentication import Trust
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.http.response_cycle import Cycle
-from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS, ProblemError, malformed, problem_headers
+from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
 from raft_engine.management.request_response import HeaderList
 from raft_engine.management.request_state import STATE_KEY, RequestState
 
@@ -315,15 +315,7 @@ class ParsingConnection(HttpToolsProtocol):
             self._send_and_close(self._encode_refusal(problem))
 
     def _encode_refusal(self, problem: ProblemError) -> bytes:
-        body = msgspec.json.encode(
-            {
-                "type": "urn:raft-engine:problem:" + problem.code,
-                "title": PROBLEMS[problem.code].title,
-                "status": problem.status,
-                "detail": problem.detail,
-                "code": problem.code,
-            }
-        )
+        body = msgspec.json.encode(problem_body(problem, metrics=None))
         own_headers = [(b"content-type", PROBLEM_JSON), (b"content-length", b"%d" % len(body)), (b"connection", b"close")]
         source = cast("StatusSource", self.config.app)
         source.count_refused(problem.status)
