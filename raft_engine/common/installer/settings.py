@@ -67,7 +67,9 @@ def merged(present: Settings, sent: Settings, last_sent: Settings) -> Settings:
 
     A setting counts as edited if its `present` value differs from `last_sent`. A machine that was set up by hand has
     no `last_sent`. It keeps all its values, and gets only those `TUNING` settings that it does not set itself.
-    If both sides have a list in `tls.refuse`, the lists are joined, so that no refused certificate is admitted again.
+
+    An edited `tls.refuse` is joined with the list that was sent. An unedited one is replaced like any other setting,
+    and the installer requires `--allow-revoked` if that would admit a refused certificate again.
     """
     edits = _edits_on_machine(present, sent, last_sent)
     return overlaid(sent, edits | _joined_refusals(edits, sent))
