@@ -87,14 +87,13 @@ async def gather(path: Path, identity: Identity, ask: Ask) -> Evidence:
     reply_at_own_address = await asking_own_address
 
     is_already_running = reply_at_own_address is not None and reply_at_own_address.node_id == me.node_id
-    addresses = stored_addresses | _reported_addresses(answers)
     silent = voters_to_ask(me, configurations, answers) - answers.keys()
     outdated = _why_outdated(identity, last, configurations, answers)
     return Evidence(
         last=last,
         answers={peer.node_id: answer for peer, answer in answers.items()},
         silent=tuple(sorted(peer.node_id for peer in silent)),
-        runs_at=addresses[me.node_id] if is_already_running else "",
+        runs_at=stored_addresses[me.node_id] if is_already_running else "",
         outdated=outdated,
         beside=tuple(await in_thread(_beside, path, identity)),
         knows_members=not membership.membership.is_empty,

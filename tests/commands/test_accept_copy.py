@@ -10,6 +10,7 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.commands import accept_copy
 from raft_engine.errors import TransportError
+from raft_engine.lifecycle import copy_evidence
 from raft_engine.storage.files import Files
 from raft_engine.storage.identity import Copied, load_identity
 from tests.certificates import Authority
@@ -106,6 +107,19 @@ def test_the_others_are_asked_with_the_certificates_of_node_toml(copy, tmp_path,
     monkeypatch.setattr(accept_copy, "bootstrap_call", ask)
     assert 0 == main(["accept-copy", "--config", str(tmp_path / "node.toml"), "--confirm", "demo"])
     assert {has_tls} == asked
+
+
+async def test_a_running_node_is_reported_at_the_address_where_it_answered(copy, monkeypatch):
+    monkeypatch.setattr(copy_evidence, "_stored_addresses", lambda *_: {1: "stored:1"})
+    monkeypatch.setattr(copy_evidence, "_reported_addresses", lambda _: {1: "reported:1"})
+
+    async def ask(address, _request):
+        if address != "stored:1":
+            raise TransportError("nobody")
+        return SimpleNamespace(node_id=1)
+
+    evidence = await copy_evidence.gather(copy, load_identity(copy, Files()), ask)
+    assert evidence.runs_at == "stored:1"
 
 
 def test_a_script_that_is_not_asked_is_warned_of_the_loss(copy, tmp_path, capsys, monkeypatch):
