@@ -87,8 +87,8 @@ class FailureReport:
         tried = f"                {minimised.trials} shorter ones tried in {minimised.took_s:.0f} s"
         if not minimised.failure.serials:
             return [shortest_and_first, tried]
-        if minimised.is_minimal:  # "them" are the faults that the first line counts
-            return [shortest_and_first, f"{tried}: each of them is needed"]
+        if minimised.is_minimal:
+            return [shortest_and_first, f"{tried}: each remaining fault is needed"]
         return [shortest_and_first, f"{tried}: the search timed out before it had tried leaving out each fault"]
 
     def _fault_lines(self) -> list[str]:

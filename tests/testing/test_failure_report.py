@@ -87,6 +87,7 @@ def test_a_simulation_of_ones_own_is_explained_by_the_faults_that_matter():
     crashes = [fault.kind for fault in report.minimised.failure.happened]
     assert ["crash"] == crashes
     assert "started too often: node" in str(report)
+    assert "each remaining fault is needed" in str(report)
     assert "its process is killed" in report.chart
 
 
