@@ -43,13 +43,15 @@ def force_election(session: Session, observed: Observation, node: int) -> Action
             win, or the campaign failed. After an unknown outcome nothing more is sent.
     """
     elected = ActionReply(action="elect", node=node, requested={"pre_vote": False}, changed=True)
+    leader_in_plan = observed.leader
     attempt = 1
     while True:
         observed = _await_catch_up(session, observed, node)
         if observed.leads(node):
             return elected
+        leader = leader_in_plan if attempt == 1 else observed.leader
         try:
-            reply = session.engine.transfer_leader(node, expect=expectation(observed.leader), wait_s=wait_s(session))
+            reply = session.engine.transfer_leader(node, expect=expectation(leader), wait_s=wait_s(session))
             return replace(reply, action=elected.action, node=node, requested=elected.requested)
         except CtlError as error:
             failure = error

@@ -66,6 +66,14 @@ def test_force_waits_for_a_node_that_gets_closer_unless_a_time_is_named(cluster,
     assert cluster.paths == paths
 
 
+def test_force_expects_the_leader_of_the_plan_after_it_has_waited(cluster, raftctl, clock, monkeypatch):
+    cluster.target(3).update(state="snapshot")
+    monkeypatch.setattr("raftctl.actions.forced_election.show_catch_up", lambda *_: cluster.lead(2, term=3))
+    cluster.answers(HANDOVER, problem(409, "precondition_failed"))
+    raftctl(FORCE, code=6)
+    assert [body["expect"] for *_, body in cluster.mutations] == [{"term": 2, "leader": 1}]
+
+
 def test_force_starts_no_campaign_of_a_node_that_lacks_committed_entries(cluster, raftctl, clock):
     cluster.nodes[3]["last_log"] = log_id(99)
     cluster.answers(HANDOVER, *(problem(409, "transfer_timed_out") for _ in range(3)))
