@@ -773,6 +773,7 @@ def rehearse(session: Session, file: RunFile, *, undo: bool, typed: Runbook | No
     if not file.next_commands:  # the run cannot be continued
         _show_rehearsal(run, file, empty_plan)
         return
+    _check_steps(run, file)
 
     # The journal alone tells the remaining steps, so they are shown even if the cluster does not answer.
     remaining = steps_left(run, undo=goes_back)

@@ -146,6 +146,13 @@ def test_the_refusal_of_other_steps_says_that_nothing_was_changed(toy):
     assert ended(resume).unchanged
 
 
+@pytest.mark.parametrize("undo", [False, True])
+def test_a_rehearsal_refuses_a_journal_with_other_steps(toy, rehearsed, undo):
+    dead_run(toy)
+    toy.steps = lambda self: [self._step("a"), self._step("b")]
+    assert ended(lambda: rehearsed(undo=undo)).code == "journal_damaged"
+
+
 def test_a_run_that_replaces_the_cluster_is_resumed_while_no_node_answers(toy, cluster):
     toy.replaces_cluster = True
     dead_run(toy)
