@@ -54,8 +54,9 @@ def read_access(path: Path) -> AccessFile:
     with as_argument_error(path):
         document = parse_toml(read_text(path), str(path))
     hint = "ask the cluster's admin to export it again"
-    if document.get(_MARK) != VERSION:
-        if isinstance(document.get(_MARK), int):
+    version = document.get(_MARK)
+    if version != VERSION:
+        if isinstance(version, int) and version > VERSION:
             raise CtlError("config", f"{path} was written by a later version of raftctl", hint="upgrade raftctl")
         raise CtlError("config", f"{path} is not an access file: it has no line {_MARK} = {VERSION}", hint=hint)
     try:

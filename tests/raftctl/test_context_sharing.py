@@ -196,3 +196,10 @@ def test_the_import_of_an_older_certificate_warns(colleague, monkeypatch):
         "raftctl.commands.context_sharing.certificates_in", lambda _path: [SimpleNamespace(not_before=2**40)]
     )
     assert "older" in colleague(f"context import {FILE}").err
+
+
+@pytest.mark.parametrize(("version", "is_later"), [("2", True), ("0", False), ("-1", False), ("false", False)])
+def test_only_a_higher_format_version_asks_for_an_upgrade(raftctl, tmp_path, version, is_later):
+    path = tmp_path / "access.toml"
+    path.write_text(f"raftctl-access = {version}\n")
+    assert ("later version" in raftctl("context import", str(path), code=3).err) is is_later
