@@ -22,6 +22,7 @@ _BACKDATING: Final = dt.timedelta(hours=1)
 """Certificates are backdated by this time, because the clocks of other machines may be behind."""
 _COMMON_NAME_MAX: Final = 64
 """The length limit of a common name, in characters (RFC 5280, appendix A.1)."""
+_DAMAGED: Final = "the certificate of the CA is damaged"
 
 
 class Pair(NamedTuple):
@@ -80,8 +81,7 @@ def new_certificate(authority: Pair, names: Sequence[str], *, serves: bool, days
     purposes.append(ExtendedKeyUsageOID.CLIENT_AUTH)
     builder = builder.add_extension(x509.ExtendedKeyUsage(purposes), critical=False)
     builder = builder.add_extension(x509.SubjectAlternativeName([_general_name(name) for name in names]), critical=False)
-    identifier = issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
-    of_issuer = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifier)
+    of_issuer = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(_key_identifier(issuer))
     return _pair(builder.add_extension(of_issuer, critical=False).sign(issuer_key, hashes.SHA256()), key)
 
 
@@ -104,12 +104,26 @@ def _signer(authority: Pair) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
         raise UnusableError("the file holds no key") from error
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise UnusableError("the key is not an elliptic-curve key")
-    latest = x509.load_pem_x509_certificates(authority.certificate)[0]
-    if latest.public_key() != key.public_key():
+    try:
+        latest = x509.load_pem_x509_certificates(authority.certificate)[0]
+        certified_key = latest.public_key()
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        raise UnusableError(_DAMAGED) from error
+    if certified_key != key.public_key():
         raise UnusableError("the key belongs to another certificate")
     if latest.not_valid_after_utc <= _now():
         raise ExpiredError(f"the CA expired on {latest.not_valid_after_utc:%Y-%m-%d}")
     return latest, key
+
+
+def _key_identifier(issuer: x509.Certificate) -> x509.SubjectKeyIdentifier:
+    """Return the identifier of a CA's key, which every CA must have (RFC 5280, 4.2.1.2)."""
+    try:
+        return issuer.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    except x509.ExtensionNotFound as error:
+        raise UnusableError("the certificate of the CA has no Subject Key Identifier") from error
+    except (ValueError, x509.DuplicateExtension) as error:
+        raise UnusableError(_DAMAGED) from error
 
 
 def _builder(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 import ssl
 import stat
@@ -213,6 +214,21 @@ def test_a_key_of_another_authority_signs_nothing(raftctl, folder, tmp_path):
     raftctl("cert ca --domain orders --dir", str(tmp_path / "other"))
     (tmp_path / "other" / "ca.key").replace(folder / "ca.key")
     assert "another certificate" in raftctl("cert node 1=10.0.0.1", code=3).err
+
+
+def test_an_authority_with_a_damaged_public_key_signs_nothing(raftctl, folder):
+    der = ssl.PEM_cert_to_DER_cert((folder / "ca.crt").read_text())
+    public_key = openssl("x509", "-in", folder / "ca.crt", "-noout", "-pubkey")
+    coordinate = base64.b64decode(public_key.split("-----")[2])[-32:]
+    (folder / "ca.crt").write_text(ssl.DER_cert_to_PEM_cert(der.replace(coordinate, bytes(32))))
+    assert "damaged" in raftctl("cert node 1=10.0.0.1 -o json", code=3).error["message"]
+
+
+def test_an_authority_without_a_key_identifier_signs_nothing(raftctl, folder):
+    extensions = ["subjectAltName=DNS:orders", "subjectKeyIdentifier=none", "authorityKeyIdentifier=none"]
+    options = [word for extension in extensions for word in ("-addext", extension)]
+    openssl("req", "-x509", "-key", folder / "ca.key", "-subj", "/CN=orders", *options, "-out", folder / "ca.crt")
+    assert "Subject Key Identifier" in raftctl("cert node 1=10.0.0.1", code=3).err
 
 
 def test_a_dry_run_makes_nothing(raftctl, folder):
