@@ -12,10 +12,11 @@ from raftctl.actions.etcd.space import defragment
 from raftctl.checks.etcd.rebuild import rebuild_rules
 from raftctl.client.etcd.protobuf import blobs, decode, encode
 from raftctl.deadline import Deadline
+from raftctl.errors import CtlError
 from raftctl.runbook.etcd.replace import EtcdReplace, EtcdReplaceParams
 from raftctl.runbook.past_runs import PAST_RUNS_KEY, PastRun
 from raftctl.runbook.steps.node_outage import all_healthy
-from tests.raftctl.etcd_replies import client_of, observe
+from tests.raftctl.etcd_replies import Replies, client_of, observe
 from tests.raftctl.polls import named
 
 COMMITTED = 9000
@@ -111,6 +112,14 @@ def test_the_leader_is_defragmented_last(etcd, leader, order):
     etcd.leader = leader
     client = client_of(etcd)
     assert [action.node for action in defragment(client, client.observe(), None, None)] == order
+
+
+def test_defragment_says_that_no_voter_answers_if_only_a_learner_does():
+    replies = Replies({"m1": 90, "m2": 90, "m3": 90})
+    client = client_of(replies)
+    replies.applied = {"m3": 90}
+    with pytest.raises(CtlError, match="no voter answers"):
+        defragment(client, observe(replies, "m1", "m2", "m3"), None, None)
 
 
 @pytest.mark.parametrize(("lag", "verdict"), [(100, "ok"), (101, "fail")])

@@ -96,7 +96,8 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
     voters = [status for status in observed.of_members if status.node_id not in learners]
     chosen = [status for status in voters if node is None or status.node_id == node]
     if not chosen:
-        raise CtlError("node_not_found", f"node {node} is not a member, or does not answer", hint=see("nodes"))
+        message = "no voter answers" if node is None else f"node {node} is not a member, or does not answer"
+        raise CtlError("node_not_found", message, hint=see("nodes"))
     leader_last = sorted(chosen, key=lambda status: status.leads)
     actions = []
     for status in _worth_defragmenting(observed, leader_last, threshold):
