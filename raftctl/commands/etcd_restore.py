@@ -281,7 +281,8 @@ def _members_of_snapshot(
     """Yield the members of a snapshot, with missing names and client URLs filled in.
 
     etcd 3.5 keeps no client URLs and only some names in a snapshot. A missing client URL is built from the
-    peer's host and the context's port. A missing name comes from the manifest, or is the host.
+    peer's host and the context's port. The member with the manifest's peer URL gets the manifest's name, even if
+    the snapshot has another, because the pod starts with that name. Any other missing name is the host.
     """
     if snapshot is None:
         return
