@@ -79,6 +79,7 @@ def _values() -> Schema:
 def _settings() -> Schema:
     """Return the keys of node.toml that a release may set, each with the type of its default."""
     defaults = {f"raft.{key}": value for key, value in msgspec.to_builtins(Config()).items() if key not in _UNSAFE}
+    defaults |= {f"raft.{one.name}": float(one.default) for one in msgspec.structs.fields(Config) if one.type is float}
     defaults |= {name: tomllib.loads(f"x = {one.default}")["x"] for name, one in SETTINGS.items() if name.startswith(_OPEN)}
     sections: dict[str, dict[str, Schema]] = {}
     for name, default in defaults.items():

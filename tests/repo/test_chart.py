@@ -224,3 +224,8 @@ def test_a_wrong_value_is_refused_by_its_name(values, named):
 @pytest.mark.parametrize("release", ["1st", "a.b", "x" * 41])
 def test_a_release_needs_a_name_that_its_objects_can_have(release):
     assert "the name of the release" in helm_template({}, release).stderr
+
+
+def test_the_schema_allows_a_fraction_where_the_node_does():
+    sections = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]["properties"]
+    assert sections["raft"]["properties"]["api_batch_linger_ms"] == {"type": "number"}
