@@ -29,6 +29,11 @@ def test_a_restore_keeps_the_writes_of_an_old_cluster_that_returned_and_went_off
     assert "kubeadm.sh load" not in lab.log.partition("raftctl runs resume")[2]
 
 
+def test_a_rebuild_goes_on_after_the_emptied_pod_was_started_with_its_old_manifest(tmp_path: Path):
+    lab = play(tmp_path, Case("rejoin-cp2", "kubeadm", "wipe-cp2-1", "fails-after", "started-by-hand", "resume"))
+    assert lab.codes[-1] == 0
+
+
 def test_doctor_does_not_block_an_interrupted_restore(tmp_path: Path):
     lab = play(tmp_path, Case("survivor", "kubeadm", "check-cp1-2", "killed", "members-visit", "fix"))
     assert "cannot be written" not in lab.log

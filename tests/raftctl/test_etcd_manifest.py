@@ -147,6 +147,21 @@ def test_a_wipe_that_is_typed_twice_keeps_what_was_stored_since(machine):
     assert (machine.folder / "etcd/member").exists()
 
 
+@pytest.mark.parametrize("may_have_joined", [False, True])
+def test_a_repeated_wipe_retires_a_new_log_only_if_the_member_cannot_have_joined(machine, may_have_joined):
+    joining = machine.report("stop").manifest.joining(MEMBERS)
+    machine.run("wipe", "retired-1")
+    if may_have_joined:
+        (machine.folder / "stopped").write_bytes(joining)
+    for name in ("etcd/member", "wal"):
+        (machine.folder / name).mkdir()
+    (machine.folder / "wal/0.wal").touch()
+    assert machine.run("wipe", "retired-1").returncode == 0
+    assert [(machine.folder / name).exists() for name in ("etcd/member", "wal/0.wal")] == [may_have_joined] * 2
+    assert (machine.folder / "etcd/retired-1/snap/db").exists()
+    assert len([*machine.folder.glob("wal*/0.wal")]) == 2
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("verb", ["check", "stop"])
 def test_a_copy_of_the_manifest_is_refused(machine, verb):

@@ -71,7 +71,7 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
         members_before: The value of --initial-cluster with the old member.
         ran: Whether the member ran before the stop; None if that is not known.
         retired: The name that the old data gets when a person types the wipe. A second wipe with that name
-            does nothing.
+            keeps whatever the member may have stored under its new id.
         start_failed: Whether a start has failed in such a way that the old data may still be there.
         needs: What the machine must be able to do.
     """
@@ -356,7 +356,7 @@ class EtcdRejoin(Runbook):
         at_stake = self._at_stake(run)
         if at_stake is _AtStake.A_VOTE:
             # If the person has not typed the wipe and the start yet, the member has no vote to lose. If the person has,
-            # a second wipe with the same `retired` name does nothing. But a failed start changes that name.
+            # a second wipe with the same `retired` name keeps the vote. But a failed start changes that name.
             return not self.state.start_failed
         return at_stake is _AtStake.NOTHING
 

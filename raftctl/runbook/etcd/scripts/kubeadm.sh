@@ -83,6 +83,16 @@ need_stopped() {
   [ ! -e "$data/member/snap/db" ] || flock --nonblock "$data/member/snap/db" true || fail "etcd is running on $data"
 }
 
+has_log() {
+  ls "${wal:-$data/member/wal}"/*.wal > /dev/null 2>&1
+}
+
+# An emptied member learns its new id only with --initial-cluster-state=existing. If it was started without that, it has
+# written a log under another id, and can never join with that log. The option has many spellings, so any mention counts.
+was_started_without_joining() {
+  has_log && [ "$(grep -c existing "$pod")" = 0 ]
+}
+
 # Prints what raftctl reads. The manifest comes last, so that it marks the end.
 report() {
   [ -n "${DATA_DIR:-}" ] || echo "raftctl: data-dir=$data"
@@ -161,7 +171,8 @@ load | restore)
 wipe)
   need_stopped
   retired=${2:-retired-$(date -u +%Y%m%dT%H%M%SZ)}
-  if [ -n "${2:-}" ] && [ -e "$data/$retired" ]; then # what the member has stored since must stay
+  # What the member has stored under its new id must stay.
+  if [ -n "${2:-}" ] && [ -e "$data/$retired" ] && ! was_started_without_joining; then
     echo "$data was emptied before"
     exit 0
   fi
@@ -174,7 +185,7 @@ start)
   [ "$pod" = "$ASIDE" ] || exit 0
   need_directories
   # With a log, etcd ignores --initial-cluster. Without one, that option decides which cluster it is in.
-  if ! ls "${wal:-$data/member/wal}"/*.wal > /dev/null 2>&1; then
+  if ! has_log; then
     empty="the member has no data, and stays stopped"
     [ -n "${2:-}" ] || fail "$empty: rebuild it with raftctl rejoin-node"
     new=$ASIDE.new
