@@ -32,6 +32,7 @@ from typing import Final
 
 from raft_engine.core.commands import SendMessage
 from raft_engine.core.committing import serve_reads
+from raft_engine.core.copy_confirmation import RECOVERS
 from raft_engine.core.events import ReadsRequested
 from raft_engine.core.leader import LeaderState, PendingRead
 from raft_engine.core.outbox import Outbox
@@ -89,11 +90,14 @@ def on_reads_requested(state: RaftState, event: ReadsRequested, now: Millis, out
 
 def _refusal_while_recovering(state: RaftState) -> Refusal:
     """Return the refusal of a node that is recovering or excluded."""
+    extra: dict[str, object] = {}
     if state.recovery is not None:
         detail = f"node {state.me.node_id} is recovering until its log holds entry {state.recovery.until.index}"
+        if state.recovery.reason == RECOVERS and state.me not in state.excluded:
+            extra["confirmed_copy"] = True
     else:
         detail = f"node {state.me.node_id} is excluded: {state.excluded[state.me]}"
-    return Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node")
+    return Refusal(RefusalCode.RECOVERING, detail, state.known_leader, hint="ask another node", extra=extra)
 
 
 def _ask_leader(state: RaftState, request_id: int, now: Millis, out: Outbox) -> None:

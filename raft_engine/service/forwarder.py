@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from raft_engine.api.engine_view import check_in_service, outline_of
 from raft_engine.api.raft import Raft
 from raft_engine.api.write_forwarder import RETRY_S, Attempt, WriteForwarder
-from raft_engine.errors import ForwardToLeader, NotAdmitted, OutcomeUnknown, Overloaded, RaftError, Stopped
+from raft_engine.errors import ForwardToLeader, NotAdmitted, OutcomeUnknown, Overloaded, RaftError, Refused, Stopped
 from raft_engine.service.local_results import UNKNOWN, LocalResults
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.metrics import Outline, RaftMetrics
@@ -100,6 +100,10 @@ class Forwarder(WriteForwarder):
                 await self.raft.read_index(timeout_s=max(0.0, deadline - now()))
             except (ForwardToLeader, Overloaded, Stopped) as error:
                 if now() + RETRY_S >= deadline or await self._is_final(error, deadline):
+                    raise
+            except Refused as error:
+                # A confirmed copy lacks only the entries that it missed while it was down, like any restarted node.
+                if now() + RETRY_S >= deadline or not error.refusal.extra.get("confirmed_copy"):
                     raise
             else:
                 return

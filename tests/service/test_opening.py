@@ -4,13 +4,18 @@ lifecycle/member.py.
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 
 import pytest
 
+from raft_engine.core.copy_confirmation import RECOVERS
+from raft_engine.errors import Refused
 from raft_engine.lifecycle.member import Member
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import NodeId
+from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ReplicationState
 from tests.lifecycle.trio import Trio, trio
@@ -64,6 +69,27 @@ async def test_an_older_copy_is_fenced_also_when_all_were_restarted(trio: Trio):
         lambda seen: _state(seen, 3) is ReplicationState.REVERTED, "the copy being fenced"
     )
     assert [("node_reverted", 3)] == [(alarm.code, alarm.node) for alarm in seen.alarms]
+
+
+@pytest.mark.parametrize("reason", [RECOVERS, "it was wiped"])
+async def test_a_read_waits_for_a_confirmed_copy_to_catch_up_but_not_for_a_rebuild(trio: Trio, reason):
+    leader = await trio.leader()
+    follower = next(raft for raft in trio.rafts.values() if raft is not leader)
+    last = (await leader.client_write(b"early")).log_id
+    await follower.wait(DEADLINE_S).metrics(lambda seen: seen.applied >= last, "catching up")
+    follower.exclude(reason)
+    missing = LogId(last.term, leader.node_id, last.index + 1)
+    await follower.confirm_copy(HardState(follower.metrics().vote, Recovery(missing, reason)))
+
+    reading = asyncio.create_task(follower.read(lambda _machine: "served", timeout_s=DEADLINE_S))
+    with pytest.raises(Refused, match="is recovering"):
+        await follower.read(len, timeout_s=0.2)
+    if reason == RECOVERS:
+        await leader.client_write(b"missing")
+        assert await reading == "served"
+    else:
+        with pytest.raises(Refused, match="is recovering"):
+            await asyncio.wait_for(reading, DEADLINE_S / 2)
 
 
 async def test_a_node_that_is_started_again_and_again_is_taken_every_time(trio: Trio):
