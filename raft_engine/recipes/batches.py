@@ -49,7 +49,7 @@ class _Caller(Generic[Call, Answer]):
         """What this call's batch still waits for, or None while the call is queued.
 
         The callers of a batch share the set. For the callers a and b, it begins as `{_REQUEST, a, b}`. The request is
-        removed when it ends, and each caller when it leaves. Whoever empties the set lets the next batch begin.
+        removed when it ends, and each caller when it leaves. The next batch may begin once the set is empty.
         """
         self.is_done = False
         self.error: Exception | None = None
