@@ -31,7 +31,14 @@ def source_of(commit: str, tmp_path: Path) -> Path:
     return source
 
 
-RELEASED = {"0.1.0": "7e81ad7", "0.2.0": "ef15685", "0.3.0": "488896d", "0.4.0": "493996a", "0.5.0": "ffd39df"}
+RELEASED = {
+    "0.1.0": "7e81ad7",
+    "0.2.0": "ef15685",
+    "0.3.0": "488896d",
+    "0.4.0": "493996a",
+    "0.5.0": "ffd39df",
+    "0.6.0": "63f4017",
+}
 
 
 def old_raftctl(cluster: Cluster, source: Path, *arguments: str) -> str:

@@ -2,4 +2,4 @@
 apiVersion: v2
 name: raft
 description: A replicated key-value store with TLS and tokens, and raftctl to operate it
-version: 0.6.0
+version: 0.7.0
