@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import gc
 import signal
+import socket
 import sys
 from contextlib import suppress
 from types import SimpleNamespace
@@ -12,10 +13,12 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import HealthCheck, settings
 
-from raft_engine.common import pacer
+from raft_engine.common import lookups, pacer
+from raft_engine.common.forks import PerProcess
 from raftctl.advice import Advice, Command
 from raftctl.command_table import reaches_cluster
 from tests.links import through_link
+from tests.names import Resolver
 
 pytest_plugins = ["tests.jitter", "tests.leaders", "tests.skips", "tests.tiers"]
 
@@ -91,3 +94,13 @@ def endless_pauses(monkeypatch):
     monkeypatch.setattr(pacer, "DEMAND", SimpleNamespace(factor=float("inf")))
     monkeypatch.setattr(pacer, "STEP_MIN_S", 0)
     monkeypatch.setattr(pacer, "PAUSE_MAX_S", 3600)
+
+
+@pytest.fixture
+def resolver(monkeypatch):
+    """A stand-in for the system's resolver, in a process that has looked up no name yet."""
+    stand_in = Resolver()
+    monkeypatch.setattr(socket, "getaddrinfo", stand_in.getaddrinfo)
+    monkeypatch.setattr(lookups, "_names", PerProcess(dict))
+    yield stand_in
+    stand_in.answer()

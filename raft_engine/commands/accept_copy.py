@@ -133,7 +133,7 @@ def _tls(options: argparse.Namespace) -> NodeTls:
 
 def _gather(path: Path, identity: Identity, tls: NodeTls) -> Evidence:
     async def ask(address: str, request: BootstrapRequest) -> BootstrapReply:
-        return await bootstrap_call(address, identity.cluster, request, ASK_TIMEOUT_S, tls)
+        return await bootstrap_call(address, identity.cluster, request, ASK_TIMEOUT_S, tls, is_last_try=True)
 
     with disk_errors("reading the copy", path):
         return asyncio.run(gather(path, identity, ask))

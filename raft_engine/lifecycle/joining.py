@@ -121,7 +121,7 @@ def _ask(cluster: str, asker: PeerId, addresses: Iterable[str], tls: NodeTls) ->
 
     async def reply_at(address: str) -> BootstrapReply | TransportError:
         try:
-            return await bootstrap_call(address, cluster, query, _WITHIN_S, tls)
+            return await bootstrap_call(address, cluster, query, _WITHIN_S, tls, is_last_try=True)
         except TransportError as error:
             return error
 

@@ -6,11 +6,12 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 
 from raft_engine.common.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import WIRE_VERSION
-from raft_engine.transport.connecting import connect
+from raft_engine.transport.connecting import connect, locate
 from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.handshake import (
@@ -37,16 +38,26 @@ class NoAnswerError(TransportError):
 
 
 async def bootstrap_call(
-    address: str, cluster: str, request: BootstrapRequest, timeout_s: float, tls: NodeTls | None = None
+    address: str,
+    cluster: str,
+    request: BootstrapRequest,
+    timeout_s: float,
+    tls: NodeTls | None = None,
+    *,
+    is_last_try: bool = False,
 ) -> BootstrapReply:
     """Return the answer of the node at the raft address `address`.
+
+    Args:
+        is_last_try: Whether the caller draws a conclusion from a missing answer, instead of asking again. The call then
+            waits for a slow look-up to end.
 
     Raises:
         TransportError: No node answers in time, the node refuses, or its certificate belongs to
             another node.
     """
     handshake = encode_handshake(BootstrapHello(WIRE_VERSION, cluster, request))
-    reply = await ask_once(address, handshake, timeout_s, tls or NodeTls())
+    reply = await ask_once(address, handshake, timeout_s, tls or NodeTls(), lookup_s=math.inf if is_last_try else None)
     if isinstance(reply, Answer):
         return reply.reply
     raise _unexpected(address, reply)
@@ -90,11 +101,15 @@ async def ask_once(
     tls: NodeTls,
     node_id: NodeId | None = None,
     reply_bytes_max: int = HELLO_BYTES_MAX,
+    *,
+    lookup_s: float | None = None,
 ) -> Reply:
     """Send a handshake on a separate connection, and return the reply.
 
     Args:
         node_id: The node that the certificate must name, if that is known.
+        lookup_s: How long to wait for the first look-up of the name, before `timeout_s` begins. The default is
+            `timeout_s`.
 
     Raises:
         TransportError: The node cannot be reached, or does not answer in time.
@@ -115,8 +130,9 @@ async def ask_once(
 
     make = functools.partial(Connection, on_frame, on_lost, frame_bytes_max=reply_bytes_max, queue_bytes_max=HELLO_BYTES_MAX)
     try:
+        target = await locate(address, timeout_s, lookup_s)
         async with asyncio.timeout(timeout_s):
-            connection = await connect(make, address, tls, node_id)
+            connection = await connect(make, target, tls, node_id)
             try:
                 connection.send(handshake)
                 reply = await answered

@@ -1,18 +1,23 @@
-"""Connects to another node, with TLS if this node uses it."""
+"""Connects to another node, with TLS if this node uses it.
+
+Callers first `locate` the node, and then `connect` to it. Each stage has its own time, so that a slow name server is
+not mistaken for a node that does not answer.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import suppress
-from ipaddress import ip_address
-from typing import TypeVar
+from contextlib import closing
+from typing import NamedTuple, TypeVar
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.common.tasks import settle
-from raft_engine.common.threads import in_daemon_thread
+from raft_engine.common.lookups import awaited_addresses_of
+from raft_engine.common.sockets import Race
+from raft_engine.common.tasks import settle, wait_set
 from raft_engine.common.tls import Explanation, explain, node_name
 from raft_engine.errors import TransportError
 from raft_engine.transport.connection import Connection, split_address
@@ -32,15 +37,43 @@ class DistrustError(TransportError):
     """This node does not accept the certificate of the other side."""
 
 
+class Target(NamedTuple):
+    """A node's address as host:port, and where it leads.
+
+    Attributes:
+        timeout_s: The time that the caller allows for connecting, within which every IP address must be tried.
+    """
+
+    address: str
+    ips: list[str]
+    port: int
+    timeout_s: float
+
+
+async def locate(address: str, timeout_s: float, lookup_s: float | None = None) -> Target:
+    """Return the target for a connection that may take `timeout_s`.
+
+    Args:
+        lookup_s: How long to wait for a name that has no known address. The default is `timeout_s`.
+
+    Raises:
+        OSError: The name cannot be resolved, or its first look-up is slow.
+        TransportError: The address is not of the form host:port.
+    """
+    host, port = split_address(address)
+    ips = await awaited_addresses_of(host, timeout_s if lookup_s is None else lookup_s)
+    return Target(address, ips, port, timeout_s)
+
+
 async def connect(
     make: Callable[[], Connection],
-    address: str,
+    target: Target,
     tls: NodeTls,
     node_id: NodeId | None = None,
     *,
     in_plaintext_too: bool = True,
 ) -> Connection:
-    """Return a connection to the node at `address`. The caller limits the time.
+    """Return a connection to the node at `target`. The caller limits the time.
 
     Args:
         node_id: The node that the certificate must name. None accepts any node of the cluster.
@@ -54,39 +87,54 @@ async def connect(
     loaded = tls.loaded
     if loaded is not None:
         try:
-            return await _connect_with_tls(make, address, tls, loaded, node_id)
+            return await _connect_with_tls(make, target, tls, loaded, node_id)
         except NoTlsError:
             if loaded.settings.mode != "allow" or not in_plaintext_too:
                 raise
-    return await _open(make, address)
+    return await _open(make, target)
 
 
-async def _open(make: Callable[[], P], address: str) -> P:
-    """Connect to the first IP address of a host that accepts. asyncio would resolve a name in the default executor."""
+async def _open(make: Callable[[], P], target: Target) -> P:
+    """Connect to the first IP address of the target that accepts."""
     loop = asyncio.get_running_loop()
-    host, port = split_address(address)
-    *earlier_ips, last_ip = await _resolve(host)
-    for ip in earlier_ips:
-        with suppress(OSError):
-            _, protocol = await loop.create_connection(make, ip, port)
-            return protocol
-    _, protocol = await loop.create_connection(make, last_ip, port)  # only this error reaches the caller
+    if len(target.ips) == 1:
+        _, protocol = await loop.create_connection(make, target.ips[0], target.port)
+    else:
+        _, protocol = await loop.create_connection(make, sock=await _race(target))
     return protocol
 
 
-async def _resolve(host: str) -> list[str]:
-    """Return the IP addresses of a host. Each name gets a thread, so a silent name server delays no other work."""
-    with suppress(ValueError):
-        return [str(ip_address(host))]
+async def _race(target: Target) -> socket.socket:
+    """Return the socket that connects first. `sock_connect` is not used, because uvloop runs it in its shared threads."""
+    with closing(Race(target.ips, target.port, target.timeout_s)) as race:
+        while True:
+            wait_s = race.start_next()
+            if winner := race.winner_among(await _writable(race.pending, wait_s)):
+                return winner
+
+
+async def _writable(sockets: list[socket.socket], timeout_s: float) -> set[socket.socket]:
+    """Return the writable sockets as soon as there are any, or none after the timeout."""
+    loop = asyncio.get_running_loop()
+    writable = set()
+    is_any_writable = asyncio.Event()
+
+    def note(sock: socket.socket) -> None:
+        writable.add(sock)
+        is_any_writable.set()
+
     try:
-        found = await in_daemon_thread(lambda: socket.getaddrinfo(host, None, type=socket.SOCK_STREAM), "raft-resolve")
-    except RuntimeError as error:  # no thread can be started now
-        raise OSError(str(error)) from error
-    return [str(socket_address[0]) for *_, socket_address in found]
+        for sock in sockets:
+            loop.add_writer(sock.fileno(), note, sock)
+        await wait_set(is_any_writable, None if timeout_s == math.inf else timeout_s)
+    finally:
+        for sock in sockets:
+            loop.remove_writer(sock.fileno())
+    return writable
 
 
 async def _connect_with_tls(
-    make: Callable[[], Connection], address: str, tls: NodeTls, loaded: LoadedTls, node_id: NodeId | None
+    make: Callable[[], Connection], target: Target, tls: NodeTls, loaded: LoadedTls, node_id: NodeId | None
 ) -> Connection:
     """Connect, and wait for the handshake. `tls.cannot_connect` records the reason for a failure.
 
@@ -94,6 +142,7 @@ async def _connect_with_tls(
     error. The third is for later errors: in TLS 1.3, this node learns only after its handshake that it is refused.
     """
     loop = asyncio.get_running_loop()
+    address = target.address
     # An error is passed as the future's result. A future with an exception would form a reference
     # cycle through the traceback.
     opened: asyncio.Future[Connection | Exception] = loop.create_future()
@@ -127,7 +176,7 @@ async def _connect_with_tls(
         host=None if node_id is None else node_name(node_id, loaded.settings.domain),
         describe=describe_error_after_handshake,
     )
-    await _open(lambda: layer, address)
+    await _open(lambda: layer, target)
     try:
         outcome = await opened
     except asyncio.CancelledError:
@@ -135,7 +184,7 @@ async def _connect_with_tls(
         raise
     if isinstance(outcome, Connection):
         return outcome
-    raise await _explain_and_record(outcome, address, tls, loaded, node_id, has_answered=layer.has_received)
+    raise await _explain_and_record(outcome, target, tls, loaded, node_id, has_answered=layer.has_received)
 
 
 def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, node_id: NodeId | None) -> Explanation | None:
@@ -157,7 +206,7 @@ def _why_refused(tls: NodeTls, certificate: Certificate | None, address: str, no
 
 async def _explain_and_record(
     error: Exception,
-    address: str,
+    target: Target,
     tls: NodeTls,
     loaded: LoadedTls,
     node_id: NodeId | None,
@@ -167,8 +216,9 @@ async def _explain_and_record(
     """Return the error of a failed TLS handshake in words for an operator, and record its reason if one is known."""
     if isinstance(error, TransportError):
         return error
+    address = target.address
     if isinstance(error, ssl.SSLCertVerificationError):
-        theirs = await _fetch_certificate(address)
+        theirs = await _fetch_certificate(target)
         why = explain(error, address, own=loaded.own, theirs=theirs)
         tls.cannot_connect(node_id, why)
         return DistrustError(_text(why))
@@ -189,8 +239,8 @@ class _SeenError(Exception):
     """Ends a handshake that was only made to see a certificate."""
 
 
-async def _fetch_certificate(address: str) -> Certificate | None:
-    """Fetch the certificate of the process at `address` without trusting it.
+async def _fetch_certificate(target: Target) -> Certificate | None:
+    """Fetch the certificate of the process at `target` without trusting it.
 
     The error message needs the certificate, and OpenSSL does not report a certificate that it has
     refused.
@@ -207,7 +257,7 @@ async def _fetch_certificate(address: str) -> Certificate | None:
 
     layer = TlsLayer(context, make=take_certificate, failed=lambda _error: settle(seen, None))
     try:
-        await _open(lambda: layer, address)
+        await _open(lambda: layer, target)
     except OSError:
         return None
     try:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 import msgspec
@@ -20,17 +20,18 @@ import msgspec
 from raft_engine.common.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, FrameWriter
-from raft_engine.transport.connecting import DistrustError, NoTlsError, connect
+from raft_engine.transport.connecting import DistrustError, NoTlsError, connect, locate
 from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import LoadedTls
 from raft_engine.transport.handshake import HELLO_BYTES_MAX, Identity, Refused, Welcome, decode_reply, encode_handshake
 from raft_engine.transport.interface import TransportEvents
+from raft_engine.transport.link_log import LinkLog
 from raft_engine.transport.replaced_cluster import Succession
 from raft_engine.types.ids import Boot, PeerId
 
 CONNECT_TIMEOUT_S: Final = 2.0
 """The timeout for hosts that do not answer at all. It is longer than the first retransmission of a
-lost SYN (1 s).
+lost SYN (1 s). The wait for the first look-up of a name has the same limit.
 """
 HELLO_TIMEOUT_S: Final = 2.0
 RETIRES_WITHIN_S: Final = 2.0
@@ -64,9 +65,10 @@ class _Dialed(NamedTuple):
 
 @dataclass
 class _Attempt:
-    """What the handshakes have shown during one pass of `Link.run`.
+    """What the look-up and the handshakes have shown during one pass of `Link.run`.
 
     Attributes:
+        ips: The addresses to which the peer's name resolved.
         was_established: The peer accepted a connection.
         needs_longest_delay: The wrong process answered, or the peer refused this node, so a quick
             retry would not help.
@@ -74,6 +76,7 @@ class _Attempt:
             connection.
     """
 
+    ips: list[str] = field(default_factory=list)
     was_established: bool = False
     needs_longest_delay: bool = False
     found_other_incarnation: bool = False
@@ -125,6 +128,7 @@ class Link:
         """Receives the reason when the current connection is closed."""
         self._is_link_ended = False
         self._attempt = _Attempt()
+        self._log = LinkLog(self.peer.node_id, self.address)
         self._stale_count = 0
         """How many handshakes in a row came from an outdated boot of the peer."""
 
@@ -136,6 +140,8 @@ class Link:
             reason = await self._stay_connected()
             if not self._attempt.found_other_incarnation:
                 self.events.peer_lost(self.peer, reason)
+            if not self._attempt.was_established:
+                self._log.failed(reason, self._attempt.ips)
             if self._attempt.was_established:
                 delay_ms = self.backoff.min_ms
             elif self._attempt.needs_longest_delay:
@@ -183,17 +189,13 @@ class Link:
         return dialed
 
     def _add_connection(self, dialed: _Dialed) -> Connection:
-        """Create the `Connection` of a dial, and add it to `_dialed`.
-
-        The event loop may call this once for each IP address of the peer that is tried. Only the last one counts.
-        """
+        """Create the `Connection` of a dial, and add it to `_dialed`."""
         connection: Connection = Connection(
             on_frame=lambda frame: self._on_reply(connection, frame),
             on_lost=lambda reason: self._on_lost(connection, reason),
             frame_bytes_max=HELLO_BYTES_MAX,
             queue_bytes_max=self.queue_bytes_max,
         )
-        self._forget_unconnected(dialed)  # drops the one for the previous IP address
         self._dialed[connection] = dialed
         if self._is_link_ended:  # the link ended while `renew` was connecting
             connection.abort("no longer needed")
@@ -216,10 +218,10 @@ class Link:
             TransportError: The peer cannot be reached. The message names the address.
         """
         try:
+            target = await locate(self.address, CONNECT_TIMEOUT_S)
+            self._attempt.ips = target.ips
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                return await connect(
-                    make, self.address, self.identity.tls, self.peer.node_id, in_plaintext_too=in_plaintext_too
-                )
+                return await connect(make, target, self.identity.tls, self.peer.node_id, in_plaintext_too=in_plaintext_too)
         except TimeoutError as error:
             raise TransportError(f"{self.address} did not answer within {CONNECT_TIMEOUT_S:g} s") from error
         except OSError as error:
@@ -301,6 +303,7 @@ class Link:
         self._up_to_date_for = dialed.tls
         dialed.handshake_result.set_result("")
         if older is None:
+            self._log.connected()
             self.events.peer_connected(self.peer)
         else:
             older.retire(RETIRES_WITHIN_S)

@@ -23,7 +23,7 @@ import msgspec
 from raft_engine.common.tasks import settle
 from raft_engine.errors import TransportError
 from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION
-from raft_engine.transport.connecting import connect
+from raft_engine.transport.connecting import connect, locate
 from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.handshake import HELLO_BYTES_MAX, ForwardHello, Refused, Welcome, decode_reply, encode_handshake
@@ -201,8 +201,9 @@ class ForwardingConnection:
             Connection, self._on_handshake, self._on_lost, frame_bytes_max=HELLO_BYTES_MAX, queue_bytes_max=FRAME_BYTES_MAX
         )
         try:
+            target = await locate(self.address, CONNECT_TIMEOUT_S)
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                self._connection = await connect(make, self.address, self._tls)
+                self._connection = await connect(make, target, self._tls)
                 self._connection.send(encode_handshake(ForwardHello(WIRE_VERSION, cluster, cluster_id)))
                 await asyncio.shield(self._opening_outcome)  # `_on_handshake` gets the reply
         except TimeoutError:

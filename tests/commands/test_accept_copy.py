@@ -100,7 +100,7 @@ def test_the_others_are_asked_with_the_certificates_of_node_toml(copy, tmp_path,
     (tmp_path / "node.toml").write_text(node + (f"[tls]\n{tls}" if has_tls else ""), "utf-8")
     asked = set()
 
-    async def ask(_address, _cluster, _request, _timeout_s, tls):
+    async def ask(_address, _cluster, _request, _timeout_s, tls, **_):
         asked.add(tls.loaded is not None)
         raise TransportError("nobody")
 
@@ -126,7 +126,7 @@ def test_a_script_that_is_not_asked_is_warned_of_the_loss(copy, tmp_path, capsys
     listen = '[listen]\nmanagement = "127.0.0.1:1"\nraft = "127.0.0.1:2"\n'
     (tmp_path / "node.toml").write_text(f'cluster = "demo"\nnode_id = 1\ndata_dir = "{copy}"\n{listen}', "utf-8")
 
-    async def ask(*_):
+    async def ask(*_, **__):
         raise TransportError("nobody")
 
     monkeypatch.setattr(accept_copy, "bootstrap_call", ask)

@@ -366,12 +366,12 @@ def _no_socket(*_):
     raise AssertionError("the simulator opens no real socket")
 
 
-async def _unresolved(host):
+async def _unresolved(host, _timeout_s):
     return [host]
 
 
 def install():
-    connecting._resolve = _unresolved
+    connecting.awaited_addresses_of = _unresolved
     Loop.network = network
     listener.Acceptor, server.ManagementServer, httpx.HTTPTransport = Acceptor, Endpoint, Seam
     transport.ssl = SimpleNamespace(SSLContext=lambda _protocol: None, PROTOCOL_TLS_CLIENT=None)  # unused, and slow to make

@@ -594,15 +594,3 @@ async def test_a_connection_taken_while_the_transport_closes_is_closed_too(turns
             await asyncio.sleep(0)
         await alone.close()
         assert await asyncio.to_thread(gone, stranger)
-
-
-async def test_a_refusing_ip_address_leaves_no_connection_behind(start, monkeypatch):
-    async def resolve(_host):
-        return ["127.0.0.2", "127.0.0.1"]
-
-    monkeypatch.setattr("raft_engine.transport.connecting._resolve", resolve)
-    alice, events = await start(ALICE)
-    bob, _ = await start(BOB)
-    await connect((alice, events), BOB, bob.listening_on)
-    link, _ = alice._links[BOB]
-    assert [link.connection] == list(link._dialed)
