@@ -40,6 +40,7 @@ from raft_engine.management.proxies import Network
 from raft_engine.node_exposure import Exposure, exposure_of
 from raft_engine.node_settings import keys_of, table_with
 from raft_engine.storage.directory.misplaced_data import holds_data
+from raft_engine.transport.dual_stack import Ipv4, is_any_ipv6
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
@@ -85,11 +86,32 @@ class NodeConfig(msgspec.Struct, frozen=True):
     tokens_file: Path | None = None
     scrub_interval_s: int = SCRUB_INTERVAL_S
     forward_writes: bool = False
+    dual_stack: bool | None = None
+    """Whether a port on `[::]` also accepts IPv4. With None, it does so if it is protected."""
 
     @property
     def exposure(self) -> Exposure:
         """What processes outside the cluster can do with this node."""
         return exposure_of(self.listen_management, self.listen_raft, self.tls, has_tokens=bool(self.security.tokens))
+
+    @property
+    def raft_ipv4(self) -> Ipv4:
+        """What the raft port does about IPv4, if it listens on `[::]`."""
+        return self._ipv4(is_protected=self.exposure.is_encrypted)
+
+    @property
+    def management_ipv4(self) -> Ipv4:
+        """What the management endpoint does about IPv4, if it listens on `[::]`."""
+        exposure = self.exposure
+        return self._ipv4(is_protected=exposure.is_encrypted and exposure.has_tokens)
+
+    def _ipv4(self, *, is_protected: bool) -> Ipv4:
+        """Decide for one port. A firewall may guard only IPv6, so an unprotected port never accepts IPv4 unasked."""
+        if self.dual_stack is not None:
+            return Ipv4.REQUIRED if self.dual_stack else Ipv4.OFF
+        # The node's other port may have the same number on IPv4.
+        shares_number = self.listen_management.rpartition(":")[2] == self.listen_raft.rpartition(":")[2]
+        return Ipv4.IF_FREE if is_protected and not shares_number else Ipv4.OFF
 
 
 def load_node_config(path: Path) -> NodeConfig:
@@ -164,7 +186,9 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         alarms=(*data_dir_alarms, *tokens_alarms),
         tls=tls,
         tokens_file=tokens_file,
+        dual_stack=_optional(listen, "listen.dual_stack", bool),
     )
+    check_dual_stack(config, "listen.dual_stack")
     risk_alarms = _alarm_or_refuse_risks(config, security_table)
     return msgspec.structs.replace(config, alarms=(*config.alarms, *risk_alarms))
 
@@ -180,6 +204,7 @@ def settings_by_name(config: NodeConfig) -> dict[str, object]:
         "data_dir": config.data_dir,
         "listen.management": config.listen_management,
         "listen.raft": config.listen_raft,
+        "listen.dual_stack": config.dual_stack,
         "storage.snapshots_to_keep": config.snapshots_to_keep,
         "storage.scrub_interval_s": config.scrub_interval_s,
         "state_machine.kind": config.state_machine,
@@ -207,6 +232,17 @@ def why_not_reached(config: NodeConfig) -> str:
         f"advertise.management = {config.advertise.management!r} has no port, so clients are sent to {default_port}, "
         f"but the node listens on {listens_on}. Unless a proxy is in between, add :{listens_on}"
     )
+
+
+def check_dual_stack(config: NodeConfig, name: str) -> None:
+    """Check that the setting `name` has an effect, if it asks for both address families.
+
+    Raises:
+        ConfigError: No port listens on `[::]`.
+    """
+    addresses = (config.listen_management, config.listen_raft)
+    if config.dual_stack and not any(is_any_ipv6(host_name(address)) for address in addresses):
+        raise ConfigError(f"{name} applies only to a port that listens on [::]; listen on [::]:PORT, or remove {name}")
 
 
 def check_address(address: NodeAddress, where: str) -> NodeAddress:

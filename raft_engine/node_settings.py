@@ -22,6 +22,9 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "data_dir": Setting("A directory that only this node uses, with mode 0700."),
     "listen.management": Setting("host:port of the HTTP endpoint."),
     "listen.raft": Setting("host:port for the other nodes."),
+    "listen.dual_stack": Setting(
+        "Whether a port on `[::]` also accepts IPv4.", "only if the port requires TLS and credentials"
+    ),
     "advertise.management": Setting("URL at which clients and nodes reach the endpoint.", "the same as listen.management"),
     "advertise.raft": Setting("host:port at which the other nodes reach this one.", "the same as listen.raft"),
     "bootstrap.members.ID.management": Setting(

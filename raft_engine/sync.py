@@ -38,6 +38,8 @@ def open_raft(
     state_machine: MachineSource,
     cluster: str = "raft",
     config: Config | None = None,
+    listen: str | None = None,
+    dual_stack: bool | None = None,
     management: str | None = None,
     tls: Mapping[str, object] | None = None,
     tokens: str | Path | None = None,
@@ -61,6 +63,10 @@ def open_raft(
             engine's threads.
         cluster: The name of the cluster.
         config: The engine's settings. None uses the defaults.
+        listen: The `host:port` on which the node listens for the other members, such as
+            `"0.0.0.0:7101"`. With None, the node listens on its own address in `members`.
+        dual_stack: Whether a port on `[::]` also accepts IPv4. With None, it does so only if it
+            requires TLS and credentials.
         management: The `host:port` on which the node listens for raftctl and `connect`.
         tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`.
         tokens: The file with the tokens for the management endpoint.
@@ -93,6 +99,8 @@ def open_raft(
         members=members,
         cluster=cluster,
         config=config,
+        listen=listen,
+        dual_stack=dual_stack,
         management=management,
         tls=tls,
         tokens=tokens,

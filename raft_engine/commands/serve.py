@@ -13,6 +13,7 @@ import os
 import signal
 import sys
 from typing import Final
+from urllib.parse import urlsplit
 
 from raft_engine.commands.allocator import limit_arenas
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit_code
@@ -88,7 +89,7 @@ def _serve(options: argparse.Namespace) -> int:
     from raft_engine.storage.recovery_hints import name_node
 
     config = load_node_config(options.config)
-    check_apart(options.config, config.listen_management, config.listen_raft)
+    check_apart(options.config, config.listen_management, config.listen_raft, dual_stack=config.dual_stack)
     limit_arenas()
     allow_open_files()
     log_to_stderr(options.log_level, options.log_format)
@@ -120,7 +121,7 @@ def run_check(options: argparse.Namespace) -> int:
     from raft_engine.types.machine_kind import MachineKind
 
     config = load_node_config(options.config)
-    check_apart(options.config, config.listen_management, config.listen_raft)
+    check_apart(options.config, config.listen_management, config.listen_raft, dual_stack=config.dual_stack)
     loaded_tls = load_or_refuse(config.tls, config.node_id)
     try:
         check_usable(config)
@@ -134,13 +135,15 @@ def run_check(options: argparse.Namespace) -> int:
         check_kind(config.data_dir, MachineKind.KEY_VALUE)
     except WrongDirectory as error:
         print(f"note: {error.message}, so serve alone refuses it; {error.hint}")
-    other_family = why_other_family(config.listen_raft, config.advertise.raft)
-    _warn(why_not_reached(config), other_family, why_misnamed(loaded_tls, config.advertise.management))
+    _warn(why_other_family(config.listen_raft, config.advertise.raft, config.raft_ipv4))
+    _warn(why_other_family(config.listen_management, urlsplit(config.advertise.management).netloc, config.management_ipv4))
+    _warn(why_not_reached(config), why_misnamed(loaded_tls, config.advertise.management))
     print(*_about_ports(config), sep="\n")
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):
         _warn(f"{alarm.code}: {alarm.detail}; {alarm.hint}")
     _warn(why_not_new(config))
-    _warn(why_not("listen.management", config.listen_management), why_not("listen.raft", config.listen_raft))
+    _warn(why_not("listen.management", config.listen_management, config.management_ipv4))
+    _warn(why_not("listen.raft", config.listen_raft, config.raft_ipv4))
     return DONE
 
 

@@ -68,6 +68,7 @@ from raft_engine.storage.recovery_hints import for_stopped_engine, name_node, wi
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.credentials import NodeTls
+from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
 from raft_engine.transport.handshake import StatusHello
 from raft_engine.transport.member_status import StatusSource, member_status
@@ -132,6 +133,7 @@ class Member:
     forwarded: Submit | None = None
     tls: NodeTls = field(default_factory=NodeTls)
     status: StatusSource | None = None
+    dual_stack: DualStack = field(default_factory=DualStack)
 
     def __post_init__(self) -> None:
         # The engine.
@@ -570,6 +572,7 @@ class Member:
             forwarded=self.forwarded,
             status=self.status,
             tls=self.tls,
+            dual_stack=self.dual_stack,
             moved=self._moved,
             backoff_min_ms=self.config.reconnect_backoff_min_ms,
             backoff_max_ms=self.config.reconnect_backoff_max_ms,
@@ -583,6 +586,7 @@ class Member:
             self.listen_raft,
             status=self.status,
             tls=self.tls,
+            dual_stack=self.dual_stack,
             status_only=True,
         )
 

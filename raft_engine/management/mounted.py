@@ -11,6 +11,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from raft_engine.common.hosts import is_loopback
+from raft_engine.common.networks import unmapped
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import PLAIN_HEADERS, Receive, Scope, Send, problem_reply, send_reply
@@ -40,6 +41,7 @@ class MountedApp:
             elif scope["type"] == "websocket":
                 await send({"type": "websocket.close", "code": 1000})
             return
+        scope = _with_unmapped_client(scope)
         if not self._admits(scope):
             detail = "without tokens, this endpoint answers only clients on its own machine"
             problem = ProblemError("forbidden", detail, hint="open the engine with tokens=FILE")
@@ -74,6 +76,12 @@ class MountedApp:
             return True
         client = scope.get("client")
         return client is not None and is_loopback(client[0])
+
+
+def _with_unmapped_client(scope: Scope) -> Scope:
+    """Return the request with its client's IPv4 address, if the application's server reports a mapped address."""
+    client = scope.get("client")
+    return {**scope, "client": (unmapped(client[0]), client[1])} if client else scope
 
 
 def _below_root(scope: Scope) -> Scope:

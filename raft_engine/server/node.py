@@ -45,6 +45,7 @@ from raft_engine.storage.identity import DirectoryGoneError
 from raft_engine.storage.inspect.report import log_problems
 from raft_engine.storage.interface import StateMachine
 from raft_engine.transport.credentials import LoadedTls, NodeTls
+from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
 from raft_engine.types.comparison import Comparison
 from raft_engine.types.deploys import ASK_NEEDS, Needs, SetAside
@@ -188,6 +189,7 @@ class Node:
         self._file = settings_file
         """The node.toml, or None if the settings do not come from a file."""
         self._server: ManagementServer | None = None
+        self._management_stack = DualStack(config.management_ipv4)
         self._certificates = CertificateWatch(self.tls, config.node_id, config.advertise.management)
         self._tokens = TokenFile(lambda: self.config, self._use_config)
         self._watches: list[asyncio.Task[None]] = []
@@ -205,6 +207,7 @@ class Node:
             forwarded=host.forwarded,
             status=self._answer_member,
             tls=self.tls,
+            dual_stack=DualStack(config.raft_ipv4),
         )
         self._upload = UploadedBackup(self.member, lambda: self.advertised, lambda: host.state_kind)
 
@@ -312,7 +315,7 @@ class Node:
             from raft_engine.management.http.server import ManagementServer  # an application may have no endpoint
 
             host_name, _, port = self.config.listen_management.rpartition(":")
-            self._server = ManagementServer(self)
+            self._server = ManagementServer(self, self._management_stack)
             await self._server.start(host_name.strip("[]"), int(port))
 
     def _watch_files(self) -> None:
@@ -453,6 +456,8 @@ class Node:
             )
         self.config = config
         self.security = config.security
+        self.member.dual_stack.use(config.raft_ipv4)
+        self._management_stack.use(config.management_ipv4)
 
     # -- what the endpoint sees --------------------------------------------------------------------
 

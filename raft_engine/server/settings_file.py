@@ -53,6 +53,8 @@ class SettingsFile:
     async def read_security(self, present: NodeConfig) -> NodeConfig:
         """Return the present settings with [security] and [tls] taken from the file, if those two
         sections can be used now. This works even if other settings need a restart of the process.
+
+        `listen.dual_stack` is taken too, because it overrides what those sections mean for IPv4.
         """
         in_file = await self._read_and_update_alarm()
         if in_file is None:
@@ -60,7 +62,12 @@ class SettingsFile:
         names = ", ".join(token.name for token in in_file.security.tokens) or "none"
         logger.info("[security] in %s was read again; tokens: %s", self._path, names)
         return msgspec.structs.replace(
-            present, security=in_file.security, tls=in_file.tls, tokens_file=in_file.tokens_file, alarms=in_file.alarms
+            present,
+            security=in_file.security,
+            tls=in_file.tls,
+            tokens_file=in_file.tokens_file,
+            alarms=in_file.alarms,
+            dual_stack=in_file.dual_stack,
         )
 
     async def take_up(self, present: NodeConfig) -> NodeConfig:

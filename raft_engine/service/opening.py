@@ -43,6 +43,8 @@ async def open_raft(
     state_machine: MachineSource,
     cluster: str = "raft",
     config: Config | None = None,
+    listen: str | None = None,
+    dual_stack: bool | None = None,
     management: str | None = None,
     tls: Mapping[str, object] | None = None,
     tokens: str | Path | None = None,
@@ -67,6 +69,10 @@ async def open_raft(
             or function takes an argument, it gets a directory for the state, which a wipe removes.
         cluster: The name of the cluster, the same on every node.
         config: The engine's settings. The default is `Config()`.
+        listen: The `host:port` on which the node listens for the other members, such as
+            `"0.0.0.0:7101"`. With None, the node listens on its own address in `members`.
+        dual_stack: Whether a port on `[::]` also accepts IPv4. With None, it does so only if it
+            requires TLS and credentials.
         management: The `host:port` on which the node listens for raftctl. With None, raftctl can
             use only `management_app`.
         tls: The settings of `[tls]` in node.toml, such as `{"cert": …, "key": …, "ca": …}`. All
@@ -102,6 +108,8 @@ async def open_raft(
         members=members,
         cluster=cluster,
         config=config,
+        listen=listen,
+        dual_stack=dual_stack,
         management=management,
         tls=tls,
         tokens=tokens,

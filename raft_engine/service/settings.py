@@ -13,6 +13,7 @@ from raft_engine.management.access import host_name
 from raft_engine.node_config import (
     SCRUB_INTERVAL_S,
     NodeConfig,
+    check_dual_stack,
     check_host_port,
     check_management_url,
     check_scrub_interval,
@@ -41,6 +42,8 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True):
     trusted_proxies: Collection[str]
     insecure_allow_plaintext: bool
     scrub_interval_s: int = SCRUB_INTERVAL_S
+    listen: str | None = None
+    dual_stack: bool | None = None
 
 
 def node_config_of(given: Arguments) -> NodeConfig:
@@ -74,7 +77,7 @@ def node_config_of(given: Arguments) -> NodeConfig:
         node_id=node_id,
         data_dir=Path(given.directory),
         listen_management=listen,
-        listen_raft=advertised.raft,
+        listen_raft=check_host_port(given.listen, "listen") if given.listen else advertised.raft,
         advertise=advertised,
         bootstrap=members,
         raft=given.config or Config(),
@@ -85,7 +88,9 @@ def node_config_of(given: Arguments) -> NodeConfig:
         alarms=alarms,
         tls=tls,
         tokens_file=tokens_file,
+        dual_stack=given.dual_stack,
     )
+    check_dual_stack(config, "dual_stack")
     if not given.insecure_allow_plaintext:
         _refuse_exposed_management(config)
     return msgspec.structs.replace(config, alarms=(*alarms, *_exposure_alarms(config)))

@@ -30,6 +30,7 @@ from raft_engine.transport.bootstrap import identify_peer
 from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION, FrameReader, FrameWriter
 from raft_engine.transport.connection import Connection, split_address
 from raft_engine.transport.dialing import HELLO_TIMEOUT_S, RETIRES_WITHIN_S
+from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit, serve_writes
 from raft_engine.transport.handshake import (
     HELLO_BYTES_MAX,
@@ -81,6 +82,7 @@ class Listener:
         forwarded: Submits the writes that other nodes forward, or is None if they are refused.
         status: Answers status requests, or is None if they are refused.
         status_only: Whether the engine is stopped, so that only status requests are served.
+        dual_stack: Whether `[::]` also accepts IPv4.
     """
 
     identity: Identity
@@ -95,10 +97,11 @@ class Listener:
     forwarded: Submit | None
     status: StatusSource | None
     status_only: bool
+    dual_stack: DualStack | None = None
 
     def __post_init__(self) -> None:
         self._port = TlsPort(self.identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_tls_handshake)
-        self._acceptor = Acceptor(self._port.accept)
+        self._acceptor = Acceptor(self._port.accept, self.dual_stack)
         self._open: dict[Connection, None] = {}
         """The open connections, in the order of their arrival."""
         self._by_peer: dict[PeerId, tuple[Connection, FrameWriter]] = {}

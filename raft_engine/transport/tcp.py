@@ -24,6 +24,7 @@ from raft_engine.transport.codec import FrameReader, FrameWriter
 from raft_engine.transport.connection import Connection
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dialing import Backoff, Link
+from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
 from raft_engine.transport.handshake import Identity, KindCheck, Refused
 from raft_engine.transport.interface import TransportEvents
@@ -57,6 +58,7 @@ class TcpTransport:
         moved: The addresses of nodes that are not where the configuration says.
         kind: Refuses peers that run another kind of state machine.
         status_only: Close all connections but those that ask for the status.
+        dual_stack: Whether `[::]` also accepts IPv4. With None, it does not.
     """
 
     delivers_from_loop: ClassVar[bool] = True
@@ -78,6 +80,7 @@ class TcpTransport:
         tls: NodeTls | None = None,
         kind: KindCheck | None = None,
         status_only: bool = False,
+        dual_stack: DualStack | None = None,
         backoff_min_ms: int = 20,
         backoff_max_ms: int = 1000,
         queue_bytes_max: int = QUEUE_BYTES_MAX,
@@ -111,6 +114,7 @@ class TcpTransport:
             forwarded=forwarded,
             status=status,
             status_only=status_only,
+            dual_stack=dual_stack,
         )
         self._links: dict[PeerId, tuple[Link, asyncio.Task[None]]] = {}
         """For each peer, the link that keeps the outgoing connection, and the task that runs the link."""

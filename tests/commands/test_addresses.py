@@ -97,6 +97,12 @@ def test_a_name_with_only_ipv6_addresses_is_not_reached_on_ipv4(monkeypatch, fam
     assert why_other_family("[::]:7101", "db1:7101") is None
 
 
+@pytest.mark.parametrize("other", ["127.0.0.1:7101", "0.0.0.0:7101"])
+def test_with_dual_stack_the_wildcard_of_ipv6_covers_ipv4(other):
+    with pytest.raises(ConfigError, match="are the same address"):
+        check_apart(FILE, other, "[::]:7101", dual_stack=True)
+
+
 def test_a_link_local_address_is_checked_with_its_scope():
     with mock.patch("socket.socket") as make:
         assert why_not("listen.raft", "[fe80::1%7]:7101") is None

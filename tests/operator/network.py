@@ -164,7 +164,7 @@ class Stream(asyncio.Transport):
 class Acceptor:
     """Stands in for the listening socket of the raft port."""
 
-    def __init__(self, make):
+    def __init__(self, make, _dual_stack):
         self._make, self._address, self.loop = make, None, None
 
     async def start(self, host, port):
@@ -192,7 +192,7 @@ class Acceptor:
 class Endpoint:
     """Stands in for the HTTP server of a node."""
 
-    def __init__(self, control):
+    def __init__(self, control, _dual_stack):
         self.app = ManagementApp(control)
         self.loop = asyncio.get_running_loop()
         self.exchanges = {}

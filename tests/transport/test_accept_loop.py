@@ -24,9 +24,11 @@ async def test_a_connection_without_a_descriptor_waits_for_one(caplog):
     address = await acceptor.start("127.0.0.1", 0)
     with socket.socket() as client, none_left() as taken:
         client.connect(address)
-        while acceptor._pause is None:  # noqa: ASYNC110 (no event to await)
+        while not acceptor._pauses:  # noqa: ASYNC110 (no event to await)
             await asyncio.sleep(0)
-        assert not asyncio.get_running_loop().remove_reader(acceptor._listener), "it would be asked again and again"
+        assert not asyncio.get_running_loop().remove_reader(acceptor._listeners[socket.AF_INET]), (
+            "it would be asked again and again"
+        )
         for _ in range(8):
             os.close(taken.pop())
         async with asyncio.timeout(120):

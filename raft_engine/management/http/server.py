@@ -23,6 +23,7 @@ from raft_engine.management.http.fast_path import FastPath
 from raft_engine.management.log_throttle import Recent
 from raft_engine.management.problems import PROBLEM_JSON, ProblemError, problem_body
 from raft_engine.transport.accept_loop import Acceptor
+from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.tls_port import TlsPort
 
 _log = logging.getLogger("raft_engine.management.server")
@@ -41,7 +42,7 @@ client program with hundreds of connections needs seconds.
 class ManagementServer:
     """The endpoint of one node. Call `start`, then `stop`, once."""
 
-    def __init__(self, node: NodeControl) -> None:
+    def __init__(self, node: NodeControl, dual_stack: DualStack | None = None) -> None:
         self.app = ManagementApp(node)
         self._server = _Server(
             _Config(
@@ -65,7 +66,7 @@ class ManagementServer:
             opening_s=OPENING_S,
             trusts=node.tls.trusts,
         )
-        self._acceptor = Acceptor(self._port.accept)
+        self._acceptor = Acceptor(self._port.accept, dual_stack)
         node.tls.on_change_for_clients = self._close_distrusted
         self._failures = Recent()
         self._serving: asyncio.Task[None] | None = None
@@ -88,8 +89,9 @@ class ManagementServer:
         except OSError as error:
             await self.stop()
             reason = error.strerror or str(error)
+            address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
             raise TransportError(
-                f"the management endpoint cannot listen on {host}:{port}: {reason}; free the port or choose another management address"
+                f"the management endpoint cannot listen on {address}: {reason}; free the port or choose another management address"
             ) from error
         self._sweeping = asyncio.create_task(
             sweep(self._server.server_state.connections, asyncio.get_running_loop()), name="management-sweep"
