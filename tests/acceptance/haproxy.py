@@ -21,6 +21,8 @@ from tests.samples import sections
 HAPROXY = shutil.which("haproxy") or shutil.which("haproxy", path="/usr/sbin")
 PAGE = sections("balancers.md")
 NAME = "orders.example.com"
+SNI_FROM_HOST = "default-server sni req.hdr(host),field(1,:)"
+"""Makes an older HAProxy send a request's host name as SNI, which is the default since version 3.3."""
 
 
 def block(heading: str, language: str) -> str:
@@ -39,8 +41,11 @@ def prepare_nodes(cluster: LivedIn) -> None:
 
 
 @contextmanager
-def haproxy(cluster: LivedIn, probe: str = "/readyz") -> Iterator[partial[httpx.Client]]:
-    """Run the balancer, and yield a function that makes a client of it. It has the certificate of a past member."""
+def haproxy(cluster: LivedIn, probe: str = "/readyz", default: str = "") -> Iterator[partial[httpx.Client]]:
+    """Run the balancer, and yield a function that makes a client of it. It has the certificate of a past member.
+
+    `default` is a further line for the section `defaults`.
+    """
     if HAPROXY is None:
         pytest.skip("HAProxy is not installed (Debian: haproxy)")
     assert f"option httpchk GET {probe}" in PAGE["HAProxy"]
@@ -49,6 +54,7 @@ def haproxy(cluster: LivedIn, probe: str = "/readyz") -> Iterator[partial[httpx.
     (folder / "orders.pem").write_text("".join((folder / f"node-{LEARNER}.{end}").read_text() for end in ("crt", "key")))
     text = block("HAProxy", "haproxy").replace("/etc/haproxy", str(folder)).replace("/readyz", probe)
     text = re.sub(r"10\.0\.0\.(\d):9101", lambda found: f"127.0.0.1:{cluster[int(found[1])].management_port}", text)
+    text = text.replace("defaults\n", f"defaults\n    {default}\n")
     (folder / "haproxy.cfg").write_text(text.replace("bind :9100", f"bind 127.0.0.1:{port}"))
     log = folder / "haproxy.log"
     with log.open("wb") as output:

@@ -15,7 +15,7 @@ import pytest
 
 from raft_engine.testing.sim.linearizability import History
 from tests.acceptance.cluster import ROOT, wait_until
-from tests.acceptance.haproxy import block, haproxy, prepare_nodes
+from tests.acceptance.haproxy import SNI_FROM_HOST, block, haproxy, prepare_nodes
 from tests.acceptance.releases import RELEASED, source_of
 
 pytestmark = pytest.mark.full
@@ -131,6 +131,12 @@ def test_the_first_node_checks_the_token(cluster):
         replies = [http.put("/v1/kv/secret", content=b"1", headers={"authorization": ""}) for _ in range(3)]
         assert {reply.status_code for reply in replies} == {401}
         assert http.get("/v1/kv/secret").status_code == 404
+
+
+def test_each_node_serves_although_haproxy_sends_the_requested_host_as_sni_by_default(cluster):
+    with haproxy(cluster, default=SNI_FROM_HOST) as client, client() as http:
+        replies = [http.put("/v1/kv/named", content=b"1") for _ in range(6)]
+    assert {(reply.status_code, reply.headers.get("x-raft-node")) for reply in replies} == {(200, node) for node in "123"}
 
 
 def test_with_the_leader_probe_the_balancer_follows_the_leader(cluster):
