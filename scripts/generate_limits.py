@@ -10,7 +10,8 @@ from raft_engine.kv import commands, store
 from raft_engine.management import admission, authentication, events, request_response
 from raft_engine.management.http import connection, parser
 from raft_engine.management.routes import kv, kv_replies
-from raft_engine.recipes import batches, endpoints, state
+from raft_engine.recipes.client import batches, endpoints
+from raft_engine.recipes.stored import state
 from raft_engine.runtime import waiting_writes
 from raft_engine.transport import listener
 from raft_engine.types import entry, reply

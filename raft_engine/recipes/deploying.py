@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, overload
 
-from raft_engine.recipes.announcing import EXPECTATION
-from raft_engine.recipes.calls import Command
+from raft_engine.recipes.definition.calls import Command
+from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
-from raft_engine.recipes.state import TRACKED
-from raft_engine.recipes.styles import Awaited
+from raft_engine.recipes.stored.state import TRACKED
+from raft_engine.recipes.versions.announcing import EXPECTATION
 
 
 def _expect(_machine: Replicated, program: bytes | None) -> None:

@@ -61,12 +61,21 @@ from typing import Any, Final, NamedTuple, Self, cast
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
-from raft_engine.recipes.calls import NotYetSupported
-from raft_engine.recipes.leaving import UNRELEASED, withdraw
+from raft_engine.recipes.calling.leaving import UNRELEASED, withdraw
+from raft_engine.recipes.calling.waiting import (
+    RETRY_S,
+    OverdueError,
+    Place,
+    Watch,
+    Watcher,
+    deadline_after,
+    soon_after,
+    ttl_in_ms,
+)
+from raft_engine.recipes.definition.calls import NotYetSupported
+from raft_engine.recipes.definition.styles import Owner_co, Recipe, styled
 from raft_engine.recipes.member import MemberClient
 from raft_engine.recipes.shared_state import READS_GRANTS, Grant, LockInfo, LockState, SharedState, Turn, process_of
-from raft_engine.recipes.styles import Owner_co, Recipe, styled
-from raft_engine.recipes.waiting import RETRY_S, OverdueError, Place, Watch, Watcher, deadline_after, soon_after, ttl_in_ms
 from raft_engine.runtime.ticker import now_ms
 
 RENEWALS: Final = 4

@@ -26,13 +26,20 @@ from raft_engine.api.pending_write import missing_quorum
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management.problems import ProblemError
-from raft_engine.recipes import leaving, once
-from raft_engine.recipes.admission import PlainOnly, decoded, entry_for
-from raft_engine.recipes.announcing import Announcer, members_of
-from raft_engine.recipes.calls import Failure, NoSuchCall, NotYetSupported, as_reply, decode_call, reply_to_command
-from raft_engine.recipes.codec import Codec, ExactCall, Request
-from raft_engine.recipes.copies import detached
-from raft_engine.recipes.slow_queries import SlowQueries
+from raft_engine.recipes.calling import leaving, once
+from raft_engine.recipes.calling.codec import Codec, ExactCall, Request
+from raft_engine.recipes.calling.slow_queries import SlowQueries
+from raft_engine.recipes.definition.calls import (
+    Failure,
+    NoSuchCall,
+    NotYetSupported,
+    as_reply,
+    decode_call,
+    reply_to_command,
+)
+from raft_engine.recipes.definition.copies import detached
+from raft_engine.recipes.versions.admission import PlainOnly, decoded, entry_for
+from raft_engine.recipes.versions.announcing import Announcer, members_of
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import LARGE_BYTES, InThread
 from raft_engine.service.sync_handle import SyncRaft

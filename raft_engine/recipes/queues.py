@@ -1,7 +1,7 @@
 """A queue that all processes of a cluster share, with waiting and acknowledgement.
 
 A claimed item stays in the state until it is acknowledged. Like a lock, a claim is a lease
-(recipes/leases.py). An entry that takes over an expired claim names the index of the claim's last
+(recipes/stored/leases.py). An entry that takes over an expired claim names the index of the claim's last
 change. If the claim was renewed meanwhile, that index differs, and the claim stays with its holder.
 
 `claim`, and a `take` that waits, work in two steps, so that waiting writes nothing to the log:
@@ -22,10 +22,18 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
 
 from raft_engine.api.call_style import Style
-from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.calling.waiting import (
+    RETRY_S,
+    SECONDS_MAX,
+    OverdueError,
+    Place,
+    deadline_after,
+    soon_after,
+    ttl_in_ms,
+)
+from raft_engine.recipes.definition.calls import NotYetSupported
+from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
 from raft_engine.recipes.shared_state import Claim, SharedState
-from raft_engine.recipes.styles import Awaited, Owner_co, Recipe, styled
-from raft_engine.recipes.waiting import RETRY_S, SECONDS_MAX, OverdueError, Place, deadline_after, soon_after, ttl_in_ms
 
 REPORTS_S: Final = 3.0
 """How long `claim` waits for the members of a cluster that has just formed to report their

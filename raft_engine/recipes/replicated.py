@@ -16,7 +16,7 @@
 If a command raises an exception, the caller gets the exception and the engine continues, because
 every node has the same result. Changes that the command made before the exception are kept.
 
-Each call is carried out once, even if the leader dies before it replies. `recipes/once.py` retries
+Each call is carried out once, even if the leader dies before it replies. `recipes/calling/once.py` retries
 the call, and the sessions in the replicated state hold the results of earlier attempts.
 
 A call has one of two encodings (codec.py). The *exact* form keeps the types of its values. The *plain*
@@ -47,21 +47,11 @@ import msgspec
 from raft_engine.api.exactly_once import OPEN, Expired, split, split_data
 from raft_engine.errors import ConfigError, Damaged, RaftError, Rejected
 from raft_engine.management.control import Application
-from raft_engine.recipes import state_reading, state_writing
-from raft_engine.recipes.admission import KEEPS_PLAIN, PlainOnly, check_fit, decoded, plain_method
-from raft_engine.recipes.announcing import (
-    ANNOUNCEMENT,
-    DEPLOYMENT,
-    EXPECTATION,
-    RECIPES_VERSION,
-    REPORT,
-    TIME_NOTE,
-    Announcer,
-    Expectation,
-    Report,
-)
-from raft_engine.recipes.attributes import LOCAL_HINT, check_definition
-from raft_engine.recipes.calls import (
+from raft_engine.recipes.calling.clock import RESET, TimeReset, not_ahead
+from raft_engine.recipes.calling.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
+from raft_engine.recipes.calling.waiting import Watcher
+from raft_engine.recipes.definition.attributes import LOCAL_HINT, check_definition
+from raft_engine.recipes.definition.calls import (
     OTHER_VERSION,
     PLAIN_VERSION,
     Call,
@@ -78,23 +68,33 @@ from raft_engine.recipes.calls import (
     origin_of,
     query,
 )
-from raft_engine.recipes.clock import RESET, TimeReset, not_ahead
-from raft_engine.recipes.codec import WANTS_COLUMNS, WATCHED, Codec, ExactCall, Request, decode_any_call
-from raft_engine.recipes.copies import detached
-from raft_engine.recipes.first_values import Announcement, Deployment, record
-from raft_engine.recipes.leases import Lease, TimeNote
+from raft_engine.recipes.definition.copies import detached
+from raft_engine.recipes.definition.styles import styled
+from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.member import MemberClient, RemoteCalls
-from raft_engine.recipes.removing import check_removal, readers
-from raft_engine.recipes.replaying import Replay
-from raft_engine.recipes.set_aside import set_aside
-from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, State
-from raft_engine.recipes.styles import styled
-from raft_engine.recipes.tracking import Tracker
+from raft_engine.recipes.stored import state_reading, state_writing
+from raft_engine.recipes.stored.leases import Lease, TimeNote
+from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, SORTED, TRACKED, State
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.from_plain import convert
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode, encode_in_order
-from raft_engine.recipes.waiting import Watcher
+from raft_engine.recipes.versions.admission import KEEPS_PLAIN, PlainOnly, check_fit, decoded, plain_method
+from raft_engine.recipes.versions.announcing import (
+    ANNOUNCEMENT,
+    DEPLOYMENT,
+    EXPECTATION,
+    RECIPES_VERSION,
+    REPORT,
+    TIME_NOTE,
+    Announcer,
+    Expectation,
+    Report,
+)
+from raft_engine.recipes.versions.first_values import Announcement, Deployment, record
+from raft_engine.recipes.versions.removing import check_removal, readers
+from raft_engine.recipes.versions.replaying import Replay
+from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.deploys import SetAside
 from raft_engine.types.entry import Entry, EntryKind

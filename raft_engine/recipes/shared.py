@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Self
 
+from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
 from raft_engine.recipes.locks import SharedLock
 from raft_engine.recipes.queues import SharedQueue
 from raft_engine.recipes.shared_state import Item, Kind, SharedState
-from raft_engine.recipes.styles import Awaited, Owner_co, Recipe, styled
 
 
 class Shared(SharedState):

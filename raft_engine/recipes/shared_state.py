@@ -24,13 +24,13 @@ from typing import Any, Final, Literal, NamedTuple, Self
 
 import msgspec
 
-from raft_engine.recipes.calls import recipe_command
-from raft_engine.recipes.codec import Request
-from raft_engine.recipes.leases import Lease
+from raft_engine.recipes.calling.codec import Request
+from raft_engine.recipes.calling.waiting import Watch
+from raft_engine.recipes.definition.calls import recipe_command
 from raft_engine.recipes.replicated import Replicated, command, query
-from raft_engine.recipes.state import TRACKED
+from raft_engine.recipes.stored.leases import Lease
+from raft_engine.recipes.stored.state import TRACKED
 from raft_engine.recipes.values.plain import encode_in_order
-from raft_engine.recipes.waiting import Watch
 
 CLAIMS: Final = "\0claims/"
 """The claims of a queue are stored in `Shared.dicts`, under this prefix and the queue's name. A

@@ -17,15 +17,15 @@ from typing import Any, Final, Generic, Self, cast, overload
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal
 from raft_engine.errors import ForwardToLeader, NotAdmitted, Overloaded
-from raft_engine.recipes.calls import Query
-from raft_engine.recipes.codec import EXACT_MARK, WATCHED, Request
+from raft_engine.recipes.calling.codec import EXACT_MARK, WATCHED, Request
+from raft_engine.recipes.calling.waiting import RETRY_S, Watcher
+from raft_engine.recipes.definition.calls import Query
+from raft_engine.recipes.definition.styles import P, R
 from raft_engine.recipes.locks import SharedLock
 from raft_engine.recipes.member import decoding
 from raft_engine.recipes.queues import SharedQueue
 from raft_engine.recipes.shared import Shared, SharedCounter, SharedDict, SharedSet
-from raft_engine.recipes.styles import P, R
 from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
-from raft_engine.recipes.waiting import RETRY_S, Watcher
 from raft_engine.types.reply import Reply, fingerprint
 
 POLL_S: Final = 5.0

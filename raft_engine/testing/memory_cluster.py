@@ -11,13 +11,13 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
-from raft_engine.recipes.admission import entry_for
-from raft_engine.recipes.announcing import TIME_NOTE, due_entries, entry_of
-from raft_engine.recipes.calls import Failure, as_reply, reply_to_command
-from raft_engine.recipes.codec import WATCHED, Request, decode_any_call
-from raft_engine.recipes.copies import detached
+from raft_engine.recipes.calling.codec import WATCHED, Request, decode_any_call
+from raft_engine.recipes.definition.calls import Failure, as_reply, reply_to_command
+from raft_engine.recipes.definition.copies import detached
+from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
-from raft_engine.recipes.styles import Awaited
+from raft_engine.recipes.versions.admission import entry_for
+from raft_engine.recipes.versions.announcing import TIME_NOTE, due_entries, entry_of
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.ids import LogIndex, NodeId, Term
 from raft_engine.types.log_id import LogId

@@ -11,12 +11,12 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from raft_engine.errors import Damaged, Rejected
-from raft_engine.recipes.calls import Command, Failure, Method, NotYetSupported, UnknownCall
-from raft_engine.recipes.codec import Request
-from raft_engine.recipes.replaying import MissingAttribute
+from raft_engine.recipes.calling.codec import Request
+from raft_engine.recipes.definition.calls import Command, Failure, Method, NotYetSupported, UnknownCall
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.values.digest import Frozen
 from raft_engine.recipes.values.exact import Purpose, Reader, Writer
+from raft_engine.recipes.versions.replaying import MissingAttribute
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
 from raft_engine.testing.hash_seeds import with_two_hash_seeds
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by

@@ -7,7 +7,7 @@ import pytest
 from raft_engine.common.hosts import host_named, is_loopback
 from raft_engine.errors import ConfigError
 from raft_engine.node_exposure import exposure_of
-from raft_engine.recipes.endpoints import checked_urls
+from raft_engine.recipes.client.endpoints import checked_urls
 from raftctl.config.endpoint_url import has_loopback_host
 from raftctl.credentials.machine_folder import Machine
 

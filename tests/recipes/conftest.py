@@ -3,7 +3,8 @@
 import pytest
 
 from raft_engine.api import session
-from raft_engine.recipes import announcing, once
+from raft_engine.recipes.calling import once
+from raft_engine.recipes.versions import announcing
 from tests.polling import DEADLINE_S
 from tests.service.conftest import started
 from tests.steady_clock import steady_clock

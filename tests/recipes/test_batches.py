@@ -1,4 +1,4 @@
-"""Concurrent calls share requests: raft_engine/recipes/batches.py."""
+"""Concurrent calls share requests: raft_engine/recipes/client/batches.py."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raft_engine.api.call_style import AWAITED, BLOCKING
-from raft_engine.recipes import batches
-from raft_engine.recipes.batches import Batches, SenderInterruptedError
+from raft_engine.recipes.client import batches
+from raft_engine.recipes.client.batches import Batches, SenderInterruptedError
 from raft_engine.types.reply import BATCH_CALLS_MAX
 from tests.polling import until
 

@@ -1,4 +1,4 @@
-"""Arguments and results arrive as they were sent: raft_engine/recipes/codec.py, values/coercion.py."""
+"""Arguments and results arrive as they were sent: raft_engine/recipes/calling/codec.py, values/coercion.py."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ import pytest
 
 from raft_engine import AsyncShared, Awaited, Claim, NotAllowed, Rejected, Replicated, Shared, command, query
 from raft_engine.api.backup import kind_of
-from raft_engine.recipes.codec import ExactCall, Request
+from raft_engine.recipes.calling.codec import ExactCall, Request
 from raft_engine.recipes.values import exact
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, check_replicated, check_upgrade, in_memory

@@ -9,7 +9,7 @@ import pytest
 
 from raft_engine import BEFORE_LOG
 from raft_engine.errors import Damaged
-from raft_engine.recipes.state import CLUSTER
+from raft_engine.recipes.stored.state import CLUSTER
 
 SOURCE = """
 from dataclasses import dataclass, field

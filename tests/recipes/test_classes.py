@@ -21,8 +21,8 @@ import pytest
 from raft_engine import BEFORE_LOG, Refused, Rejected
 from raft_engine.errors import Damaged
 from raft_engine.recipes import NotYetSupported, Replicated, Shared, command, query
-from raft_engine.recipes.admission import entry_for
 from raft_engine.recipes.values.exact import NESTING_MAX
+from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.testing.drawn_arguments import draw
 from raft_engine.testing.replicated import check_replicated, in_memory
 from tests.recipes.nodes import Node

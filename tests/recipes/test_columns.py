@@ -23,7 +23,7 @@ import pytest
 
 from raft_engine import Replicated
 from raft_engine.errors import Rejected
-from raft_engine.recipes.codec import EXACT_MARK, WANTS_COLUMNS, ExactCall, Request
+from raft_engine.recipes.calling.codec import EXACT_MARK, WANTS_COLUMNS, ExactCall, Request
 from raft_engine.recipes.values import coercion
 from raft_engine.recipes.values.columns import COLUMN, PICKED, RAGGED, TABLE, VALUES
 from raft_engine.recipes.values.exact import BEGIN, END, SHAPE, CannotKeep, Purpose, Writer, frame_of

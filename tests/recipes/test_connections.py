@@ -1,4 +1,4 @@
-"""The connections of a client: raft_engine/recipes/connections.py and awaited_connections.py."""
+"""The connections of a client: raft_engine/recipes/client/connections.py and awaited_connections.py."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ from raft_engine.api.call_style import AWAITED, BLOCKING
 from raft_engine.common.tls import client_context, read_credentials
 from raft_engine.errors import TransportError
 from raft_engine.recipes import Shared
-from raft_engine.recipes.connections import NoResponseError, NotSentError, Response, is_readable
-from raft_engine.recipes.endpoints import pool_class
+from raft_engine.recipes.client.connections import NoResponseError, NotSentError, Response, is_readable
+from raft_engine.recipes.client.endpoints import pool_class
 from tests.certificates import DAY, Authority
 from tests.nginx import nginx
 from tests.polling import DEADLINE_S

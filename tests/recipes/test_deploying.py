@@ -1,4 +1,4 @@
-"""A deploy keeps existing calls working and drops no effect: recipes/replaying.py, deploying.py."""
+"""A deploy keeps existing calls working and drops no effect: recipes/versions/replaying.py, deploying.py."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ import sys
 import pytest
 
 from raft_engine import NotYetSupported, Rejected, prepare_deploy
-from raft_engine.recipes import announcing, deploying
-from raft_engine.recipes.calls import UnknownCall
+from raft_engine.recipes import deploying
+from raft_engine.recipes.definition.calls import UnknownCall
+from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from tests.recipes.versions import REFUND, TEMPLATE, version

@@ -22,7 +22,7 @@ import pytest
 
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.recipes import Replicated, command
-from raft_engine.recipes.calls import Failure
+from raft_engine.recipes.definition.calls import Failure
 from raft_engine.recipes.values import exact
 from tests.core.builder import at
 from tests.recipes.nodes import Node

@@ -1,4 +1,4 @@
-"""A client gets past one member that cannot answer: raft_engine/recipes/remote.py, endpoints.py, watching.py."""
+"""A client gets past one member that cannot answer: raft_engine/recipes/client/remote.py, endpoints.py, watching.py."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import pytest
 
 from raft_engine import AsyncShared, ForwardToLeader, connect, watch
 from raft_engine.recipes import watching
-from raft_engine.recipes.awaited_connections import AwaitedPool
-from raft_engine.recipes.connections import NoResponseError, NotSentError, Response
+from raft_engine.recipes.client.awaited_connections import AwaitedPool
+from raft_engine.recipes.client.connections import NoResponseError, NotSentError, Response
 from raft_engine.types.reply import Reply
 from tests.recipes.virtual_time import in_virtual_time, now
 

@@ -1,4 +1,4 @@
-"""A client follows the leader: raft_engine/recipes/leader_search.py."""
+"""A client follows the leader: raft_engine/recipes/client/leader_search.py."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ import pytest
 from raft_engine import RaftError, connect, query, sync
 from raft_engine.api import session
 from raft_engine.api.call_style import BLOCKING
-from raft_engine.recipes import Shared, endpoints, leader_search
-from raft_engine.recipes.connections import BlockingPool, NoResponseError, Response
-from raft_engine.recipes.endpoints import Access, Endpoints
-from raft_engine.recipes.leader_search import DETOURS
+from raft_engine.recipes import Shared
+from raft_engine.recipes.client import endpoints, leader_search
+from raft_engine.recipes.client.connections import BlockingPool, NoResponseError, Response
+from raft_engine.recipes.client.endpoints import Access, Endpoints
+from raft_engine.recipes.client.leader_search import DETOURS
 from raft_engine.types.reply import Reply
 from tests.polling import DEADLINE_S
 from tests.service.services import Services

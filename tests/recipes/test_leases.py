@@ -1,4 +1,4 @@
-"""Locks, claims and delays by a clock that the test moves: raft_engine/recipes/leases.py, locks.py."""
+"""Locks, claims and delays by a clock that the test moves: raft_engine/recipes/stored/leases.py, locks.py."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ import pytest
 from raft_engine import AsyncShared, LockLost, OutcomeUnknown, Shared, connect
 from raft_engine.api.call_style import AWAITED
 from raft_engine.api.exactly_once import OPEN, write_data
-from raft_engine.recipes import LockInfo, announcing
+from raft_engine.recipes import LockInfo
 from raft_engine.recipes.locks import Holder
+from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, in_memory
 

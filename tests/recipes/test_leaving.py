@@ -1,4 +1,4 @@
-"""What callers, members and processes leave behind when they end: raft_engine/recipes/leaving.py."""
+"""What callers, members and processes leave behind when they end: raft_engine/recipes/calling/leaving.py."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import threading
 import pytest
 
 from raft_engine import AsyncShared, Shared, Stopped, sync
-from raft_engine.recipes import leaving, waiting
+from raft_engine.recipes.calling import leaving, waiting
 from raft_engine.testing.replicated import in_memory
 from tests.polling import DEADLINE_S, until
 from tests.recipes.virtual_time import PROMPT, Fate, Job, in_virtual_time, now
@@ -20,7 +20,7 @@ slow = pytest.mark.slow
 PROGRAM = """
 import asyncio, signal, sys, threading
 from raft_engine import AsyncShared, Shared, connect, sync
-from raft_engine.recipes import waiting
+from raft_engine.recipes.calling import waiting
 
 waiting.GRACE_S = 60
 signal.signal(signal.SIGINT, signal.default_int_handler)

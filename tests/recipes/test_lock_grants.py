@@ -9,8 +9,8 @@ import pytest
 
 from raft_engine import Shared
 from raft_engine.recipes import shared_state
-from raft_engine.recipes.calls import NotYetSupported
-from raft_engine.recipes.clock import reset_time
+from raft_engine.recipes.calling.clock import reset_time
+from raft_engine.recipes.definition.calls import NotYetSupported
 from tests.recipes import virtual_time
 from tests.recipes.virtual_time import PROMPT, START, Fate, Job, at, in_virtual_time, no_quorum, no_reply, now, stall
 

@@ -11,9 +11,9 @@ from raft_engine import LockLost, Shared, Stopped
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, Refused
-from raft_engine.recipes.calls import NotYetSupported
+from raft_engine.recipes.calling.waiting import GRACE_S
+from raft_engine.recipes.definition.calls import NotYetSupported
 from raft_engine.recipes.member import MemberClient
-from raft_engine.recipes.waiting import GRACE_S
 from tests.recipes.virtual_time import PROMPT, Client, Fate, Job, at, in_virtual_time, no_quorum, no_reply, now, stall
 
 

@@ -11,8 +11,8 @@ import pytest
 from raft_engine import Stopped
 from raft_engine.api.call_style import AWAITED
 from raft_engine.recipes import LockBusy, LockLost, Shared, locks
-from raft_engine.recipes.leases import Leases
 from raft_engine.recipes.locks import Holder, LockState
+from raft_engine.recipes.stored.leases import Leases
 from raft_engine.sync import open_raft
 from tests.polling import DEADLINE_S
 from tests.ports import free_ports

@@ -11,10 +11,10 @@ import random
 import pytest
 
 from raft_engine import Damaged, NotYetSupported, Rejected, prepare_deploy
-from raft_engine.recipes import removing, set_aside
-from raft_engine.recipes.calls import UnknownCall
-from raft_engine.recipes.tracking import Tracker
+from raft_engine.recipes.definition.calls import UnknownCall
+from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.values.exact import CannotKeep
+from raft_engine.recipes.versions import removing, set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.types.deploys import Needs
 from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, USES, version

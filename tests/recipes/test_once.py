@@ -1,4 +1,4 @@
-"""Each call is carried out once: raft_engine/recipes/once.py, replicated.py."""
+"""Each call is carried out once: raft_engine/recipes/calling/once.py, replicated.py."""
 
 from __future__ import annotations
 
@@ -12,7 +12,9 @@ from msgspec import ValidationError
 from raft_engine import ExactlyOnce, Fatal, ForwardToLeader, OutcomeUnknown, Overloaded, Refusal, RefusalCode, StorageFailed
 from raft_engine.api.call_style import AWAITED
 from raft_engine.api.exactly_once import OPEN, Expired, write_data
-from raft_engine.recipes import Replicated, Shared, announcing, command, once
+from raft_engine.recipes import Replicated, Shared, command
+from raft_engine.recipes.calling import once
+from raft_engine.recipes.versions import announcing
 from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
 from tests.core.builder import at, entry
 from tests.polling import DEADLINE_S

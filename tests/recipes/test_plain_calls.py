@@ -1,4 +1,4 @@
-"""A cluster from before 0.4.0 keeps plain calls until its last member asks: raft_engine/recipes/announcing.py."""
+"""A cluster from before 0.4.0 keeps plain calls until its last member asks: raft_engine/recipes/versions/announcing.py."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import functools
 import pytest
 
 from raft_engine import Shared, command
-from raft_engine.recipes.admission import PlainOnly
-from raft_engine.recipes.announcing import REPORT, Report, due_entries, entry_of
-from raft_engine.recipes.codec import Request, decode_any_call
+from raft_engine.recipes.calling.codec import Request, decode_any_call
 from raft_engine.recipes.locks import LockLost
-from raft_engine.recipes.state import CALLS, TRACKED
+from raft_engine.recipes.stored.state import CALLS, TRACKED
+from raft_engine.recipes.versions.admission import PlainOnly
+from raft_engine.recipes.versions.announcing import REPORT, Report, due_entries, entry_of
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import in_memory
 

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from raft_engine.api.call_style import BLOCKING
-from raft_engine.recipes import NotYetSupported, Shared, command, queues, waiting
+from raft_engine.recipes import NotYetSupported, Shared, command, queues
+from raft_engine.recipes.calling import waiting
 from raft_engine.testing.memory_cluster import Clock, MemoryCluster
 
 

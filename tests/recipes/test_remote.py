@@ -1,4 +1,4 @@
-"""Processes that are not members: raft_engine/recipes/remote.py, endpoints.py, and their routes."""
+"""Processes that are not members: raft_engine/recipes/client/remote.py, endpoints.py, and their routes."""
 
 from __future__ import annotations
 
@@ -17,11 +17,12 @@ import pytest
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.errors import TransportError
 from raft_engine.management.access import hash_token
-from raft_engine.recipes import LockBusy, NotYetSupported, Shared, batches, command, query, while_leading
-from raft_engine.recipes.awaited_connections import AwaitedPool
-from raft_engine.recipes.calls import NoSuchCall
-from raft_engine.recipes.connections import NoResponseError, Response
-from raft_engine.recipes.endpoints import CALLS_MAX, Endpoints
+from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
+from raft_engine.recipes.client import batches
+from raft_engine.recipes.client.awaited_connections import AwaitedPool
+from raft_engine.recipes.client.connections import NoResponseError, Response
+from raft_engine.recipes.client.endpoints import CALLS_MAX, Endpoints
+from raft_engine.recipes.definition.calls import NoSuchCall
 from raft_engine.types.reply import CALL_BYTES_MAX
 from tests.ports import free_ports
 from tests.service.services import Counter, Services

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from raft_engine.recipes import command
-from raft_engine.recipes.calls import Failure, as_reply
+from raft_engine.recipes.definition.calls import Failure, as_reply
 
 
 class SoldOut(Exception):

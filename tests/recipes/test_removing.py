@@ -1,4 +1,4 @@
-"""Removing an attribute splits no data, and nothing is set aside unseen: recipes/removing.py, set_aside.py."""
+"""Removing an attribute splits no data, and nothing is set aside unseen: recipes/versions/removing.py, set_aside.py."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import httpx
 import pytest
 
 from raft_engine import ConfigError, Rejected, prepare_deploy
-from raft_engine.recipes.removing import objection, readers, removed_attributes
-from raft_engine.recipes.set_aside import set_aside
+from raft_engine.recipes.versions.removing import objection, readers, removed_attributes
+from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs

@@ -1,4 +1,4 @@
-"""A slow query is not taken for a member that hangs: raft_engine/recipes/slow_queries.py."""
+"""A slow query is not taken for a member that hangs: raft_engine/recipes/calling/slow_queries.py."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ import pytest
 from raft_engine import Replicated, connect, query
 from raft_engine.api import session
 from raft_engine.management.problems import ProblemError
-from raft_engine.recipes import endpoints, remote, slow_queries
-from raft_engine.recipes.awaited_connections import AwaitedPool
+from raft_engine.recipes.calling import slow_queries
+from raft_engine.recipes.client import endpoints, remote
+from raft_engine.recipes.client.awaited_connections import AwaitedPool
 from tests.polling import DEADLINE_S, until
 
 pytestmark = pytest.mark.slow

@@ -1,4 +1,4 @@
-"""States of earlier versions are read, and each version begins alike on all nodes: recipes/state.py."""
+"""States of earlier versions are read, and each version begins alike on all nodes: recipes/stored/state.py."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from decimal import Decimal
 import msgspec
 import pytest
 
-from raft_engine.recipes import announcing
+from raft_engine.recipes.versions import announcing
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.core.builder import at, entry
 from tests.recipes.golden import make_rollback, make_theatre

@@ -1,10 +1,10 @@
-"""When the ages of leases are recorded, and what a note changes: raft_engine/recipes/leases.py."""
+"""When the ages of leases are recorded, and what a note changes: raft_engine/recipes/stored/leases.py."""
 
 from __future__ import annotations
 
 import pytest
 
-from raft_engine.recipes.leases import Leases, Recorded
+from raft_engine.recipes.stored.leases import Leases, Recorded
 from raft_engine.testing.replicated import Clock
 
 LONG = (1, 800_000)

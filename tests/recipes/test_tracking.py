@@ -1,4 +1,4 @@
-"""Snapshots have the undeclared attributes that commands change, and no others: recipes/tracking.py."""
+"""Snapshots have the undeclared attributes that commands change, and no others: recipes/definition/tracking.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Type checkers find the planted mistakes, and none in correct code: raft_engine/recipes/styles.py."""
+"""Type checkers find the planted mistakes, and none in correct code: raft_engine/recipes/definition/styles.py."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""No snapshot drops data that it cannot store: recipes/unstorable.py."""
+"""No snapshot drops data that it cannot store: recipes/definition/unstorable.py."""
 
 from __future__ import annotations
 

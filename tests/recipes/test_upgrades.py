@@ -1,4 +1,4 @@
-"""Members with different versions of a class: raft_engine/recipes/program.py, admission.py, state.py."""
+"""Members with different versions of a class: raft_engine/recipes/definition/program.py, admission.py, state.py."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from raft_engine import Damaged, NotYetSupported, Rejected
-from raft_engine.recipes.admission import entry_for
-from raft_engine.recipes.calls import UnknownCall
+from raft_engine.recipes.definition.calls import UnknownCall
+from raft_engine.recipes.versions.admission import entry_for
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from tests.recipes.nodes import Node

@@ -1,4 +1,4 @@
-"""A class has the same id on every Python: recipes/uses.py, `Programs.shared_id`, common/source_hash.py."""
+"""A class has the same id on every Python: recipes/definition/uses.py, `Programs.shared_id`, common/source_hash.py."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from raft_engine import Replicated, Shared, command
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.service.program import program_of
 from raft_engine.testing.memory_cluster import MemoryCluster
 from tests.recipes.versions import TEMPLATE, version

@@ -1,11 +1,11 @@
-"""Times to live, lines of callers and watches: raft_engine/recipes/waiting.py."""
+"""Times to live, lines of callers and watches: raft_engine/recipes/calling/waiting.py."""
 
 from __future__ import annotations
 
 import pytest
 
 from raft_engine.api.call_style import AWAITED
-from raft_engine.recipes.waiting import Place, deadline_after, ttl_in_ms
+from raft_engine.recipes.calling.waiting import Place, deadline_after, ttl_in_ms
 from tests.recipes.virtual_time import Job, at, in_virtual_time, now
 
 TEN_YEARS_S = 10 * 365 * 86400

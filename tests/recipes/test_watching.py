@@ -18,9 +18,10 @@ from raft_engine import AccessDenied, AsyncShared, ForwardToLeader, Rejected, Sh
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.errors import Stopped
 from raft_engine.management.access import hash_token
-from raft_engine.recipes import LockInfo, remote, watching
-from raft_engine.recipes.calls import NoSuchCall, NotYetSupported
-from raft_engine.recipes.endpoints import Endpoints
+from raft_engine.recipes import LockInfo, watching
+from raft_engine.recipes.client import remote
+from raft_engine.recipes.client.endpoints import Endpoints
+from raft_engine.recipes.definition.calls import NoSuchCall, NotYetSupported
 from raft_engine.service import query_watch
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import Clock, in_memory

@@ -12,8 +12,9 @@ import pytest
 
 from raft_engine import AsyncShared, Shared
 from raft_engine.errors import OutcomeUnknown, Refused
-from raft_engine.recipes import leaving, locks, queues, waiting
-from raft_engine.recipes.calls import as_reply
+from raft_engine.recipes import locks, queues
+from raft_engine.recipes.calling import leaving, waiting
+from raft_engine.recipes.definition.calls import as_reply
 from raft_engine.testing.memory_cluster import MemoryClient, MemoryCluster
 from raft_engine.types.outcomes import Refusal, RefusalCode
 

@@ -12,7 +12,7 @@ import pytest
 from raft_engine import AsyncShared, Shared, connect, sync
 from raft_engine.errors import Stopped
 from raft_engine.management.http.parser import ParsingConnection
-from raft_engine.recipes.program import Program
+from raft_engine.recipes.definition.program import Program
 from raft_engine.service.local_results import LocalResults
 from tests.polling import until
 from tests.service.services import Services

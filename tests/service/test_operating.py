@@ -12,7 +12,8 @@ import pytest
 
 from raft_engine import Member
 from raft_engine.lifecycle.member import Member as LifecycleMember
-from raft_engine.recipes import Shared, state_writing
+from raft_engine.recipes import Shared
+from raft_engine.recipes.stored import state_writing
 from raft_engine.types.metrics import Alarm
 from tests.polling import until
 from tests.service.services import Counter, Services

@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from raft_engine.errors import Damaged, WrongDirectory
-from raft_engine.recipes.state_writing import _without_collections
+from raft_engine.recipes.stored.state_writing import _without_collections
 from tests.certificates import Authority
 from tests.ports import free_ports
 from tests.service import process_state

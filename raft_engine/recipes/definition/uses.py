@@ -23,7 +23,7 @@ from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType
 from typing import Any, Final, NamedTuple
 
-from raft_engine.recipes.calls import Command, Method
+from raft_engine.recipes.definition.calls import Command, Method
 from raft_engine.recipes.values.kinds import SCALARS
 
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")

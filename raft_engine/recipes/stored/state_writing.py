@@ -75,8 +75,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.recipes import attributes
-from raft_engine.recipes.state import EXACT, MARK, State
+from raft_engine.recipes.definition import attributes
+from raft_engine.recipes.stored.state import EXACT, MARK, State
 from raft_engine.recipes.values.digest import Frozen, digest_lines
 from raft_engine.recipes.values.exact import CannotKeep, Purpose, Reader, Writer
 from raft_engine.recipes.values.plain import encode_in_slices

@@ -48,7 +48,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.errors import Rejected
-from raft_engine.recipes.calls import (
+from raft_engine.recipes.definition.calls import (
     PLAIN_VERSION,
     Call,
     Command,
@@ -60,8 +60,8 @@ from raft_engine.recipes.calls import (
     encode_call,
     too_deep,
 )
-from raft_engine.recipes.program import Check, Program, result_place
-from raft_engine.recipes.state import MARK, RECORDED, State
+from raft_engine.recipes.definition.program import Check, Program, result_place
+from raft_engine.recipes.stored.state import MARK, RECORDED, State
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.columns import ColumnReader, ColumnWriter
 from raft_engine.recipes.values.exact import (

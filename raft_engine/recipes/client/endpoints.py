@@ -42,15 +42,15 @@ from raft_engine.errors import (
     SessionExpired,
     TransportError,
 )
-from raft_engine.recipes.batches import Batches, SenderInterruptedError
-from raft_engine.recipes.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
-from raft_engine.recipes.connections import BlockingPool, NoResponseError, NotSentError, Response
-from raft_engine.recipes.leader_search import LeaderSearch
+from raft_engine.recipes.client.batches import Batches, SenderInterruptedError
+from raft_engine.recipes.client.connections import BlockingPool, NoResponseError, NotSentError, Response
+from raft_engine.recipes.client.leader_search import LeaderSearch
+from raft_engine.recipes.definition.calls import PLAIN_VERSION, NoSuchCall, NotYetSupported
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raft_engine.types.reply import Reply
 
 if TYPE_CHECKING:
-    from raft_engine.recipes.awaited_connections import AwaitedPool
+    from raft_engine.recipes.client.awaited_connections import AwaitedPool
 
 CALLS_MAX: Final = 16
 """The most calls that one event loop sends at a time."""
@@ -210,7 +210,7 @@ def pool_class(style: Style) -> type[BlockingPool | AwaitedPool]:
     """Return the class of a style's connections, and import its library."""
     if style is BLOCKING:
         return BlockingPool
-    from raft_engine.recipes.awaited_connections import AwaitedPool
+    from raft_engine.recipes.client.awaited_connections import AwaitedPool
 
     return AwaitedPool
 

@@ -11,7 +11,7 @@ import warnings
 from types import FunctionType, UnionType
 from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints, is_typeddict
 
-from raft_engine.recipes.calls import Method
+from raft_engine.recipes.definition.calls import Method
 from raft_engine.recipes.values.annotations import classes_in
 from raft_engine.recipes.values.kinds import KINDS, PATTERN, SCALARS, URL, kind_of
 from raft_engine.storage.interface import takes_data

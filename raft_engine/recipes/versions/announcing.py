@@ -48,13 +48,13 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
-from raft_engine.recipes.calls import PLAIN_VERSION, encode_call
-from raft_engine.recipes.first_values import Announcement, Deployment, unsettled_values
-from raft_engine.recipes.leases import Lease, TimeNote
-from raft_engine.recipes.program import Program, Programs
-from raft_engine.recipes.removing import check_removal
-from raft_engine.recipes.set_aside import set_aside
-from raft_engine.recipes.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
+from raft_engine.recipes.definition.calls import PLAIN_VERSION, encode_call
+from raft_engine.recipes.definition.program import Program, Programs
+from raft_engine.recipes.stored.leases import Lease, TimeNote
+from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
+from raft_engine.recipes.versions.first_values import Announcement, Deployment, unsettled_values
+from raft_engine.recipes.versions.removing import check_removal
+from raft_engine.recipes.versions.set_aside import set_aside
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.deploys import SetAside

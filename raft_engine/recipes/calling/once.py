@@ -17,7 +17,7 @@ from raft_engine.api.call_style import Style
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session
 from raft_engine.errors import ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired
-from raft_engine.recipes.waiting import Place
+from raft_engine.recipes.calling.waiting import Place
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
 WITHIN_S: Final = 10.0

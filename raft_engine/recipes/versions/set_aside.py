@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from raft_engine.common.wording import node_list
-from raft_engine.recipes.program import EXPECTED, Program
-from raft_engine.recipes.state import State
+from raft_engine.recipes.definition.program import EXPECTED, Program
+from raft_engine.recipes.stored.state import State
 from raft_engine.types.deploys import SetAside
 
 

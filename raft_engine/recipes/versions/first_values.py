@@ -14,11 +14,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.recipes.state import CALLS, CLUSTER, RECORDED, TRACKED, State
-from raft_engine.recipes.state_reading import read_values
-from raft_engine.recipes.state_writing import write_values
-from raft_engine.recipes.tracking import encoded
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition.tracking import encoded
+from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.stored.state import CALLS, CLUSTER, RECORDED, TRACKED, State
+from raft_engine.recipes.stored.state_reading import read_values
+from raft_engine.recipes.stored.state_writing import write_values
 from raft_engine.recipes.values.exact import Purpose, Writer
 
 FIRST_VALUES_BYTES_MAX: Final = 8 * 1024 * 1024

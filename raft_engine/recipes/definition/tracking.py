@@ -41,9 +41,9 @@ from threading import get_ident
 from types import FunctionType
 from typing import Any, Final
 
-from raft_engine.recipes import attributes
-from raft_engine.recipes.unstorable import changes_with_use, copy_of, differs_in_data, is_stateless
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition import attributes
+from raft_engine.recipes.definition.unstorable import changes_with_use, copy_of, differs_in_data, is_stateless
+from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.values.exact import CannotKeep, Reader, Writer
 from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.values.names import Names

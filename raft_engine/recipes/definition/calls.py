@@ -22,7 +22,7 @@ import msgspec
 
 from raft_engine import errors
 from raft_engine.errors import OutcomeUnknown, RaftError, Rejected
-from raft_engine.recipes.styles import Awaited, P, R
+from raft_engine.recipes.definition.styles import Awaited, P, R
 from raft_engine.recipes.values.exact import NESTING_MAX
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.plain import encode_in_order, is_too_deep, with_sorted_sets
@@ -37,9 +37,13 @@ PLAIN_VERSION: Final = 3
 class NotYetSupported(RaftError):
     """A member runs another version, and could not carry out the call exactly. Nothing was done."""
 
+    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
+
 
 class NoSuchCall(NotYetSupported, Rejected):
     """No member has this command or query, or accepts these arguments. Nothing was done."""
+
+    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
 
 
 class NotPlain(NotYetSupported, TypeError, OverflowError):
@@ -48,9 +52,13 @@ class NotPlain(NotYetSupported, TypeError, OverflowError):
     Programs of 0.3.0 catch this error as one of the built-in classes.
     """
 
+    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
+
 
 class UnknownCall(RaftError):
     """A log entry was written by a version of the application that has different commands."""
+
+    __module__ = "raft_engine.recipes.calls"  # see released_paths.py
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):

@@ -67,12 +67,12 @@ from typing import Any, Final, Union, get_args, get_origin
 import msgspec
 
 from raft_engine.api.exactly_once import SessionTable
-from raft_engine.recipes import attributes
-from raft_engine.recipes.calls import PLAIN_VERSION, Method
-from raft_engine.recipes.leases import Leases
-from raft_engine.recipes.program import Program, Programs, code_of, describe
-from raft_engine.recipes.tracking import Tracker
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition import attributes
+from raft_engine.recipes.definition.calls import PLAIN_VERSION, Method
+from raft_engine.recipes.definition.program import Program, Programs, code_of, describe
+from raft_engine.recipes.definition.tracking import Tracker
+from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.stored.leases import Leases
 from raft_engine.recipes.values.exact import Shape
 from raft_engine.recipes.values.kinds import SortedSet
 from raft_engine.recipes.values.names import Names

@@ -18,17 +18,19 @@ import logging
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 
-from raft_engine.recipes.calls import OTHER_VERSION, UnknownCall
-from raft_engine.recipes.codec import ExactCall, Neutral
-from raft_engine.recipes.program import Program
-from raft_engine.recipes.state import TRACKED, State
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.calling.codec import ExactCall, Neutral
+from raft_engine.recipes.definition.calls import OTHER_VERSION, UnknownCall
+from raft_engine.recipes.definition.program import Program
+from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.stored.state import TRACKED, State
 
 logger = logging.getLogger("raft_engine.recipes")
 
 
 class MissingAttribute(UnknownCall):
     """An entry may change an attribute that this version of the class lacks."""
+
+    __module__ = "raft_engine.recipes.replaying"  # see released_paths.py
 
 
 class Replay:

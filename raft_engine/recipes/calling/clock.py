@@ -17,9 +17,9 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.api.exactly_once import split_data
-from raft_engine.recipes.calls import Command
-from raft_engine.recipes.codec import ExactCall, decode_any_call
-from raft_engine.recipes.state import TRACKED
+from raft_engine.recipes.calling.codec import ExactCall, decode_any_call
+from raft_engine.recipes.definition.calls import Command
+from raft_engine.recipes.stored.state import TRACKED
 
 SKEW_MS_MAX: Final = 1000
 """How far the time of a forwarded call may be ahead of the leader's clock."""

@@ -31,13 +31,13 @@ import msgspec
 
 from raft_engine.api.exactly_once import SessionTable
 from raft_engine.errors import NewerFormat
-from raft_engine.recipes import attributes
-from raft_engine.recipes.leases import Recorded
-from raft_engine.recipes.program import Programs
-from raft_engine.recipes.state import CLUSTER, EXACT, MARK, RECORDED, SESSIONS_MAX, SORTED, TRACKED, State
-from raft_engine.recipes.state_writing import EXACT_FORM, LEASES, NOT_VERSION_2, PROGRAMS, SESSIONS, VERSIONS
-from raft_engine.recipes.tracking import encoded
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition import attributes
+from raft_engine.recipes.definition.program import Programs
+from raft_engine.recipes.definition.tracking import encoded
+from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.stored.leases import Recorded
+from raft_engine.recipes.stored.state import CLUSTER, EXACT, MARK, RECORDED, SESSIONS_MAX, SORTED, TRACKED, State
+from raft_engine.recipes.stored.state_writing import EXACT_FORM, LEASES, NOT_VERSION_2, PROGRAMS, SESSIONS, VERSIONS
 from raft_engine.recipes.values.annotations import classes_in
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.exact import Foreign, Reader, Shape

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import Any
 
-from raft_engine.recipes.tracking import encoded
+from raft_engine.recipes.definition.tracking import encoded
 from raft_engine.recipes.values.exact import Reader
 from raft_engine.recipes.values.kinds import SCALARS
 from raft_engine.recipes.values.names import Names

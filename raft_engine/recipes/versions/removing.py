@@ -27,9 +27,9 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import ConfigError, Fatal, RaftError, Rejected
-from raft_engine.recipes.program import Program
-from raft_engine.recipes.state import State
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition.program import Program
+from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.stored.state import State
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.types.deploys import ASK_NEEDS, Needs
 from raft_engine.types.ids import NodeId

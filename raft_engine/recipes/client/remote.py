@@ -30,13 +30,13 @@ from raft_engine.api.pending_write import not_taken
 from raft_engine.api.session import Session, until_answered
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import ConfigError, ForwardToLeader, OutcomeUnknown, Overloaded, Rejected, SessionExpired
-from raft_engine.recipes.attributes import RESERVED, declared
-from raft_engine.recipes.calls import PLAIN_VERSION, NotYetSupported
-from raft_engine.recipes.codec import ExactCall, Request, decode_any_call
-from raft_engine.recipes.endpoints import CALLS_MAX, Access, Endpoints, checked_urls, pool_class
-from raft_engine.recipes.once import SessionWriter
+from raft_engine.recipes.calling.codec import ExactCall, Request, decode_any_call
+from raft_engine.recipes.calling.once import SessionWriter
+from raft_engine.recipes.client.endpoints import CALLS_MAX, Access, Endpoints, checked_urls, pool_class
+from raft_engine.recipes.definition.attributes import RESERVED, declared
+from raft_engine.recipes.definition.calls import PLAIN_VERSION, NotYetSupported
+from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
-from raft_engine.recipes.styles import Awaited
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 from raft_engine.types.reply import CALL_BYTES_MAX, Reply, fingerprint

@@ -31,9 +31,9 @@ from typing import Any, Final, Literal, Union, get_args, get_origin, is_typeddic
 import msgspec
 
 from raft_engine.common.source_hash import hash_of_source
-from raft_engine.recipes.attributes import may_be_state
-from raft_engine.recipes.calls import Command, Method
-from raft_engine.recipes.uses import used_by_commands
+from raft_engine.recipes.definition.attributes import may_be_state
+from raft_engine.recipes.definition.calls import Command, Method
+from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.values.annotations import ANNOTATION_DEPTH, bare, classes_in, mentioned_by
 from raft_engine.recipes.values.coercion import MAPPINGS, SEQUENCES, is_abstract_collection
 from raft_engine.recipes.values.exact import Foreign, Shape

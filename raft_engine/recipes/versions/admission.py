@@ -27,13 +27,21 @@ import msgspec
 from raft_engine.api.exactly_once import OPEN, split_data, write_data
 from raft_engine.common.wording import node_list
 from raft_engine.errors import Rejected
-from raft_engine.recipes.announcing import EXPECTATION, Expectation, entry_of
-from raft_engine.recipes.calls import OTHER_VERSION, PLAIN_VERSION, Call, Method, NoSuchCall, NotYetSupported, UnknownCall
-from raft_engine.recipes.clock import RESET, TimeReset
-from raft_engine.recipes.codec import Codec, ExactCall, Neutral, decode_any_call
-from raft_engine.recipes.program import EXPECTED, Program
-from raft_engine.recipes.removing import check_prepared
-from raft_engine.recipes.state import CLUSTER, TRACKED, State
+from raft_engine.recipes.calling.clock import RESET, TimeReset
+from raft_engine.recipes.calling.codec import Codec, ExactCall, Neutral, decode_any_call
+from raft_engine.recipes.definition.calls import (
+    OTHER_VERSION,
+    PLAIN_VERSION,
+    Call,
+    Method,
+    NoSuchCall,
+    NotYetSupported,
+    UnknownCall,
+)
+from raft_engine.recipes.definition.program import EXPECTED, Program
+from raft_engine.recipes.stored.state import CLUSTER, TRACKED, State
+from raft_engine.recipes.versions.announcing import EXPECTATION, Expectation, entry_of
+from raft_engine.recipes.versions.removing import check_prepared
 
 KEEPS_PLAIN: Final = "the cluster keeps the calls of raft_engine 0.3.0 until all members pass exact_calls=True"
 _MIXED: Final = "the members run different versions of the class"
@@ -42,6 +50,8 @@ _decode_raw: Final = msgspec.msgpack.Decoder(tuple[str, int, msgspec.Raw]).decod
 
 class PlainOnly(NotYetSupported):
     """Some member reads only plain calls, or the cluster keeps them, so the caller must send the plain form."""
+
+    __module__ = "raft_engine.recipes.admission"  # see released_paths.py
 
 
 def entry_for(codec: Codec, data: bytes, members: Collection[int], now_ms: int) -> bytes:

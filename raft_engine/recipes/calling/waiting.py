@@ -21,7 +21,7 @@ from typing import Any, Final, Protocol, Self, TypeVar
 from raft_engine.api.call_style import AWAITED, BLOCKING, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import Refused
-from raft_engine.recipes.codec import Request
+from raft_engine.recipes.calling.codec import Request
 from raft_engine.types.reply import Reply
 
 RETRY_S: Final = 0.1
@@ -34,6 +34,8 @@ T = TypeVar("T")
 
 class OverdueError(Exception):
     """The cluster has not answered within `GRACE_S` after a deadline."""
+
+    __module__ = "raft_engine.recipes.waiting"  # see released_paths.py
 
 
 async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any, T]) -> T:

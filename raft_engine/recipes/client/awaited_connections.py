@@ -23,8 +23,15 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
 from raft_engine.common.threads import in_daemon_thread
-from raft_engine.recipes import connections
-from raft_engine.recipes.connections import KEEP_ALIVE_S, RAFT_HEADERS, SEND_BYTES, NoResponseError, NotSentError, Response
+from raft_engine.recipes.client import connections
+from raft_engine.recipes.client.connections import (
+    KEEP_ALIVE_S,
+    RAFT_HEADERS,
+    SEND_BYTES,
+    NoResponseError,
+    NotSentError,
+    Response,
+)
 
 CLOSE_AFTER_S: Final = 5.0
 """How long the connections of a client stay open after the client was garbage-collected."""

@@ -17,8 +17,8 @@ from typing import Final, Protocol
 
 from raft_engine.api.call_style import AWAITED, BLOCKING
 from raft_engine.common.threads import in_daemon_thread
-from raft_engine.recipes import waiting
-from raft_engine.recipes.waiting import OverdueError, Watcher, soon_after
+from raft_engine.recipes.calling import waiting
+from raft_engine.recipes.calling.waiting import OverdueError, Watcher, soon_after
 
 logger = logging.getLogger("raft_engine.recipes")
 

@@ -1,0 +1,1 @@
+"""What a call needs on its way: its encoding, its time, its retries and its waits."""
