@@ -58,20 +58,26 @@ def _files(directory: str, names: str) -> list[str]:
 PARTS = {
     "triggers": Part(
         [*_files("raftctl/actions/", "triggers purge election forced_election"), "raftctl/checks/trigger_rules.py"],
-        _files("tests/raftctl/test_", "triggers trigger_plans triggers_in_trouble"),
+        _files("tests/raftctl/actions/test_", "triggers trigger_plans triggers_in_trouble"),
         is_pure=True,
     ),
     "rules": Part(
         _files("raftctl/checks/", "member_rules space_rules rejoin_rules restore_rules backup_rules"),
-        _files("tests/raftctl/test_", "member_rules rejoin_rules restore_rules backup_rules backup"),
+        [
+            *_files("tests/raftctl/checks/test_", "member_rules rejoin_rules restore_rules backup_rules"),
+            "tests/raftctl/actions/test_backup.py",
+        ],
         is_pure=True,
     ),
     "runner": Part(
         ["raftctl/runbook/runner.py"],
-        _files(
-            "tests/raftctl/test_",
-            "runbook_framework runbook_planning runbook_succession runbook_resuming runbook_lock runs repeated_runs",
-        ),
+        [
+            *_files(
+                "tests/raftctl/runbook/test_",
+                "runbook_framework runbook_planning runbook_succession runbook_resuming runbook_lock repeated_runs",
+            ),
+            "tests/raftctl/commands/test_runs.py",
+        ],
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks calling/waiting"),

@@ -10,7 +10,7 @@ import pytest
 from raftctl.command_table import COMMANDS, works_on_etcd
 from tests.raftctl.declared import is_node, parameters
 
-PAGE = Path(__file__).parents[2] / "docs" / "etcd-reference.md"
+PAGE = Path(__file__).parents[3] / "docs" / "etcd-reference.md"
 SAME = {
     "nodes": "member list",
     "heartbeat": "trigger heartbeat",

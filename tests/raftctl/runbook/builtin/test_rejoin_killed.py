@@ -12,7 +12,7 @@ from tests.raftctl.rejoin_cluster import LINE, POINTS, WELL, RejoinCluster, asse
 pytestmark = pytest.mark.slow
 
 CLUSTER = RejoinCluster
-JOURNAL = Path(__file__).parent / "journals" / "rejoin-wiped-0.1.0.jsonl"
+JOURNAL = Path(__file__).parents[2] / "journals" / "rejoin-wiped-0.1.0.jsonl"
 
 
 def test_the_points_cover_a_whole_run(cluster, killer):

@@ -213,7 +213,7 @@ def test_raftctl_prefers_the_successor_that_the_engine_would(cluster, raftctl, u
 
 
 def test_the_example_runbook_of_the_help_is_found_outside_a_clone(raftctl, tmp_path, monkeypatch):
-    shutil.copytree(Path(__file__).parents[2] / "examples/runbooks", tmp_path / "share/raftctl/examples/runbooks")
+    shutil.copytree(Path(__file__).parents[3] / "examples/runbooks", tmp_path / "share/raftctl/examples/runbooks")
     monkeypatch.setattr(sysconfig, "get_path", lambda _name: str(tmp_path))
     monkeypatch.chdir(tmp_path)
     assert "is valid" in raftctl(f"runbook validate {COMMANDS['runbook validate'].example}").out

@@ -29,7 +29,7 @@ from tests.messages import mentions
 from tests.raftctl.fake_cluster import url
 from tests.raftctl.toy_runbook import RunForDriver
 
-DOCS = Path(__file__).parents[2] / "docs" / "runbooks.md"
+DOCS = Path(__file__).parents[4] / "docs" / "runbooks.md"
 REASONS = [
     "raftctl rejoin-node, run 20261126T115027Z-rejoin-node-1a2b",
     "disk replaced; touch pwned",

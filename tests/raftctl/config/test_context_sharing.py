@@ -17,7 +17,7 @@ from raftctl.errors import CtlError
 pytestmark = pytest.mark.slow
 
 FILE = Path("bob-orders.toml")
-GOLDEN = Path(__file__).parent / "golden" / "access-1"
+GOLDEN = Path(__file__).parents[1] / "golden" / "access-1"
 
 
 @pytest.fixture(autouse=True)

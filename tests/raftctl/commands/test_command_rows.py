@@ -36,7 +36,7 @@ UNSUPPORTED = {
     **{f"raft backup restore --{name}": 2 for name in ("from-survivor", "driver", "etcdutl", "bump-revision")},
 }
 """The exit code of each option that an engine does not have."""
-RUNBOOK = Path(__file__).parents[2] / "examples/runbooks/patch-night.toml"
+RUNBOOK = Path(__file__).parents[3] / "examples/runbooks/patch-night.toml"
 OF_ETCD = [path for path in LEAVES if Listed.ON_ETCD in {COMMANDS[path].listed, COMMANDS[path.split()[0]].listed}]
 OF_RAFT = [path for path in LEAVES if path not in OF_ETCD]
 

@@ -16,7 +16,7 @@ from tests.raftctl.maintenance_cluster import OperationsCluster
 
 pytestmark = pytest.mark.usefixtures("clock")
 CLUSTER = OperationsCluster
-EXAMPLES = sorted((Path(__file__).parents[2] / "examples/runbooks").glob("*.toml"))
+EXAMPLES = sorted((Path(__file__).parents[3] / "examples/runbooks").glob("*.toml"))
 POINTS = 52
 """More than the run below has; a test says so if it grows."""
 HEAD = 'name = "mine"\n'
@@ -292,6 +292,6 @@ def test_a_run_that_died_is_finished_although_its_file_is_gone(cluster, killer, 
 
 
 def test_the_words_of_the_documentation_are_those_that_are_known():
-    text = (Path(__file__).parents[2] / "docs/runbooks.md").read_text()
+    text = (Path(__file__).parents[3] / "docs/runbooks.md").read_text()
     block = text.split("```toml\n# patch.toml")[1].split("```")[0]
     assert 4 == len(parse(block, "docs").steps)

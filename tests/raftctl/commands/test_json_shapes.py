@@ -15,7 +15,7 @@ import pytest
 from raftctl.commands import doctor
 from tests.raftctl.fake_cluster import log_id
 
-RECORDED = json.loads((Path(__file__).parent / "json_shapes.json").read_text("utf-8"))
+RECORDED = json.loads((Path(__file__).parents[1] / "json_shapes.json").read_text("utf-8"))
 KINDS = {bool: "bool", int: "number", float: "number", str: "text", type(None): "null"}
 
 
