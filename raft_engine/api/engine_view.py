@@ -8,6 +8,7 @@ from raft_engine.api.leader_watch import LeaderChange, LeadershipCallback, Leade
 from raft_engine.api.wait import Wait
 from raft_engine.config import Config
 from raft_engine.errors import read_refused
+from raft_engine.runtime.leader_link import Outage
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.runtime.metrics_watch import Watch
 from raft_engine.types.counters import Counters
@@ -50,6 +51,10 @@ class EngineView:
         the engine's loop.
         """
         return self._loop.term_and_leader
+
+    def _leader_outage(self) -> Outage | None:
+        """Return this node's present failures to connect to its leader, if any. Call it on the engine's loop."""
+        return self._loop.leader_link.outage(*self._loop.term_and_leader)
 
     @property
     def counters(self) -> Counters:

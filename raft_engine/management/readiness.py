@@ -4,6 +4,10 @@ last unable to serve them.
 A follower's own commit index does not show how far the follower is behind. A linearizable read does
 show that, because the read completes when the node has applied everything that the leader had
 committed at the time.
+
+The read is not repeated while the node is ready, because on a slow link it would fail on all followers at once.
+Instead, a follower stops being ready if it has long had no connection to its leader. That never applies to the
+leader itself, so a balancer keeps the one node that still serves.
 """
 
 from __future__ import annotations
@@ -27,6 +31,8 @@ _CATCH_UP_MS: Final = 3_600_000.0
 """How long the read may take. Later probes wait for the same read, because under load a new read for each
 probe would keep moving the index that the node has to reach.
 """
+CUT_OFF_MS = 10_000.0
+"""For how long a follower must have failed to connect to its leader. This covers several attempts that time out."""
 
 
 class Readiness:
@@ -117,4 +123,18 @@ def _why_not_serving(node: NodeControl) -> str | None:
         return metrics.held_up_by
     if metrics.leader is None:
         return "no leader is known"
-    return None if metrics.restoring is None else "the node is installing a snapshot"
+    if metrics.restoring is not None:
+        return "the node is installing a snapshot"
+    return _why_cut_off(node.raft, node.election_timeout_max_ms)
+
+
+def _why_cut_off(raft: Raft, election_timeout_max_ms: float) -> str | None:
+    """Return why a follower has long been unable to reach the leader that it hears, or None."""
+    outage = raft._leader_outage()  # noqa: SLF001 (not for applications)
+    # A dead leader is forgotten after an election timeout. So a leader that is known for longer is alive.
+    if outage is None or outage.lasted_ms < max(CUT_OFF_MS, 2 * election_timeout_max_ms):
+        return None
+    return (
+        f"the node hears its leader, node {outage.leader}, "
+        f"but has been unable to connect to it for {outage.lasted_ms / 1000:.0f} s: {outage.reason}"
+    )

@@ -68,6 +68,7 @@ from raft_engine.runtime.dispatcher import Dispatcher
 from raft_engine.runtime.entry_cache import EntryCache
 from raft_engine.runtime.fatal_error import as_fatal, failure_alarm, needs_traceback
 from raft_engine.runtime.io_threads import IoThreads
+from raft_engine.runtime.leader_link import LeaderLink
 from raft_engine.runtime.log_worker import LogWorker
 from raft_engine.runtime.metrics_watch import MetricsWatch
 from raft_engine.runtime.ticker import Ticker, now_ms
@@ -148,6 +149,7 @@ class EngineLoop:
         self.home = Home()
         self._loop = self.home.loop
         self._on_end = ended
+        self.leader_link = LeaderLink()
 
         # The waiting input, and when a pass takes it.
         self._events: list[Event] = []
@@ -405,9 +407,11 @@ class EngineLoop:
             self.post(MessageReceived(sender, message))
 
     def peer_connected(self, peer: PeerId) -> None:
+        self.leader_link.connected(peer)
         self.post(PeerConnected(peer))
 
     def peer_lost(self, peer: PeerId, reason: str) -> None:
+        self.leader_link.lost(peer, reason, self._engine.term, self._engine.leader_id, now_ms())
         self.post(PeerLost(peer, reason))
 
     def peer_replaced(self, peer: PeerId, seen: Incarnation) -> None:

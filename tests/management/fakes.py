@@ -118,6 +118,7 @@ class FakeRaft:
         self.takes_writes = True
         """Into its log, before it answers them or not."""
         self.read_answer = None
+        self.outage = None
         self.barrier_answer = BarrierOutcome(log_id(13), (NodeId(2), NodeId(3)))
         self.barriers = []
         self.forgotten = []
@@ -128,6 +129,9 @@ class FakeRaft:
     @property
     def term_and_leader(self):
         return self.metrics().term, self.metrics().leader
+
+    def _leader_outage(self):
+        return self.outage
 
     def metrics(self) -> RaftMetrics:
         if isinstance(self.now, Exception):

@@ -13,6 +13,7 @@ from raft_engine.errors import Damaged, InitializeError, Panicked, Stopped, refu
 from raft_engine.kv.commands import encode_put
 from raft_engine.management.access import Role
 from raft_engine.management.routes.table import ENDPOINTS
+from raft_engine.runtime.leader_link import Outage
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.hard_state import Recovery
@@ -132,6 +133,23 @@ async def test_a_node_that_cannot_serve_is_alive_but_not_ready_and_says_why(node
 async def test_only_a_leader_with_a_quorum_passes_the_leader_probe(node, client, state, status):
     node.raft.change(**state)
     assert [status] * 2 == [(await client.request(method, "/leaderz")).status_code for method in ("GET", "OPTIONS")]
+
+
+@pytest.mark.parametrize(
+    ("lasted_ms", "election_timeout_max_ms", "status"),
+    [(9_000, 300, 200), (10_000, 300, 503), (59_000, 30_000, 200), (60_000, 30_000, 503)],
+)
+async def test_a_follower_that_has_long_been_unable_to_connect_to_its_leader_is_not_ready(
+    node, client, lasted_ms, election_timeout_max_ms, status
+):
+    node.election_timeout_max_ms = election_timeout_max_ms
+    node.raft.change(state=ServerState.FOLLOWER, leader=2)
+    assert (await client.get("/readyz")).status_code == 200
+    node.raft.outage = Outage(7, 2, 500, 500 + lasted_ms, "10.0.0.2:7101 did not answer")
+    reply = await client.get("/readyz")
+    assert (reply.status_code, "10.0.0.2:7101" in reply.text) == (status, status == 503)
+    node.raft.outage = None
+    assert (await client.get("/readyz")).status_code == 200
 
 
 async def test_a_node_is_ready_once_it_has_caught_up_after_each_return(node, client, monkeypatch):
