@@ -311,7 +311,10 @@ class ManagementApp:
         if problem.code in REFUSALS:
             self.context.node.audit.record_refusal(scope, problem)
         metrics = metrics_of(self.context.node)
-        if problem.code == RefusalCode.NOT_LEADER and state_of(scope).wants_redirect:
+        state = state_of(scope)
+        problem.can_redirect = state.can_redirect and not state.wants_redirect
+        problem.can_forward = state.can_forward
+        if problem.code == RefusalCode.NOT_LEADER and state.wants_redirect:
             leader = leader_body(metrics, problem.leader or metrics.leader, self.context.node.tls)
             if leader is not None and leader.management is not None:
                 self._make_redirect(problem, leader.management, scope)
@@ -351,6 +354,7 @@ class _EndpointApp:
         app = self._app
         caller = app.context.admit(scope, endpoint.role)
         query = read_query(scope["query_string"], endpoint.parameters)
+        state.can_redirect = "forward" in endpoint.parameters
         state.wants_redirect = wants_redirect(query)
         wait_s = parse_duration(query["wait"], "wait") if "wait" in query else endpoint.default_wait_s
         body_not_read_yet = None  # `_handle_mutation` fills it in

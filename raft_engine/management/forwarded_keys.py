@@ -32,7 +32,7 @@ from raft_engine.management.store_reads import check_can_apply
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import EncodedResult, ForwardingRefusedError
 from raft_engine.types.metrics import Outline, RaftMetrics
-from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+from raft_engine.types.outcomes import Outcome, Refusal, RefusalCode, WriteOutcome
 from raft_engine.types.unreadable import UNREADABLE
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -40,8 +40,8 @@ _decode: Final = msgspec.msgpack.Decoder(Applied | ConditionFailed | str).decode
 """A `BadCommand` travels as its text."""
 
 
-def needs_leader(outcome: WriteOutcome | Refusal | None) -> bool:
-    """Return whether this node's engine has refused a write only because it does not lead."""
+def needs_leader(outcome: Outcome | None) -> bool:
+    """Return whether this node's engine has refused a request only for want of a leader."""
     return isinstance(outcome, Refusal) and outcome.code in {RefusalCode.NOT_LEADER, RefusalCode.NO_LEADER}
 
 
@@ -53,7 +53,7 @@ class KeyForwarder(WriteForwarder):
     """
 
     def __init__(self, raft: Raft, store: KeyValueStore, cluster: Callable[[], tuple[str, str]], tls: NodeTls) -> None:
-        super().__init__(raft, cluster, tls, no_leader=self._redirection)
+        super().__init__(raft, cluster, tls, no_leader=_no_leader)
         self._store = store
 
     @property
@@ -103,10 +103,13 @@ class KeyForwarder(WriteForwarder):
         """
         return isinstance(error, ForwardingRefusedError | Overloaded | QuorumNotEnough | Stopped)
 
-    def _redirection(self, detail: str) -> RaftError:
-        """Return the error for a write that no leader took. If a leader is known, the error refers the client to it."""
-        code = RefusalCode.NOT_LEADER if self.has_other_leader else RefusalCode.NO_LEADER
-        return ForwardToLeader(Refusal(code, detail))
+
+def _no_leader(detail: str) -> RaftError:
+    """Return the error for a write that no leader took.
+
+    The client is not referred to a known leader. That node may be dead, and a balancer may hide it.
+    """
+    return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, detail))
 
 
 def take_forwarded(

@@ -70,7 +70,9 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     RefusalCode.NOT_LEADER: Row(
         421, "This node is not the leader", hint="repeat the request: an election may be in progress"
     ),
-    RefusalCode.NO_LEADER: Row(503, "No leader is known", retry_after_s=1, hint=Hint("repeat the request", IF_IT_LASTS)),
+    RefusalCode.NO_LEADER: Row(
+        503, "No leader is known, or it cannot be reached", retry_after_s=1, hint=Hint("repeat the request", IF_IT_LASTS)
+    ),
     RefusalCode.NO_QUORUM: Row(
         503, "The leader cannot reach a quorum", retry_after_s=1, hint=Hint("repeat the request", IF_IT_LASTS)
     ),
@@ -171,6 +173,10 @@ class ProblemError(RaftError):
         measured: The numbers behind the refusal, for programs.
         key: The key whose condition has failed.
         revision: The current revision of that key, or None if the key is absent.
+        duplicate: Whether this is the answer to an earlier write with the same Idempotency-Key. `revision` is then
+            the revision at the time of that write.
+        can_redirect: Whether the hint may advise `forward=redirect`, which not every request accepts.
+        can_forward: The same for `forward=proxy`.
     """
 
     code: str
@@ -182,6 +188,9 @@ class ProblemError(RaftError):
     measured: Mapping[str, object] | None = None
     key: str | UnsetType = UNSET
     revision: int | UnsetType | None = UNSET
+    duplicate: bool = False
+    can_redirect: bool = False
+    can_forward: bool = False
 
     def __post_init__(self) -> None:
         super().__init__(self.detail)
@@ -269,7 +278,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
         return _basic_body(problem, detail, problem.hint or row.hint)
 
     leader = leader_body(metrics, problem.leader or metrics.leader, tls)
-    hint = problem.hint or _usual_hint(problem.code, leader)
+    hint = problem.hint or _usual_hint(problem, leader)
     if isinstance(hint, Hint):  # a `str` that also has steps, whose commands can name this node
         hint = for_node(hint, metrics.me.node_id)
     return msgspec.structs.replace(
@@ -280,6 +289,7 @@ def problem_body(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeTl
         measured=UNSET if problem.measured is None else dict(problem.measured),
         key=problem.key,
         revision=problem.revision,
+        duplicate=problem.duplicate or UNSET,
     )
 
 
@@ -296,14 +306,16 @@ def _basic_body(problem: ProblemError, detail: str, hint: str) -> schema.Problem
     )
 
 
-def _usual_hint(code: str, leader: schema.LeaderBody | None) -> str:
+def _usual_hint(problem: ProblemError, leader: schema.LeaderBody | None) -> str:
     """Return the hint for an error that has no hint of its own."""
-    if code == RefusalCode.NOT_LEADER and leader is not None and leader.management:
-        return (
-            f"send it to node {leader.id}, {leader.management}; with ?forward=redirect a write request is redirected there, "
-            "and with ?forward=proxy this node passes on a write of keys"
-        )
-    return PROBLEMS[code].hint
+    if problem.code != RefusalCode.NOT_LEADER or leader is None or not leader.management:
+        return PROBLEMS[problem.code].hint
+    hint = f"send it to node {leader.id}, {leader.management}"
+    if problem.can_redirect:
+        hint += "; with ?forward=redirect the request is redirected there"
+    if problem.can_forward:
+        hint += "; with ?forward=proxy this node passes the write on"
+    return hint
 
 
 def problem_headers(problem: ProblemError) -> list[tuple[bytes, bytes]]:

@@ -43,6 +43,8 @@ class RequestState(msgspec.Struct):
         role: The highest role for which the request was admitted; None before it was admitted.
         is_known: Whether the client sent a valid credential; None before that was checked.
         is_read: Whether the route changes nothing, whatever its method is.
+        can_redirect: Whether `forward=redirect` works for this request, so that a hint may advise it.
+        can_forward: The same for `forward=proxy`.
         wants_redirect: Whether a follower redirects the request to the leader.
         forwards: Whether a follower passes the request's write on to the leader.
         change: The line of the audit log that still needs its result.
@@ -61,6 +63,8 @@ class RequestState(msgspec.Struct):
     role: Role | None = None
     is_known: bool | None = None
     is_read: bool = False
+    can_redirect: bool = False
+    can_forward: bool = False
     wants_redirect: bool = False
     forwards: bool = False
     change: Change | None = None

@@ -714,7 +714,8 @@ class KeyValueList(msgspec.Struct, frozen=True):
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """An error in the format of RFC 9457. `hint_steps` repeats `hint` for programs, with each command as an
-    argument list. If `code` is deprecated, `present_code` is its new name.
+    argument list. If `code` is deprecated, `present_code` is its new name. If `duplicate` is true, the error
+    is that of an earlier write with the same Idempotency-Key, and `revision` may be out of date.
     """
 
     type: str
@@ -731,3 +732,4 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     revision: int | UnsetType | None = UNSET
     key: str | UnsetType = UNSET
     measured: dict[str, Any] | UnsetType = UNSET
+    duplicate: bool | UnsetType = UNSET

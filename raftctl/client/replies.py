@@ -170,6 +170,8 @@ def failure(reply: Reply, where: str) -> CtlError:
         return CtlError("not_an_endpoint", message, hint=check, status=reply.status)
     leader = (problem.leader.id, problem.leader.management) if problem.leader is not None else None
     advice = _HINTS_FOR_RAFTCTL.get(problem.code) or problem.advice
+    if problem.duplicate:  # the node advises a new Idempotency-Key, which each run of a command has anyway
+        advice = "read the key again before you retry"
     if problem.code == "tls_required" and where.startswith("http://"):
         # Name the whole URL, because the user may have typed a bare host without the port.
         advice = f"use https://{where.removeprefix('http://')}"

@@ -670,6 +670,7 @@ class Problem(Hinted, frozen=True, kw_only=True):
     leader: ProblemLeader | None = None
     rule_ids: tuple[str, ...] = ()
     measured: dict[str, object] = msgspec.field(default_factory=dict)
+    duplicate: bool = False
 
     def __post_init__(self) -> None:
         if self.hint_steps is None:  # a node before 0.4.0 may append its hint to the detail

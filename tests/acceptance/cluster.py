@@ -47,7 +47,7 @@ QUICK = {"election_timeout_min_ms": 300, "election_timeout_max_ms": 600, "heartb
 CALM = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000, "heartbeat_interval_ms": 60}
 """For tests in between: they wait for a leader to give up, and rely on one before."""
 READ_AGAIN = {421, 503, 504}
-"""The statuses of a read without a leader. A read that waits while the leader changes gets 421."""
+"""The statuses of a read without a leader. Releases before 0.7 reply 421 if the leader changes during the read."""
 LAST_LINES = 30
 """Of each log and each output, in the report of a test that failed."""
 LAST_RUNS = 6
@@ -424,7 +424,7 @@ raft = "{node.raft_address}"
         follows. `advertised`: like `members`, the addresses of proxies in front of the nodes.
         """
         for node in self if advertised else ():
-            node.extra = '[advertise]\nraft = "{raft}"\nmanagement = "{management}"\n'.format(
+            node.extra += '[advertise]\nraft = "{raft}"\nmanagement = "{management}"\n'.format(
                 **advertised[str(node.node_id)]
             )
             self.write_config(node)

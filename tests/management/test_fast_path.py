@@ -230,7 +230,8 @@ async def test_reads_are_counted_alike(two):
 async def test_a_refusal_is_worded_alike(two, code):
     for endpoint in two:
         endpoint.node.raft.write_answer = endpoint.node.raft.read_answer = refused(code)
-    replies = await two.alike(PUT + GET, 2)
+    read = GET.replace(b"/key", b"/key?consistency=lease") if code is RefusalCode.NOT_LEADER else GET
+    replies = await two.alike(PUT + read, 2)
     assert b"HTTP/1.1 200" not in replies
 
 

@@ -101,8 +101,7 @@ def test_a_leader_without_a_known_address_is_named_all_the_same():
 
 def test_a_request_to_a_follower_is_answered_with_the_leader():
     hint = problem_body(ProblemError("not_leader", "", leader=NodeId(2)), leader_metrics()).hint
-    assert hint.startswith("send it to node 2, http://127.0.0.1:2; ")
-    assert "with ?forward=redirect" in hint, "a read takes no such parameter"
+    assert hint == "send it to node 2, http://127.0.0.1:2"
 
 
 def test_a_request_to_a_follower_without_a_leader_is_to_be_repeated():

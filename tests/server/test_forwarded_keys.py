@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import re
 
 import pytest
 
@@ -113,6 +114,37 @@ async def test_every_kind_of_write_gets_the_leader_s_reply(cluster):
     assert cluster.nodes[1].store.key_count == 0
 
 
+async def test_a_remembered_412_is_marked_on_every_node(cluster):
+    ops = {"ops": [{"op": "check", "key": "k", "revision": None}, {"op": "delete", "key": "other"}]}
+
+    async def attempts(number):
+        return [
+            await put(cluster, number, **{"if-none-match": "*", "idempotency-key": "put"}),
+            await cluster.ask("POST", number, "/v1/kv", json=ops, headers={"idempotency-key": "batch"}),
+        ]
+
+    await put(cluster, 1)
+    assert [(reply.status_code, "duplicate" in reply.json()) for reply in await attempts(2)] == [(412, False)] * 2
+    await cluster.ask("DELETE", 1, "/v1/kv/k")
+    for reply in [*await attempts(1), *await attempts(2)]:
+        assert (reply.status_code, reply.json()["duplicate"]) == (412, True)
+        assert "new Idempotency-Key" in reply.json()["hint"]
+
+
+@BOTH_PATHS
+async def test_a_hint_advises_only_the_kinds_of_forwarding_that_work_for_the_request(cluster, headers):
+    async def advised(method, path):
+        reply = await cluster.ask(method, 3, path, headers=headers)
+        assert reply.status_code == 421
+        return re.findall(r"forward=(\w+)", reply.json()["hint"])
+
+    term = cluster.nodes[3].raft.metrics().term
+    assert await advised("PUT", "/v1/kv/k") == ["redirect", "proxy"]
+    assert await advised("PUT", f'/v1/kv/k?expect={{"term":{term}}}') == ["redirect"]
+    assert await advised("POST", "/v1/trigger/heartbeat") == ["redirect"]
+    assert await advised("GET", "/v1/kv/k?consistency=lease") == []
+
+
 async def test_what_concerns_one_node_is_not_forwarded(cluster):
     term = cluster.nodes[2].raft.metrics().term
     before = cluster.nodes[1].raft.metrics().last_log
@@ -217,7 +249,7 @@ async def test_a_write_does_not_wait_for_a_hung_leader_that_has_been_replaced(cl
 
 async def test_a_write_waits_for_a_leader_and_is_refused_if_none_comes(cluster):
     await cluster.nodes[1].member.stop_raft()  # without a transfer, so the others still take it for the leader
-    assert verdict(await put(cluster, 2, "k?timeout=100ms")) == (421, "not_leader")
+    assert verdict(await put(cluster, 2, "k?timeout=100ms")) == (503, "no_leader")
     await cluster.nodes[2].stop_raft()
     await cluster.nodes[2].start_raft()
     assert verdict(await put(cluster, 2, "k?timeout=100ms")) == (503, "no_leader")

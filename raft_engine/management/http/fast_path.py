@@ -53,6 +53,7 @@ from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import FastPathCall
 from raft_engine.management.forwarded_keys import KeyForwarder, needs_leader
+from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
 from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
@@ -421,9 +422,9 @@ class Slot:
     """
 
     __slots__ = (
+        "consistency",
         "fast_path",
         "forwardable_write",
-        "forwarding",
         "is_next",
         "is_read",
         "key",
@@ -432,6 +433,7 @@ class Slot:
         "reply",
         "security",
         "started_at",
+        "task",
         "ticket",
     )
 
@@ -442,14 +444,15 @@ class Slot:
         self.on_reply = on_reply
         self.started_at = fast_path.now()
         self.key = request.key
+        self.consistency = request.consistency
         self.is_read = request.value is None
         self.reply: bytes | None = None
         self.raft: Raft | None = None
         self.ticket: Ticket | None = None
         self.forwardable_write: bytes | None = None
         """The command of a write, if the node forwards writes."""
-        self.forwarding: asyncio.Task[None] | None = None
-        """The task that passes `forwardable_write` to the leader, once forwarding has begun."""
+        self.task: asyncio.Task[None] | None = None
+        """The task that passes `forwardable_write` to the leader, or repeats a read after a change of leader."""
 
     @property
     def method(self) -> str:
@@ -498,7 +501,7 @@ class Slot:
             if forwarder is not None:
                 self.forwardable_write = data  # `on_write_outcome` may still have to forward it
                 if forwarder.has_other_leader:
-                    self.forwarding = asyncio.create_task(self._forward(forwarder, data))
+                    self.task = asyncio.create_task(self._forward(forwarder, data))
                     return
 
             ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
@@ -519,9 +522,12 @@ class Slot:
             return
         forwarder = self.fast_path.context.node.forwarder
         if forwarder is not None and self.forwardable_write is not None and needs_leader(outcome):
-            self.forwarding = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
+            self.task = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
         else:
-            self._reply(self.fast_path.encode_problem("PUT", refusal_problem(outcome)))
+            problem = refusal_problem(outcome)
+            problem.can_redirect = True
+            problem.can_forward = forwarder is not None
+            self._reply(self.fast_path.encode_problem("PUT", problem))
 
     async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
         fast_path = self.fast_path
@@ -537,11 +543,13 @@ class Slot:
             self._reply(fast_path.encode_problem("PUT", problem))
 
     def on_read_outcome(self, outcome: Outcome) -> None:
-        """Read the key if the engine has allowed the read, or else reply with the engine's refusal."""
+        """Read the key if the engine has allowed the read. Otherwise repeat the read, or reply with the refusal."""
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
-            self.reply = self.fast_path.encode_problem("GET", unreadable(outcome))
-            self.on_reply()
+            if self.consistency == _LINEARIZABLE and is_interrupted(outcome):
+                self.task = asyncio.create_task(self._repeat_read())
+            else:
+                self._reply(self.fast_path.encode_problem("GET", unreadable(outcome)))
             return
         store = self.fast_path.context.node.store
         if store.is_slow and not store.is_cached(self.key):
@@ -549,6 +557,20 @@ class Slot:
             return
         self.reply = self.fast_path.encode_read_reply(self.key, self.is_next)
         self.on_reply()
+
+    async def _repeat_read(self) -> None:
+        fast_path = self.fast_path
+        assert self.raft is not None, "an engine has refused the read"
+        try:
+            outcome = await repeat_read(self.raft, self.started_at + DEFAULT_WAIT_S - fast_path.now())
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(fast_path.encode_not_accepted("GET", error))
+            return
+        self.task = None  # `time_out` applies again, in case the value has to come from a disk that hangs
+        if outcome is None:
+            self._reply(fast_path.encode_problem("GET", read_timed_out(DEFAULT_WAIT_S)))
+        else:
+            self.on_read_outcome(outcome)
 
     def read_deferred_value(self) -> None:
         """Read a large value, because its reply is next. If `reply` is None afterwards, the value
@@ -575,7 +597,7 @@ class Slot:
 
     def time_out(self) -> None:
         """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
-        if self.forwarding is not None:  # the forwarder has the same deadline, and knows whether it has sent the write
+        if self.task is not None:  # the task has the same deadline, and knows whether it has sent a write
             return
         is_withdrawn = self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket)
         if is_withdrawn:
@@ -583,8 +605,7 @@ class Slot:
         elif self.method == "PUT":
             problem = write_timed_out(DEFAULT_WAIT_S)
         else:
-            detail = f"no leader confirmed the read within {DEFAULT_WAIT_S:g} s"
-            problem = ProblemError(RefusalCode.TIMED_OUT.value, detail)
+            problem = read_timed_out(DEFAULT_WAIT_S)
         self._reply(self.fast_path.encode_problem(self.method, problem))
 
     def give_up(self) -> None:
@@ -596,8 +617,8 @@ class Slot:
         """Drop the ticket: the engine's answer is no longer needed."""
         if self.raft is not None and self.ticket is not None:
             self.raft.forget(self.ticket)
-        if self.forwarding is not None:
-            self.forwarding.cancel()
+        if self.task is not None:
+            self.task.cancel()
 
     def _reply(self, reply: bytes) -> None:
         self.reply = reply

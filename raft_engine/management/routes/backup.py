@@ -21,6 +21,7 @@ from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import log_id_body
 from raft_engine.management.endpoint import Call, Routes, acted
 from raft_engine.management.kept_backups import KeptBackup
+from raft_engine.management.leader_changes import repeat_backup
 from raft_engine.management.problems import ProblemError, malformed
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.management.routes.ranges import wanted_range
@@ -121,14 +122,15 @@ async def _begin_streamed(call: Call, body: schema.BackupRequest) -> KeptBackup:
     context = call.context
     raft = context.raft()
     stream = partial(raft._stream_backup, context.node.store, stale=body.stale, skip_damaged=body.skip_damaged)  # noqa: SLF001 (not for applications)
-    return await context.backups.begin(lambda name: stream(backup_id=name))
+    return await context.backups.begin(lambda name: repeat_backup(raft, partial(stream, backup_id=name)))
 
 
 async def _begin_whole(call: Call, body: schema.BackupRequest) -> KeptBackup:
     raft = call.context.raft()
     if body.skip_damaged:
         raise malformed("skip_damaged needs the key-value store, and the route /v1/backup-stream")
-    return await call.context.backups.begin(lambda name: raft.backup(stale=body.stale, backup_id=name))
+    create = partial(raft.backup, stale=body.stale)
+    return await call.context.backups.begin(lambda name: repeat_backup(raft, partial(create, backup_id=name)))
 
 
 @routes.add(

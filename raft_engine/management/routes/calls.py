@@ -12,7 +12,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
-from raft_engine.errors import RaftError, Rejected, SessionExpired
+from raft_engine.errors import ForwardToLeader, RaftError, Rejected, SessionExpired
 from raft_engine.management.access import Role
 from raft_engine.management.control import Application
 from raft_engine.management.convert import metrics_of
@@ -21,6 +21,7 @@ from raft_engine.management.problems import ProblemError, as_problem, problem_bo
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.management.schema import Mutation, Problem
 from raft_engine.types import reply as outcome
+from raft_engine.types.outcomes import RefusalCode
 
 BODY_BYTES_MAX: Final = outcome.CALL_BYTES_MAX * 4 // 3 + 4096
 """The size limit of a body, which holds a call in base64 and the other fields."""
@@ -164,8 +165,15 @@ async def batch(call: Call) -> Reply:
     return json_reply(BatchReply(await asyncio.gather(*map(answer_alone, bodies))))
 
 
+def _without_redirection(error: ForwardToLeader) -> ProblemError:
+    """Return the problem for a call that has waited for a leader in vain. Any member takes calls, so 421 would mislead."""
+    if error.refusal.code is RefusalCode.NOT_LEADER:
+        return ProblemError(RefusalCode.NO_LEADER.value, f"no leader confirmed the call in time: {error.refusal.detail}")
+    return as_problem(error)
+
+
 def _failed(call: Call, error: Exception) -> BatchItem:
-    problem = as_problem(error)
+    problem = _without_redirection(error) if isinstance(error, ForwardToLeader) else as_problem(error)
     node = call.context.node
     return BatchItem(problem.status, problem=problem_body(problem, metrics_of(node), node.tls))
 
@@ -178,6 +186,8 @@ async def _carry_out(application: Application, call: Call, body: CommandRequest 
             result = await application.query(body.data, body.unless, body.watch_ms / 1000, call.wait_s)
     except Rejected as error:
         raise ProblemError("rejected", str(error)) from error
+    except ForwardToLeader as error:
+        raise _without_redirection(error) from error
     except SessionExpired as error:
         raise ProblemError("session_expired", str(error)) from error
     return CallReply(*astuple(result))

@@ -50,6 +50,7 @@ from raft_engine.management.authentication import Caller, check_again
 from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
 from raft_engine.management.context import Context
 from raft_engine.management.forwarded_keys import needs_leader
+from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
 from raft_engine.management.problems import ProblemError, malformed, refusal_problem
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
@@ -323,6 +324,8 @@ class KeyValueRoutes:
     def _set_forwarding(self, scope: Scope, query: dict[str, bytes]) -> None:
         """Record in the request's state what this node does with the write if it does not lead."""
         state = state_of(scope)
+        state.can_redirect = True
+        state.can_forward = self._context.node.forwarder is not None
         if wants_proxy(query):
             state.forwards = True
         elif wants_redirect(query):
@@ -337,7 +340,9 @@ class KeyValueRoutes:
         """
         if expect is not None:
             self._context.check_expectation(expect)
-            state_of(scope).forwards = False
+            state = state_of(scope)
+            state.forwards = False
+            state.can_forward = False
 
     async def _write_if(
         self,
@@ -483,11 +488,15 @@ class KeyValueRoutes:
             check_has_data(self._context.node)
             return
         lease = consistency == b"lease"
+        now = asyncio.get_running_loop().time
+        deadline = now() + timeout_s
         outcome = await _submit_and_wait(raft, lambda done: raft.submit_read(lease, timeout_s * 1000, done), timeout_s)
+        if not lease and is_interrupted(outcome):
+            outcome = await repeat_read(raft, deadline - now())
         if isinstance(outcome, Refusal):
             raise unreadable(outcome)
         if outcome is None:
-            raise ProblemError(RefusalCode.TIMED_OUT.value, f"no leader confirmed the read within {timeout_s:g} s")
+            raise read_timed_out(timeout_s)
         assert isinstance(outcome, ReadOutcome), outcome
 
 

@@ -106,14 +106,21 @@ def unreadable(refusal: Refusal) -> ProblemError:
 
 
 def condition_failed(result: ConditionFailed) -> ProblemError:
-    now = "absent" if result.revision is None else f"at revision {result.revision}"
+    state = "absent" if result.revision is None else f"at revision {result.revision}"
+    if result.duplicate:
+        detail = f"the key was {state} when this Idempotency-Key was first used; nothing was written"
+        hint = "read the key again, and use a new Idempotency-Key to have the condition checked again"
+    else:
+        detail = f"the key is {state}; nothing was written"
+        hint = "read the key again before you retry"
     return ProblemError(
         RefusalCode.PRECONDITION_FAILED.value,
-        f"the key is {now}; nothing was written",
-        hint="read the key again before you retry",
+        detail,
+        hint=hint,
         headers=() if result.revision is None else ((b"etag", b'"%d"' % result.revision),),
         key=result.key.decode("utf-8", "replace"),
         revision=result.revision,
+        duplicate=result.duplicate,
     )
 
 
