@@ -17,7 +17,7 @@ POSITIONS = (0.0, 0.6, 0.9)
 """Where the timeouts of the first, the second and the third node lie within the configured range."""
 POSITION_OF_OTHERS = 0.95
 SPREAD = 0.05
-"""The core also draws the id of its first read, which must differ at each start."""
+"""How much each timeout varies, so that two nodes at the same position do not split their votes for ever."""
 
 
 def node_ids(text: str) -> list[int]:

@@ -30,7 +30,7 @@ from raft_engine.api.writes import Writes
 from raft_engine.config import Config
 from raft_engine.core.engine import Engine
 from raft_engine.core.events import BarrierRequested, CopyConfirmed, Excluded, MembershipChangeRequested, RuntimeFlagsChanged
-from raft_engine.core.state import Restored
+from raft_engine.core.state import READ_IDS, Restored
 from raft_engine.errors import RaftError, Refused, RolledBack, change_refused, read_refused, refused
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.runtime.loop import EngineLike, EngineLoop
@@ -132,7 +132,8 @@ class Raft(Writes, EngineView):
             Damaged: The log, the snapshot and the state machine do not belong together.
             TransportError: The transport cannot listen on its address.
         """
-        restored = msgspec.structs.replace(restore_node(log, snapshots, state_machine), excluded=excluded)
+        stored = restore_node(log, snapshots, state_machine)
+        restored = msgspec.structs.replace(stored, excluded=excluded, first_read_id=secrets.randbelow(READ_IDS))
         has_ended = asyncio.Event()
         loop = EngineLoop(
             make_engine(config, me, restored, random or chance.Random().random),  # noqa: S311 (spreads timeouts, guards nothing)

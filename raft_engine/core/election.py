@@ -26,7 +26,8 @@ Rules:
    never before its lease of that leader has ended. A network device may end connections while the
    leader runs on and serves reads by its lease.
 7. A node that a quorum reports as removed campaigns rarely, because no leader will send that node
-   the configuration that removed it.
+   the configuration that removed it. Nor will the node learn what became of the writes that it accepted as
+   leader, so it tells their callers that the outcome is unknown.
 8. A change may remove the leader and leave one voter. Until that change is committed, the old leader may
    still serve reads by its lease. The remaining voter needs no other vote, so it must not win before its
    lease of that leader has ended.
@@ -55,6 +56,7 @@ from raft_engine.core.quorum import has_quorum, is_lost
 from raft_engine.core.replication import append_as_leader, on_writes_requested, start_round, sync_targets
 from raft_engine.core.restored_memory import check_own_entries
 from raft_engine.core.state import ElectWaiter, OwnVoteFlushed, RaftState, SendWhenFlushed
+from raft_engine.core.unknown_outcomes import answer_writes_after
 from raft_engine.core.voting import adopt_higher_term, drop_candidacy, lease_holds, save, step_down, why_not_grant
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.ids import Millis, PeerId, Term
@@ -384,6 +386,7 @@ def _lose(state: RaftState, candidate: CandidateState, now: Millis, out: Outbox)
     if state.is_removed:  # a removed node campaigns rarely (rule 7)
         penalty = state.config.election_timeout_max_ms * REMOVED_FACTOR
         out.report("removed", "the other voters report that this node is no longer a member", state.me.node_id, warning=True)
+        answer_writes_after(state, state.committed, "this node was removed; the write may have taken effect", out)
     elif state.seen_greater_log:  # a voter with more entries goes first (openraft: smaller-log timeout)
         penalty = state.config.election_timeout_max_ms
     else:
@@ -436,6 +439,7 @@ def _become_leader(state: RaftState, candidate: CandidateState, now: Millis, out
         waiting_reads=[(number, None) for number, read in state.read_waiters.items() if not read.index],
     )
     state.leader = leader
+    state.begin_sessions_of_term()
     state.pending_read_request = 0  # none: an answer of the previous leader is ignored
     _report_victory(state, candidate, out)
     sync_targets(state, leader)

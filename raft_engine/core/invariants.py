@@ -63,6 +63,7 @@ def _check_leader(state: RaftState) -> None:
             assert progress.matching < progress.next
         assert progress.matching <= progress.promised
         assert progress.matching <= last
+        assert progress.acked_round <= leader.round, "a target has answered a round that has not begun"
 
 
 def _expected_voter_sets(state: RaftState, leader: LeaderState) -> list[list[Progress | None]]:

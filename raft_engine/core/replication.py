@@ -10,7 +10,7 @@ Rules:
    along with them (Figure 8 of the paper).
 2. The leader's own copy counts when it is durable, like the copy of any voter.
 3. The answer of a target counts only in the session of its request, and only for the incarnation
-   that the configuration names.
+   that the configuration names. No two terms share a session number, so no two processes do.
 4. A target that lacks an entry which it acknowledged has lost a part of its log. With permission
    (`Progress.is_armed`) its replication starts over; otherwise it is *fenced*, that is, excluded
    from every quorum. The commit index never decreases.

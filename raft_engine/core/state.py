@@ -52,10 +52,17 @@ class Restored(msgspec.Struct, frozen=True):
     """Why this node must not participate, or an empty string if it may."""
     stretches: tuple[tuple[int, int], ...] = ()
     """Consecutive parts of the log, each as its last index and its size in bytes (`LogSizes`)."""
+    first_read_id: int = 0
+    """Where the read ids of this start begin. It must lie far from the ids of earlier starts, because a leader
+    may still answer their requests. It does not come from the core's `random`, which may repeat itself.
+    """
 
 
 READ_IDS: Final = 1 << 40
-"""A process begins its read ids at a random number below this."""
+"""A real node begins its read ids at a random number below this."""
+SESSIONS_PER_TERM: Final = 1 << 32
+_TERMS_IN_SESSIONS: Final = 1 << 30
+"""The terms that session numbers tell apart, so that a session fits into a signed number of 64 bits."""
 
 # Actions that wait until the log is durable. Writes of the log are numbered (`RaftState.next_io`),
 # and `RaftState.when_flushed` makes an action wait for the newest write.
@@ -260,7 +267,7 @@ class RaftState:
 
     connected: set[PeerId] = field(default_factory=set)
     last_session: int = 0
-    """The number of the latest replication session that this node has begun."""
+    """The number of the latest replication session that this node has begun. Each term has its own numbers."""
     excluded: dict[PeerId, str] = field(default_factory=dict)
     """The nodes that count for no quorum, with the reason. This node itself is a key while it must
     not participate. `participation` has the rules, and the code that changes this field.
@@ -322,9 +329,7 @@ class RaftState:
 
     read_waiters: dict[int, ReadWaiter] = field(default_factory=dict)
     last_read_id: int = 0
-    """The id of the latest read. The ids start at a random number, so that no answer to a request
-    from before a restart matches a current request.
-    """
+    """The id of the latest read. The ids start after `Restored.first_read_id`."""
     pending_read_request: int = 0
     """The id of the unanswered `ReadIndexRequest`, or 0 if there is none. It is the id of the newest
     read that the request is for.
@@ -381,6 +386,14 @@ class RaftState:
     def next_io(self) -> IoId:
         self.last_io += 1
         return IoId(self.last_io)
+
+    def begin_sessions_of_term(self) -> None:
+        """Continue with the session numbers that belong to the present term.
+
+        A delayed answer to a snapshot carries the follower's present vote, so only its session shows that it is
+        meant for an earlier process. One process leads a term, so no other process uses these numbers.
+        """
+        self.last_session = (self.term % _TERMS_IN_SESSIONS) * SESSIONS_PER_TERM
 
     def next_session(self) -> int:
         self.last_session += 1
@@ -505,7 +518,7 @@ def restore(config: Config, me: PeerId, restored: Restored, random: Callable[[],
         state.excluded[me] = restored.excluded
     state.snapshot_attempt_log_bytes = state.log.sizes.total_at(state.snapshot_attempt_index)
     state.ticked_at = now
-    state.last_read_id = int(random() * READ_IDS)
+    state.last_read_id = restored.first_read_id
     # A node that has seen a term may have promised a lease to another voter just before it stopped.
     knows_other_voters = any(stored.membership.voters() - {me} for stored in memberships)
     if vote.term > 0 and knows_other_voters:

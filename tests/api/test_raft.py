@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from raft_engine.config import Config
+from raft_engine.core.engine import Engine
 from raft_engine.errors import (
     AllowNextRevertError,
     Fatal,
@@ -465,3 +466,18 @@ async def test_defaults_are_good_enough_to_start():
     await cluster.start()
     assert (await cluster.leader()).runtime_flags == RuntimeFlags()
     await cluster.stop()
+
+
+async def test_read_ids_differ_at_each_start_although_the_timeouts_are_repeatable(make):
+    cluster = await make(1)
+    first_read_ids = set()
+
+    def make_engine(*arguments):
+        engine = Engine(*arguments)
+        first_read_ids.add(engine.state.last_read_id)
+        return engine
+
+    for _ in range(2):
+        await cluster.stop(1)
+        await cluster.start(1, random=lambda: 0.5, make_engine=make_engine)
+    assert len(first_read_ids) == 2

@@ -9,7 +9,7 @@ from raft_engine.config import Config
 from raft_engine.core.commands import AppendEntries, ReplicateEntries, Respond, SaveHardState, SendMessage
 from raft_engine.core.engine import Engine
 from raft_engine.core.events import ElectRequested, PeerConnected, PeerLost, ShutdownRequested
-from raft_engine.core.state import Restored
+from raft_engine.core.state import SESSIONS_PER_TERM, Restored
 from raft_engine.types.entry import EntryKind, make_entry
 from raft_engine.types.hard_state import HardState, Recovery
 from raft_engine.types.ids import NOBODY, IoId, LogIndex, NodeId, Term
@@ -467,15 +467,16 @@ def test_a_new_leader_shows_itself_and_appends_an_entry_of_its_term_at_once():
     elect(node)
     node.flush()
     mine = leads(1, 1)
-    beat = AppendRequest(mine, 1, True, 1, BEFORE_LOG, 0)
+    session = SESSIONS_PER_TERM + 1
+    beat = AppendRequest(mine, session, True, 1, BEFORE_LOG, 0)
     first = make_entry(1, 1, 2, EntryKind.BLANK, b"")
     won = TriggerOutcome(True, True, "node 1 leads term 1", {"leader": 1, "term": 1})
     assert [
         SendMessage(peer(2), beat),
-        SendMessage(peer(3), AppendRequest(mine, 2, True, 1, BEFORE_LOG, 0)),
+        SendMessage(peer(3), AppendRequest(mine, session + 1, True, 1, BEFORE_LOG, 0)),
         AppendEntries(IoId(2), (first,)),
-        ReplicateEntries(peer(2), mine, 1, False, 1, at(0, 1), 2, 0),
-        ReplicateEntries(peer(3), mine, 2, False, 1, at(0, 1), 2, 0),
+        ReplicateEntries(peer(2), mine, session, False, 1, at(0, 1), 2, 0),
+        ReplicateEntries(peer(3), mine, session + 1, False, 1, at(0, 1), 2, 0),
         Respond(1, won),
     ] == node.hear(2, grant(1))
 

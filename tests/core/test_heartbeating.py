@@ -17,8 +17,8 @@ def test_every_member_is_sent_a_heartbeat_of_a_new_round():
     node = leader()
     last = at(1, 2, node=1)
     assert [
-        AppendRequest(leads(1, 1), 1, True, 2, last, 2),
-        AppendRequest(leads(1, 1), 2, True, 2, last, 2),
+        AppendRequest(leads(1, 1), node.target(2).session, True, 2, last, 2),
+        AppendRequest(leads(1, 1), node.target(3).session, True, 2, last, 2),
     ] == sent(heartbeat(node))
 
 

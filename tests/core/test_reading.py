@@ -304,16 +304,6 @@ def test_another_leader_is_asked_at_once():
     ]
 
 
-def test_read_rounds_before_and_after_a_restart_have_different_numbers():
-    numbers = set()
-    for chance in (0.1, 0.2):
-        node = Node(log=[3, 3], hard=leads(3), applied=at(3, 3), chance=lambda value=chance: value)
-        node.hear(2, append(leads(3), at(3, 3), committed=3))
-        (question,) = [message for message in sent(read(node)) if isinstance(message, ReadIndexRequest)]
-        numbers.add(question.request_id)
-    assert len(numbers) == 2
-
-
 def test_a_follower_without_a_leader_refuses():
     assert RefusalCode.NO_LEADER is code_of(read(Node()))
 

@@ -50,8 +50,8 @@ def test_a_write_is_appended_and_sent_to_every_member():
     io = IoId(node.state.last_io + 1)
     assert [
         AppendEntries(io, (make_entry(1, 1, 3, EntryKind.NORMAL, b"a"),)),
-        ReplicateEntries(peer(2), MINE, 1, True, 1, mine(2), 3, 2),
-        ReplicateEntries(peer(3), MINE, 2, True, 1, mine(2), 3, 2, may_wait=True),
+        ReplicateEntries(peer(2), MINE, node.target(2).session, True, 1, mine(2), 3, 2),
+        ReplicateEntries(peer(3), MINE, node.target(3).session, True, 1, mine(2), 3, 2, may_wait=True),
     ] == node.write(b"a")
 
 
@@ -166,7 +166,7 @@ def test_three_of_five_are_needed():
 
 def test_idle_targets_hear_of_a_commit_at_once():
     node = leader_with_a_write()
-    notice = AppendRequest(MINE, 1, True, 1, mine(3), 3, wants_answer=False)
+    notice = AppendRequest(MINE, node.target(2).session, True, 1, mine(3), 3, wants_answer=False)
     assert notice in sent(node.accept(2, 3), 2)
 
 

@@ -104,7 +104,7 @@ class Cluster:
             self.logs[node_id] = log
             self.snapshots[node_id] = MemorySnapshots()
 
-    async def start(self, *node_ids: int) -> None:
+    async def start(self, *node_ids: int, **options: Any) -> None:
         for node_id in node_ids or self.ids:
             self.machines[node_id] = (self.make_machine or Words)()
             self.rafts[node_id] = await Raft.start(
@@ -114,6 +114,7 @@ class Cluster:
                 snapshots=self.snapshots[node_id],
                 state_machine=self.machines[node_id],
                 transport=LocalTransport(self.network, peer(node_id), f"n{node_id}:1"),
+                **options,
             )
 
         if not node_ids and self.config.enable_elect:

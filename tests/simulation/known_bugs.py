@@ -7,6 +7,7 @@ A change must fit exactly once. `by` says what is expected to find it:
     copies N              the same, with the fault profile in which directories are copied and machines cloned
     points N              the same, with the fault profile in which snapshots are points
     stalls N              the same, with the fault profile in which disks hang
+    restarts N            the same, with the fault profile in which answers outlive the leader's process
     trace NAME            a story of tests/core/rejoin_traces.py
     scenario TOPIC/NAME   a file of tests/core/scenarios
     test PATH::NAME       a test, where chance would take too long
@@ -430,11 +431,28 @@ READS = (
     ),
     bug(
         "numbers_of_two_lives_are_equal",
-        "test tests/core/test_reading.py::test_read_rounds_before_and_after_a_restart_have_different_numbers",
+        "scenario reading/read_index_for_an_earlier_process",
         "core.state",
-        "    state.last_read_id = int(random() * READ_IDS)\n",
+        "    state.last_read_id = restored.first_read_id\n",
         "",
         "a late answer to a question from before a restart serves one of now (etcd's request ids)",
+    ),
+    bug(
+        "sessions_of_two_processes_are_equal",
+        "restarts 20",
+        "core.election",
+        "    state.begin_sessions_of_term()\n",
+        "",
+        "an answer to the leader's earlier process confirms rounds that no follower has seen",
+    ),
+    Mutant(
+        "reads_are_confirmed_by_an_earlier_process",
+        "the same, without the core's invariant: a client gets a stale value",
+        (
+            Edit("raft_engine.core.election", "    state.begin_sessions_of_term()\n", ""),
+            Edit("raft_engine.core.invariants", "progress.acked_round <= leader.round", "True"),
+        ),
+        "restarts 60",
     ),
 )
 

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
+import msgspec
+
 from raft_engine.config import Config
 from raft_engine.core.commands import (
     AppendEntries,
@@ -49,6 +51,7 @@ from raft_engine.core.events import (
     SnapshotChunkStored,
     SnapshotInstalled,
 )
+from raft_engine.core.state import READ_IDS
 from raft_engine.runtime.log_worker import LogCommand
 from raft_engine.testing.scenarios.disk import DiskImage, Machine, restored_from
 from raft_engine.testing.scenarios.safety import Safety
@@ -154,6 +157,7 @@ class Cluster:
         self._snapshots: dict[str, tuple[SnapshotMeta, Machine]] = {}
         """Every snapshot that was built, by id. Chunks carry only filler bytes, so a receiver takes the state from here."""
         self._incarnations = 0
+        self._starts = 0
         self._have_peers_changed = False
         """Whether a core has given the command `SetPeers`. `feed` connects the nodes after the event."""
 
@@ -177,10 +181,12 @@ class Cluster:
 
     def start(self, actor: Actor) -> None:
         """Start a node with the data on its disk."""
-        actor.view = actor.durable.copy()
         meta, machine = actor.snapshot or (None, Machine())
         actor.machine = copy(machine)
-        restored = restored_from(actor.durable, actor.machine, meta)
+        stored = restored_from(actor.durable, actor.machine, meta)
+        actor.view = actor.durable.copy()  # only now, because `restored_from` may have reset the disk
+        self._starts += 1
+        restored = msgspec.structs.replace(stored, first_read_id=self._starts * READ_IDS)
         timeout_share = _timeout_share(actor.number)
         actor.engine = Engine(self.config, actor.me, restored, lambda: timeout_share, self.time(actor))
         actor.committed = actor.engine.state.committed

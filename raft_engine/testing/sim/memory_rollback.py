@@ -26,6 +26,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from raft_engine.core.leader import LeaderState
+from raft_engine.core.replication import void_session
 from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.node import SavedDisk, SimNode, Wiped
 from raft_engine.types.ids import Lineage
@@ -151,4 +152,5 @@ def _lead_on(node: SimNode, leading: LeaderState) -> None:
     state.vote = state.flushed_vote = leading.vote
     for progress in leading.progress.values():
         progress.connected = False
+        void_session(state, progress)  # the answers to the forgotten requests are gone too
     node.has_rolled_back_memory = True

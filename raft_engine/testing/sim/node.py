@@ -37,7 +37,7 @@ from raft_engine.core.commands import Command
 from raft_engine.core.engine import Engine
 from raft_engine.core.events import Event, LogIoFlushed, SnapshotBuilt, SnapshotInstalled, Ticked
 from raft_engine.core.leader import LeaderState
-from raft_engine.core.state import RaftState, Restored
+from raft_engine.core.state import READ_IDS, RaftState, Restored
 from raft_engine.errors import Panicked, RaftError, RolledBack
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.runtime.apply_worker import ApplyWorker
@@ -195,6 +195,8 @@ class SimNode:
         clone: For a second machine of the same node, at another address, the number of that clone.
     """
 
+    install_ms = 0.0
+    """How much longer the installation of a snapshot takes, as with a large state (`sim/leader_restarts`)."""
     takes_no_part = False
     """Whether the node is excluded, because it is fenced or runs on an unconfirmed copy of its directory."""
     has_rolled_back_memory = False
@@ -559,6 +561,7 @@ class SimNode:
         self.tickets = Tickets()
         self._last_post_due_at = self.simulation.now
         self._dispatcher = self._new_dispatcher(data_dir, restored)
+        restored = msgspec.structs.replace(restored, first_read_id=int(self.dice.random() * READ_IDS))
         self.engine = Engine(self.simulation.config, self.me, restored, self.dice.random, self.clock())
 
     def _new_dispatcher(self, data_dir: DataDir, restored: Restored) -> Dispatcher:
@@ -786,7 +789,9 @@ class _Threads(IoThreads):
             if node.start_number == start_number:
                 node.later(node.dice.random() * READ_MS_MAX, lambda: then(result))
 
-        node.later(node.dice.random() * READ_MS_MAX + node.disk_delay() / 2, begin)
+        is_installing = node.engine is not None and node.state.installing is not None
+        install_ms = node.install_ms if is_installing else 0.0
+        node.later(node.dice.random() * READ_MS_MAX + node.disk_delay() / 2 + install_ms, begin)
 
     def soon(self, then: Callable[[], None]) -> None:
         self._node.later(0.0, then)
