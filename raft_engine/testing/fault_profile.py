@@ -28,7 +28,8 @@ Some faults and settings need a `--profile`:
   snapshots.
 - `stalls` enables the faults under "Stalls".
 - `slow` enables the faults under "Slowness".
-- `mixed` uses `rejoins`, `copies`, `stalls` and `slow` for one seed in ten each, and `points` for two.
+- `restarts` lets a leader restart and lead again while a follower installs its snapshot.
+- `mixed` uses `rejoins`, `copies`, `stalls`, `slow` and `restarts` for one seed in ten each, and `points` for two.
 """
 
 from __future__ import annotations
@@ -342,12 +343,28 @@ def slow_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     return FaultProfile(profile.nodes, 0, faults, config)
 
 
+def restarts_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
+    """Return a fault profile in which answers outlive the leader's process. A third of the seeds add that to
+    their ordinary faults. The others have no other fault, because the episode has many steps that must succeed.
+    """
+    profile = profile_of(seed, nodes)
+    if seed % 3 == 0:
+        return replace(profile, faults=replace(profile.faults, leader_restarts_per_s=1.0))
+    chance = _stream("restarts weather", seed)
+    config = Config(max_in_snapshot_log_to_keep=0, snapshot_max_chunk_size_bytes=chance.choice([500, 1 << 20]))
+    faults = replace(
+        CALM, leader_restarts_per_s=1.0, delay_ms_max=3.0, writes_per_s=20.0, durable_share=chance.choice([0.0, 1.0])
+    )
+    return FaultProfile(profile.nodes, 0, faults, config)
+
+
 def mixed_profile_of(seed: int, nodes: int | None = None) -> FaultProfile:
     """Return an ordinary fault profile or, for some seeds, a profile with many rejoins, stalls, slowness,
-    copies or checkpoints, which are rare or absent otherwise.
+    copies, checkpoints or restarts of the leader, which are rare or absent otherwise.
     """
     by_last_digit = {
         0: rejoin_profile_of,
+        1: restarts_profile_of,
         3: stalls_profile_of,
         5: copies_profile_of,
         7: points_profile_of,
@@ -364,6 +381,7 @@ FAULT_PROFILES = {
     "points": points_profile_of,
     "stalls": stalls_profile_of,
     "slow": slow_profile_of,
+    "restarts": restarts_profile_of,
     "mixed": mixed_profile_of,
 }
 """The values of `--profile`."""

@@ -50,7 +50,14 @@ was seen.
 """
 
 
-SIMULATED = {"seeds": "any", "copies": "copies", "points": "points", "stalls": "stalls", "slow": "slow"}
+SIMULATED = {
+    "seeds": "any",
+    "copies": "copies",
+    "points": "points",
+    "stalls": "stalls",
+    "slow": "slow",
+    "restarts": "restarts",
+}
 """What names the simulator as the finder of a bug, and the fault profile in which it runs."""
 
 

@@ -21,6 +21,7 @@ QUICK = [
     "applies_before_entries_are_durable",
     "round_confirms_earlier_reads_only",
     "leader_ignores_later_terms",
+    "sessions_of_two_processes_are_equal",
     "new_segment_without_directory_sync",
     "newer_state_is_sent_as_the_point",
 ]

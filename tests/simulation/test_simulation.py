@@ -66,6 +66,13 @@ def test_slow_disks_and_narrow_links_only_slow_a_cluster_down(seed):
     assert counts["slow_election"] + counts["narrow_link"]
 
 
+@pytest.mark.slow
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("seed", [1, 2, 4, 5])
+def test_answers_to_the_earlier_process_of_a_leader_make_no_read_stale(seed):
+    assert simulate(seed, 15.0, profile="restarts").chaos.counts["leader_restart"]
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(3, 7))
 def test_a_leader_whose_connections_end_again_and_again_goes_on_and_no_read_is_stale(seed):

@@ -42,7 +42,7 @@ STALL_KINDS: Final = ("disk_hangs", "disk_crawls", "all_disks_crawl", "large_pac
 """The faults of `sim/stalls`. All of them use the random stream and the slot of the first kind."""
 SLOW_KINDS: Final = ("slow_election", "narrow_link")
 """The faults of `sim/slowness`. All of them use the random stream and the slot of the first kind."""
-COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS)
+COUNTED_ALONE: Final = (*COPY_KINDS, "no_descriptors", *STALL_KINDS, *SLOW_KINDS, "leader_restart")
 """These kinds are too rare to be counted in pairs."""
 TOGETHER_MS: Final = 2000.0
 """Two faults within this time on one cluster are a pair."""
@@ -158,6 +158,8 @@ class Faults:
     """Disks and links stay slow until a dead leader is replaced, or until a follower has caught up. In
     a run without other faults, that must happen in time and without repeated data.
     """
+    leader_restarts_per_s: float = 0.0
+    """The leader restarts and leads again while a follower installs its snapshot, and is then cut off."""
 
     @property
     def exchanges_starts(self) -> bool:

@@ -42,6 +42,7 @@ from raft_engine.testing.sim.cluster import SimCluster
 from raft_engine.testing.sim.copies import Action, Copies
 from raft_engine.testing.sim.disk import Tree
 from raft_engine.testing.sim.faults import CONTEST_STREAM, COUP_STREAM, slot_of
+from raft_engine.testing.sim.leader_restarts import LeaderRestarts
 from raft_engine.testing.sim.network import both_ways
 from raft_engine.testing.sim.node import (
     ALL_IO_FAILS,
@@ -147,6 +148,11 @@ class Nemesis:
             ("no_descriptors", faults.starvations_per_s, self._starve),
             ("disk_hangs", faults.stalls_per_s, Stalls(self._simulation, self._clients).begin),
             ("slow_election", faults.slowdowns_per_s, Slowness(self._simulation).begin),
+            (
+                "leader_restart",
+                faults.leader_restarts_per_s,
+                LeaderRestarts(self._simulation, self._operators, test_reads=self._coup).begin,
+            ),
         ]
         for name, rate, action in plan:
             self._simulation.repeat(f"times of {name}", rate, partial(self._inject, slot_of(name), action))
