@@ -27,6 +27,8 @@ from raft_engine.common.forks import PerProcess
 
 FRESH_S = 0.1
 """How long a look-up may take before the last answer is used in its place."""
+FIRST_LOOKUP_S = 15.0
+"""How long `wait_for_first_lookup` lets a look-up take. That is enough for two silent name servers out of three."""
 _NO_SUCH_NAME: Final = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)})
 """The errors that are an answer of a name server, and so replace the last answer."""
 
@@ -106,17 +108,20 @@ class _Name:
             return max(0.0, min(FRESH_S - self.pending_s, timeout_s / 2))
         return None if timeout_s == math.inf else timeout_s
 
-    def addresses(self) -> list[str]:
-        """Return the last answer.
-
-        Raises:
-            OSError: There is none.
-        """
+    def outcome(self) -> list[str] | OSError:
+        """Return the last answer, or why there is none."""
         outcome = self._outcome
         if outcome is None:
-            raise SlowLookupError(self._host)
+            return SlowLookupError(self._host)
         if isinstance(outcome, OSError):
-            raise type(outcome)(*outcome.args)  # a copy, because each caller adds its traceback
+            return type(outcome)(*outcome.args)  # a copy, because each caller adds its traceback
+        return outcome
+
+    def addresses(self) -> list[str]:
+        """Return the last answer, or raise why there is none."""
+        outcome = self.outcome()
+        if isinstance(outcome, OSError):
+            raise outcome
         return outcome
 
 
@@ -158,6 +163,32 @@ async def awaited_addresses_of(host: str, timeout_s: float) -> list[str]:
         async with asyncio.timeout(name.wait_s(timeout_s)):
             await ended.wait()
     return name.addresses()
+
+
+def wait_for_first_lookup(host: str, timeout_s: float = math.inf) -> None:
+    """Wait until the first look-up of a name has ended, or has taken `FIRST_LOOKUP_S`.
+
+    A caller that may not try again calls this before its own time begins. A name that cannot be resolved holds up a
+    process only once in this way.
+    """
+    if is_ip_address(host) or not (name := _name(host)).is_new:
+        return
+    lookup = name.refresh(may_block=True)
+    with contextlib.suppress(TimeoutError):
+        lookup.result(min(timeout_s, FIRST_LOOKUP_S - name.pending_s))
+
+
+def begin_first_lookup(host: str) -> None:
+    """Begin to look a name up that will be needed soon, unless that was done before."""
+    if not is_ip_address(host) and (name := _name(host)).is_new:
+        name.refresh(may_block=False)
+
+
+def why_unresolved(host: str) -> OSError | None:
+    """Return why no address of a host is known, or None if one is known or the host was never looked up."""
+    name = _names.get().get(host)
+    outcome = None if name is None else name.outcome()
+    return outcome if isinstance(outcome, OSError) else None
 
 
 def is_ip_address(host: str) -> bool:

@@ -10,12 +10,55 @@ from __future__ import annotations
 import contextlib
 import math
 import os
+import selectors
 import socket
+import time
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from raft_engine.common.lookups import addresses_of
+
 HEAD_START_S: Final = 0.25
+_SELECT_S_MAX: Final = 3600.0
+"""The system refuses a wait of many days, which a user's timeout may ask for."""
+
+
+def open_socket(host: str, port: int, timeout_s: float, lookup_s: float | None = None) -> socket.socket:
+    """Return a blocking socket with this timeout and without delayed sending, which is connected to a host.
+
+    Args:
+        lookup_s: How long to wait for a name that has no known address, before `timeout_s` begins. The default is
+            `timeout_s`.
+
+    Raises:
+        OSError: The name cannot be resolved, its first look-up is slow, or no address has accepted in time.
+    """
+    ips = addresses_of(host, timeout_s if lookup_s is None else lookup_s)
+    sock = socket.create_connection((ips[0], port), timeout_s) if len(ips) == 1 else _run_race(ips, port, timeout_s)
+    with contextlib.suppress(OSError):  # the other side may have closed the connection already
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return sock
+
+
+def _run_race(ips: Sequence[str], port: int, timeout_s: float) -> socket.socket:
+    ends_at = time.monotonic() + timeout_s
+    with contextlib.closing(Race(ips, port, timeout_s)) as race:
+        while True:
+            wait_s = min(race.start_next(), ends_at - time.monotonic())
+            if winner := race.winner_among(_writable(race.pending, wait_s)):
+                winner.settimeout(timeout_s)
+                return winner
+            if time.monotonic() >= ends_at:
+                raise TimeoutError("timed out")
+
+
+def _writable(sockets: Sequence[socket.socket], timeout_s: float) -> list[socket.socket]:
+    """Return the writable sockets as soon as there are any, or none after the timeout."""
+    with selectors.DefaultSelector() as selector:
+        for sock in sockets:
+            selector.register(sock, selectors.EVENT_WRITE, sock)
+        return [key.data for key, _ in selector.select(min(timeout_s, _SELECT_S_MAX))]
 
 
 class Race:

@@ -31,6 +31,7 @@ from raftctl.client.transport import (
     NoReplyError,
     NotSentError,
     ProxyRefusedError,
+    SlowNameError,
     StatusError,
     Transport,
     UnknownHostError,
@@ -52,6 +53,7 @@ _POLL_SHARE_MAX: Final = 0.5
 """The share of the time left that a poll may take, because another request follows the poll."""
 _ENOUGH_S: Final = 0.1
 """A timeout shorter than this proves nothing: connecting and asking take two round trips, perhaps on a busy machine."""
+SLOW_NAME_HINT: Final = "to wait longer for the look-up, use a longer --request-timeout and --timeout"
 
 
 class NoTimeLeftError(CtlError):
@@ -68,12 +70,14 @@ class _Limits(NamedTuple):
         connect_s: The timeout for connecting.
         reply_s: The timeout for the whole reply. Large bodies add to it.
         hard_s: The limit that holds even with large bodies.
+        lookup_s: How long the first look-up of a name may take before the other limits begin.
         is_cut_short: Whether the deadline leaves so little time that a missing reply proves nothing.
     """
 
     connect_s: float
     reply_s: float
     hard_s: float
+    lookup_s: float
     is_cut_short: bool
 
 
@@ -185,6 +189,7 @@ class Http:
                 timeout_s=limits.reply_s,
                 tls=tls,
                 most_s=limits.hard_s,
+                lookup_s=limits.lookup_s,
             )
             line.outcome = f"{reply.status} in"
             note_reply(reply.status)
@@ -206,6 +211,7 @@ class Http:
             connect_s=min(wanted_s, left_s),
             reply_s=reply_s,
             hard_s=math.inf if self.deadline.is_default else left_s,
+            lookup_s=left_s - reply_s,
             is_cut_short=self._is_cut_short(url, reply_s, left_s),
         )
 
@@ -351,6 +357,8 @@ def _translated(
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
         return CtlError("unreachable", f"{url}: {why}", hint=hint)
+    if isinstance(error, SlowNameError):
+        return CtlError("unreachable", f"{url}: {why}", hint=SLOW_NAME_HINT, measured={"cause": why})
     if isinstance(error, NotSentError):
         hint = ENDPOINT_HINT if isinstance(error, UnknownHostError) else IS_IT_THERE
         return CtlError("unreachable", f"{url}: {why}", hint=hint, measured={"cause": why})

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
-import socket
+import math
 
+from raft_engine.common.sockets import open_socket
 from raftctl.config.endpoint_url import host_and_port
 
 
 def accepts_connections(address: str, timeout_s: float) -> bool:
-    """Return whether a TCP connection to a URL or to `HOST:PORT` is accepted."""
+    """Return whether a TCP connection to a URL or to `HOST:PORT` is accepted.
+
+    The look-up of the name has no time limit, because a slow look-up must not pass for an unused address.
+    """
     place = host_and_port(address if "://" in address else f"http://{address}")
     if place is None:
         return False
     try:
-        socket.create_connection(place, timeout_s).close()
-    except (OSError, UnicodeError):
+        open_socket(*place, timeout_s, lookup_s=math.inf).close()
+    except OSError:
         return False
     return True

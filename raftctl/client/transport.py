@@ -1,14 +1,14 @@
 """Sends HTTP requests with httpx over pooled connections, with a time limit on each request as a whole.
 
-httpx limits each wait, not the request, and cannot limit name resolution. So a request runs on a
-thread, which the caller abandons at the deadline. httpx is used below its `Client`: a token must
-reach the intended host only, so there are no redirects, cookies or credentials from `.netrc`.
+httpx limits each wait, not the request. So a request runs on a thread, which the caller abandons at
+the deadline. The wait for the first look-up of a name does not count, so that a slow name server is not
+blamed on a node. httpx is used below its `Client`: a token must reach the intended host only, so there
+are no redirects, cookies or credentials from `.netrc`.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import math
 import socket
 import ssl
@@ -21,6 +21,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
+from raft_engine.common.lookups import SlowLookupError, wait_for_first_lookup, why_unresolved
 from raftctl.client.http_types import REPLY_BYTES_MAX, Reply
 from raftctl.client.proxy import proxy_for
 from raftctl.config.endpoint_url import host_and_port
@@ -53,6 +54,10 @@ class ConnectTimeoutError(NotSentError):
     """No connection was made in time."""
 
 
+class SlowNameError(ConnectTimeoutError):
+    """No connection was made, because the look-up of the host's name has not ended in time."""
+
+
 class ProxyRefusedError(NotSentError):
     """The proxy wants a login before it opens a tunnel."""
 
@@ -73,8 +78,7 @@ class StatusError(NoReplyError):
 def load_httpx() -> None:
     """Import httpx. That takes a tenth of a second, so call it before any timeout starts."""
     sys.modules.setdefault("httpx._main", None)  # type: ignore[arg-type]  # its own command line loads Rich, Click and Pygments
-    import httpcore  # noqa: F401, PLC0415
-    import httpx  # noqa: F401, PLC0415
+    import raftctl.client.connector  # noqa: F401, PLC0415 (imports httpx and httpcore)
 
 
 def in_background(work: Callable[[], None]) -> None:
@@ -113,21 +117,24 @@ class Transport:
         timeout_s: float,
         tls: ssl.SSLContext | None,
         most_s: float = math.inf,
+        lookup_s: float = math.inf,
     ) -> Reply:
         """Return the reply, whatever its status.
 
         `timeout_s` covers everything up to the last byte of the reply. It grows by the `transfer_s` of the
-        body, and of the reply as far as it has arrived, but not beyond `most_s`.
+        body, and of the reply as far as it has arrived, but not beyond `most_s`. Up to `lookup_s` of the
+        wait for the first look-up of a name count only towards `most_s`.
         """
         initial_timeout_s = min(timeout_s + transfer_s(len(body)), most_s)
-        exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, initial_timeout_s)
+        lookup_s = min(lookup_s, most_s - initial_timeout_s)
+        exchange: _Exchange[Reply] = _Exchange(self, url, tls, connect_timeout_s, initial_timeout_s, lookup_s)
 
         def work() -> Reply:
             with contextlib.closing(exchange.request(method, headers, body)) as response:
                 received = bytearray()
                 for piece in response.iter_raw():
                     received += piece
-                    exchange.timeout_s = min(initial_timeout_s + transfer_s(len(received)), most_s)
+                    exchange.timeout_s = min(initial_timeout_s + transfer_s(len(received)), most_s - exchange.stopped_s())
                     if len(received) > REPLY_BYTES_MAX:
                         raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
                     if exchange.is_abandoned:
@@ -162,9 +169,11 @@ class Transport:
         load_httpx()
         import httpx  # noqa: PLC0415
 
+        from raftctl.client.connector import new_pool  # noqa: PLC0415
+
         with self._lock:
             if (tls, proxy) not in self._pools:
-                self._pools[tls, proxy] = httpx.HTTPTransport(
+                self._pools[tls, proxy] = new_pool(
                     # For http, an empty context spares loading the system's authorities.
                     verify=tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
                     proxy=proxy,
@@ -199,6 +208,8 @@ class _Exchange(Generic[T]):
     connect_timeout_s: float
     timeout_s: float
     """The limit of the whole request. The worker extends it while a large reply arrives."""
+    lookup_s: float = math.inf
+    """For how long the clock may stop while the worker waits for the first look-up of a name."""
     only_handshake: bool = False
     """Whether to stop before the request is sent, because only the server's `certificate` is wanted."""
 
@@ -214,6 +225,10 @@ class _Exchange(Generic[T]):
         self._lock = threading.Lock()
         self._began_connecting = False
         """Whether this request began to open a new connection, instead of using one from the pool."""
+        self._dialed_host = ""
+        """The host to which the new connection is opened, which may be the proxy."""
+        self._stopped = (0.0, 0.0)
+        """From when until when the clock of this request stands still. The end is infinite while it does."""
         self._began_sending = False
         self.is_abandoned = False
         self.certificate = b""
@@ -232,12 +247,29 @@ class _Exchange(Generic[T]):
         begun = time.monotonic()
         try:
             in_background(run_worker)
-            with contextlib.suppress(TimeoutError):
-                return future.result(self.connect_timeout_s)
+            left_s = self.connect_timeout_s
+            while left_s > 0:
+                with contextlib.suppress(TimeoutError):
+                    return future.result(left_s)
+                left_s = begun + self.stopped_s() + self.connect_timeout_s - time.monotonic()
             self._abandon_if_still_connecting()
-            return self._await_reply(future, begun)
+            return self._await_reply(future, begun + self.stopped_s())
         finally:
             self.is_abandoned = True  # a worker that still runs must stop, also after Ctrl-C
+
+    def stopped_s(self) -> float:
+        """Return for how long the clock of this request has stood still."""
+        since, until = self._stopped
+        return min(until, time.monotonic()) - since
+
+    def _wait_for_lookup(self) -> None:
+        """On the worker's thread, stop the clock until the first look-up of the host has ended."""
+        since = time.monotonic()
+        self._stopped = (since, math.inf)
+        try:
+            wait_for_first_lookup(self._dialed_host, self.lookup_s)
+        finally:
+            self._stopped = (since, time.monotonic())
 
     def _abandon_if_still_connecting(self) -> None:
         """On the caller's thread, give up the request unless `_begin_sending` came first."""
@@ -291,10 +323,8 @@ class _Exchange(Generic[T]):
         """Handle an event of httpx on the request's thread. Raising here stops the request before it is sent."""
         if event.endswith("connect_tcp.started"):
             self._began_connecting = True
-            # `info` holds the arguments with which httpcore connects next. Their timeout applies to each address of
-            # the host, and an address that does not answer must leave time for the next one.
-            with contextlib.suppress(OSError):
-                info["timeout"] /= _count_addresses(info["host"], info["port"])
+            self._dialed_host = info["host"]
+            self._wait_for_lookup()
         elif event.endswith("start_tls.complete"):
             connection = info["return_value"].get_extra_info("socket")
             # Without close_notify, anyone on the network path could truncate a reply.
@@ -330,11 +360,15 @@ class _Exchange(Generic[T]):
             return self._connect_timed_out() if is_timeout else self._not_sent(error)
         return NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error))
 
-    def _connect_timed_out(self) -> ConnectTimeoutError:
+    def _connect_timed_out(self) -> NotSentError:
+        if (error := why_unresolved(self._dialed_host)) is not None:
+            return self._not_sent(error)
         return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{self._proxy_remark()}")
 
     def _not_sent(self, error: Exception) -> NotSentError:
         cause = cause_of(error)
+        if isinstance(cause, SlowLookupError):
+            return SlowNameError(f"{cause}{self._proxy_remark()}")
         if isinstance(cause, socket.gaierror) and self._proxy is None:  # with a proxy, the unknown name is the proxy's
             return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
         return NotSentError(self._reason(error) + self._proxy_remark())
@@ -367,11 +401,6 @@ def cause_of(error: BaseException | None) -> OSError | None:
         seen.add(error)
         error = error.__cause__ or error.__context__
     return None
-
-
-@functools.cache
-def _count_addresses(host: str, port: int) -> int:
-    return len(socket.getaddrinfo(host, port, 0, socket.SOCK_STREAM)) or 1
 
 
 def no_answer(timeout_s: float) -> str:

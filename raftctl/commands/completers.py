@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from raftctl.cluster.observation import Observation
 
 ANSWER_WITHIN: Final = "700ms"
+COMPLETE_WITHIN: Final = "2s"
+"""The limit of all requests together, which also ends the wait for a slow name server."""
 
 
 def complete_contexts(incomplete: str) -> list[str]:
@@ -35,7 +37,7 @@ def complete_nodes(ctx: typer.Context, incomplete: str) -> list[tuple[str, str]]
         return []
     try:
         # `dry_run` makes the session read-only.
-        flags = _flags_so_far(ctx).but(request_timeout=ANSWER_WITHIN, dry_run=True, quiet=True)
+        flags = _flags_so_far(ctx).but(request_timeout=ANSWER_WITHIN, timeout=COMPLETE_WITHIN, dry_run=True, quiet=True)
         session = Invocation(flags=flags).session
         settings = session.settings
         if settings.engine is Engine.ETCD:

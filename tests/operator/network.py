@@ -318,7 +318,7 @@ class Seam(httpx.BaseTransport):
     """
 
     def __init__(self, **_options):
-        pass
+        self._pool = SimpleNamespace()
 
     def handle_request(self, request):
         sender, timeouts = kernel.current.process, request.extensions["timeout"]
@@ -357,6 +357,9 @@ class _Probe:
             raise TimeoutError
         if address not in network.endpoints and address not in network.acceptors:
             raise ConnectionRefusedError
+
+    def setsockopt(self, *_option):
+        pass
 
     def close(self):
         pass

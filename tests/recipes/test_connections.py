@@ -21,14 +21,16 @@ from starlette.routing import Mount, Router
 
 from raft_engine import ConfigError, connect, sync
 from raft_engine.api.call_style import AWAITED, BLOCKING
+from raft_engine.common import lookups
 from raft_engine.common.tls import client_context, read_credentials
-from raft_engine.errors import TransportError
+from raft_engine.errors import ForwardToLeader, TransportError
 from raft_engine.recipes import Shared
 from raft_engine.recipes.client.connections import NoResponseError, NotSentError, Response, is_readable
-from raft_engine.recipes.client.endpoints import pool_class
+from raft_engine.recipes.client.endpoints import Access, Endpoints, pool_class
 from tests.certificates import DAY, Authority
+from tests.names import dropping
 from tests.nginx import nginx
-from tests.polling import DEADLINE_S
+from tests.polling import DEADLINE_S, until, wait_until
 from tests.ports import free_ports
 from tests.service.services import Services
 
@@ -76,7 +78,36 @@ def post(request):
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         run = BLOCKING.run if request.param is BLOCKING else runner.run
         headers = {"authorization": "Bearer secret"}
-        yield lambda url, body=OK, reply_s=DEADLINE_S: run(pool.request(url, "/call", headers, body, DEADLINE_S, reply_s))
+        yield lambda url, body=OK, reply_s=DEADLINE_S, connect_s=DEADLINE_S: run(
+            pool.request(url, "/call", headers, body, connect_s, reply_s)
+        )
+
+
+def test_a_silent_address_is_followed_by_the_next(server, post, resolver):
+    resolver.answers["db.test"] = ["127.0.0.2", "127.0.0.1"]
+    with dropping("127.0.0.2", server.server_port):
+        assert post(f"http://db.test:{server.server_port}", connect_s=3600).content == b"ok"
+
+
+def test_a_slow_look_up_is_named_and_serves_later_connections(server, post, resolver, monkeypatch):
+    monkeypatch.setattr(lookups, "FIRST_LOOKUP_S", 0.01)
+    url = f"http://db.test:{server.server_port}"
+    resolver.answers["db.test"] = ["127.0.0.1"]
+    resolver.go_silent()
+    with pytest.raises(NotSentError, match=r"look-up of db\.test is slow"):
+        post(url, connect_s=0.5)
+    resolver.answer()
+    wait_until(lambda: lookups.why_unresolved("db.test") is None)
+    resolver.go_silent()
+    assert post(url).content == b"ok"
+
+
+async def test_the_first_call_begins_the_look_ups_of_all_names(resolver):
+    resolver.go_silent()
+    endpoints = Endpoints(["http://a.test:1", "http://b.test:1"], Access.of(None, None, None, None, None), AWAITED)
+    with pytest.raises(ForwardToLeader, match="is slow"):
+        await endpoints.post("/call", {"data": b""}, 0.05)
+    await until(lambda: "b.test" in resolver.asked)
 
 
 def test_a_closed_connection_is_noticed_without_poll_as_under_eventlet(monkeypatch):

@@ -22,7 +22,8 @@ from typing import Any, Final, NamedTuple
 import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from raft_engine.common.threads import in_daemon_thread
+from raft_engine.common.hosts import host_named
+from raft_engine.common.lookups import awaited_addresses_of, why_unresolved
 from raft_engine.recipes.client import connections
 from raft_engine.recipes.client.connections import (
     KEEP_ALIVE_S,
@@ -87,7 +88,9 @@ class AwaitedPool:
             async with session.post(url + target, data=data, headers=headers, timeout=timeout, allow_redirects=False) as got:
                 # `RAFT_HEADERS` has the order of the remaining fields of `Response`.
                 return Response(got.status, await got.read(), *map(got.headers.get, RAFT_HEADERS))
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL, UnicodeError) as error:
+        except aiohttp.ConnectionTimeoutError as error:
+            raise NotSentError(_why_timed_out(url)) from error
+        except (aiohttp.ClientConnectorError, aiohttp.InvalidURL, UnicodeError) as error:
             raise NotSentError(str(error.__cause__ or error) or "timed out") from error
         except OSError as error:
             self.drop_idle()
@@ -124,6 +127,14 @@ class AwaitedPool:
                 self._sessions.pop(loop, None)
 
 
+def _why_timed_out(url: str) -> str:
+    """Return why no connection was made in time."""
+    with contextlib.suppress(ValueError):
+        if error := why_unresolved(host_named(url)):
+            return str(error)
+    return "timed out"
+
+
 def _abort(transport: asyncio.Transport) -> None:
     """End a connection at once. An orderly close waits for the server, and could outlast the event loop."""
     with contextlib.suppress(AttributeError, RuntimeError):  # the transport or its loop has ended
@@ -157,28 +168,21 @@ def _drop_later(loop: asyncio.AbstractEventLoop, generator: object) -> None:
 
 
 class _Resolver(AbstractResolver):
-    """The system's resolver. aiohttp would run it in the loop's default executor, which the application may fill."""
+    """The engine's look-ups. aiohttp would use the loop's default executor, and discard an answer that comes late."""
 
-    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[ResolveResult]:
-        try:
-            return await in_daemon_thread(lambda: _addresses(host, port, family), "raft-resolve")
-        except RuntimeError as error:  # no thread can be started now
-            raise OSError(str(error)) from error
+    async def resolve(self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET) -> list[ResolveResult]:  # noqa: ARG002 (the connector takes any family)
+        flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
+        return [
+            ResolveResult(hostname=host, host=ip, port=port, family=_family_of(ip), proto=socket.IPPROTO_TCP, flags=flags)
+            for ip in await awaited_addresses_of(host, math.inf)  # aiohttp limits the time, and races the addresses
+        ]
 
     async def close(self) -> None:
-        """Do nothing, because each thread ends by itself."""
+        """Do nothing, because each look-up ends by itself."""
 
 
-def _addresses(host: str, port: int, wanted: socket.AddressFamily) -> list[ResolveResult]:
-    results = []
-    flags = socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
-    for family, _, proto, _, address in socket.getaddrinfo(host, port, wanted, socket.SOCK_STREAM):
-        scope_id = address[3] if len(address) == 4 else 0  # the interface of a link-local IPv6 address
-        scope = f"%{scope_id}" if scope_id else ""
-        results.append(
-            ResolveResult(hostname=host, host=f"{address[0]}{scope}", port=port, family=family, proto=proto, flags=flags)
-        )
-    return results
+def _family_of(ip: str) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in ip else socket.AF_INET
 
 
 class _Connector(aiohttp.TCPConnector):

@@ -20,6 +20,9 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
+from raft_engine.common.lookups import wait_for_first_lookup
+from raft_engine.common.sockets import open_socket
+
 KEEP_ALIVE_S: Final = 50.0
 """How long an idle connection is used. Members and common proxies keep idle connections for longer."""
 IDLE_MAX: Final = 32
@@ -161,7 +164,9 @@ class _Connection(http.client.HTTPConnection):
         super().__init__(parts.hostname or "", parts.port or self.default_port, connect_s)
 
     def connect(self) -> None:
-        super().connect()  # sets TCP_NODELAY
+        assert self.timeout is not None, "`__init__` sets it"
+        wait_for_first_lookup(self.host)
+        self.sock = open_socket(self.host, self.port, self.timeout)
         if self._tls is not None:
             self.sock = self._tls.wrap_socket(self.sock, server_hostname=self.host)
 

@@ -28,7 +28,8 @@ import msgspec
 from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
 from raft_engine.common.file_stamp import stamp_of
-from raft_engine.common.hosts import is_loopback
+from raft_engine.common.hosts import host_named, is_loopback
+from raft_engine.common.lookups import begin_first_lookup
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
 from raft_engine.errors import (
@@ -229,6 +230,9 @@ class _Link:
             self.credentials = None
             self.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a pool takes a context even if no URL needs one
         self.pool = pool_class(style)(self.tls)
+        for url in urls:  # with a slow name server, each change of member would otherwise wait for another look-up
+            with contextlib.suppress(ValueError):  # the request to that URL reports the invalid name
+                begin_first_lookup(host_named(url).strip("[]"))
 
 
 class _Attempt(msgspec.Struct, frozen=True):

@@ -25,12 +25,11 @@ from typing import Any, Final, NamedTuple
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import decode, encode, text
+from raftctl.client.etcd.targets import authority_of, ips_of, target_of
 from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
-from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.etcdctl import PORT
 from raftctl.config.settings import REQUEST_TIMEOUT_S
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
@@ -95,6 +94,13 @@ class _NoToken(NamedTuple):
     retry_at: float = 0.0
 
 
+class _Opened(NamedTuple):
+    """A channel of grpcio, and the IP addresses to which it connects."""
+
+    channel: Any
+    ips: set[str]
+
+
 class Login:
     """A user of etcd, and the time limit of one login."""
 
@@ -121,12 +127,16 @@ class Channels:
         self.deadline = deadline
         self._changes = changes
         self._verbose = verbose
-        self._channel_by_url: dict[str, Any] = {}
+        self._channel_by_url: dict[str, _Opened] = {}
+        self._all_channels: list[Any] = []
+        """Also the channels to former addresses, on which calls may still be in progress."""
+        self._failed_urls: set[str] = set()
+        """The URLs that have not answered since their last look-up, and so may have another address."""
         self._no_token_at: dict[str, _NoToken] = {}
         """Why the last login at each URL gave no token. A member that hangs or is cut off says nothing about the others."""
 
     def close(self) -> None:
-        for channel in self._channel_by_url.values():
+        for channel in self._all_channels:
             channel.close()
 
     def log_out(self) -> None:
@@ -164,7 +174,7 @@ class Channels:
         Raises:
             CtlError: The stream broke off.
         """
-        call = self._channel(url).unary_stream(f"/etcdserverpb.{method}")
+        call = self._channel(url, within_s).unary_stream(f"/etcdserverpb.{method}")
         self._log_in_if_due(url)
         token = self._token
         try:
@@ -184,7 +194,7 @@ class Channels:
 
     def _call(self, url: str, method: str, request: bytes, within_s: float, *, is_change: bool) -> bytes:
         """Make a call. If it is denied for lack of a valid token, log in and make it once more."""
-        call: Callable[..., bytes] = self._channel(url).unary_unary(f"/etcdserverpb.{method}")
+        call: Callable[..., bytes] = self._channel(url, within_s).unary_unary(f"/etcdserverpb.{method}")
         limit_s = self._limit_s(url, within_s)
 
         def send(token: str) -> bytes | CtlError:
@@ -267,7 +277,7 @@ class Channels:
             CtlError: etcd refuses the password, or `--timeout` has expired.
         """
         for candidate in dict.fromkeys((url, *self._channel_by_url)):
-            call = self._channel(candidate).unary_unary("/etcdserverpb.Auth/Authenticate")
+            call = self._channel(candidate, login.within_s).unary_unary("/etcdserverpb.Auth/Authenticate")
             limit_s = self._limit_s(candidate, login.within_s)
             try:
                 reply = call(encode({1: login.user, 2: login.password}), timeout=limit_s)
@@ -298,24 +308,44 @@ class Channels:
         # The member runs, but has not finished the login. Pause, so that not every call waits for a login in vain.
         return _NoToken(_unfinished_login(url, cause), retry_at=time.monotonic() + _LOGIN_PAUSE_S)
 
-    def _channel(self, url: str) -> Any:
-        if url not in self._channel_by_url:
-            host, port = host_and_port(url) or (url, PORT)
-            target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-            options = (
-                ("grpc.enable_http_proxy", 0),
-                ("grpc.max_receive_message_length", REPLY_BYTES_MAX),
-                ("grpc.initial_reconnect_backoff_ms", 100),
-                ("grpc.max_reconnect_backoff_ms", 1000),  # by default a member that was down is not seen for up to 2 minutes
-            )
-            if url.startswith("https:"):
-                self._channel_by_url[url] = self._grpc.secure_channel(target, self._credentials, options)
-            elif self._tls.always:
-                message = f"{url} does not use TLS, unlike the other endpoints"
-                raise CtlError("tls_required", message, hint="let the member advertise an https client URL")
-            else:
-                self._channel_by_url[url] = self._grpc.insecure_channel(target, options)
-        return self._channel_by_url[url]
+    def _channel(self, url: str, within_s: float) -> Any:
+        """Return the channel for a call that may take `within_s`. After a failure, the name is looked up again.
+
+        Raises:
+            CtlError: The URL lacks TLS, or no address of its host is known.
+        """
+        if self._tls.always and not url.startswith("https:"):
+            message = f"{url} does not use TLS, unlike the other endpoints"
+            raise CtlError("tls_required", message, hint="let the member advertise an https client URL")
+        current = self._channel_by_url.get(url)
+        if current is not None and url not in self._failed_urls:
+            return current.channel
+        credentials = self._credentials if url.startswith("https:") else None  # a bad file is reported before a bad name
+        self._failed_urls.discard(url)
+        try:
+            ips = ips_of(url, within_s, self.deadline)
+        except CtlError:
+            if current is None:
+                raise
+            return current.channel
+        if current is None or current.ips != set(ips):
+            current = self._channel_by_url[url] = _Opened(self._open(url, ips, credentials), set(ips))
+        return current.channel
+
+    def _open(self, url: str, ips: list[str], credentials: Any) -> Any:
+        options = (
+            ("grpc.default_authority", authority_of(url)),
+            ("grpc.enable_http_proxy", 0),
+            ("grpc.max_receive_message_length", REPLY_BYTES_MAX),
+            ("grpc.initial_reconnect_backoff_ms", 100),
+            ("grpc.max_reconnect_backoff_ms", 1000),  # by default a member that was down is not seen for up to 2 minutes
+        )
+        if credentials is None:
+            channel = self._grpc.insecure_channel(target_of(url, ips), options)
+        else:
+            channel = self._grpc.secure_channel(target_of(url, ips), credentials, options)
+        self._all_channels.append(channel)
+        return channel
 
     @functools.cached_property
     def _credentials(self) -> Any:
@@ -339,11 +369,13 @@ class Channels:
         is_from_etcd = "etcdserver" in message
 
         if status == "DEADLINE_EXCEEDED":
+            self._failed_urls.add(url)
             return _no_reply(f"{url} did not reply within {within_s:.3g} s", is_change=is_change)
         if status == "UNIMPLEMENTED":
             hint = "check that it is a client URL of etcd 3.4 or later"
             return CtlError("not_an_endpoint", f"{url} does not support this request: {message}", hint=hint)
         if status == "UNAVAILABLE" and not is_from_etcd:
+            self._failed_urls.add(url)
             if is_change and not _NOT_SENT.search(details):
                 return _no_reply(f"{url} sent no reply: {message}", is_change=True)
             return self._connection_error(url, message)

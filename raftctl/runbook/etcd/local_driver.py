@@ -8,6 +8,7 @@ Source: proc(5); etcd's server/etcdmain/config.go for its options.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import select
 import shlex
@@ -20,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.lookups import addresses_of
 from raftctl.advice import Advice
 from raftctl.config.endpoint_url import host_and_port
 from raftctl.config.environment import without_secrets
@@ -217,12 +219,13 @@ def _resolved(path: Path | None) -> Path | None:
 def _is_of_this_machine(host: str) -> bool:
     """Return whether a host is this machine. Only an address of this machine can be bound."""
     try:
-        addresses = socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
+        ips = addresses_of(host, math.inf)
+    except OSError:
         return False
-    for family, kind, _protocol, _name, address in addresses:
-        with socket.socket(family, kind) as probe, contextlib.suppress(OSError):
-            probe.bind((address[0], 0))
+    for ip in ips:
+        family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((ip, 0))
             return True
     return False
 

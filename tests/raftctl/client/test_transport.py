@@ -12,14 +12,19 @@ from contextlib import suppress
 
 import pytest
 
+from raft_engine.common import lookups
 from raftctl.client import transport
 from raftctl.client.http import Http
 from raftctl.client.http_types import Tls
+from raftctl.client.listening import accepts_connections
 from raftctl.client.proxy import proxy_for
 from raftctl.client.tls import inspect
+from raftctl.client.transport import load_httpx
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from tests.certificates import Authority
+from tests.messages import mentions
+from tests.names import dropping
 
 OK = b"HTTP/1.1 200 OK\r\n"
 EMPTY = OK + b"content-length: 0\r\n\r\n"
@@ -178,13 +183,47 @@ def test_a_change_is_not_sent_after_its_timeout(serve, monkeypatch):
     assert asked.get(timeout=60) == b""
 
 
-def test_a_silent_address_leaves_time_for_the_next(serve, monkeypatch):
-    port, timeouts, connect = serve(replying(EMPTY)), [], socket.create_connection
-    addresses = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (host, port)) for host in ("127.0.0.2", "127.0.0.1")]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_: addresses)
-    monkeypatch.setattr(socket, "create_connection", lambda to, each_s, **_: timeouts.append(each_s) or connect(to, each_s))
-    assert Http(request_timeout_s=60.0).send("GET", f"http://node.test:{port}/").status == 200
-    assert timeouts == [30.0]
+@pytest.mark.slow
+def test_a_silent_address_is_followed_by_the_next(serve, resolver):
+    port = serve(replying(EMPTY))
+    resolver.answers["node.test"] = ["127.0.0.2", "127.0.0.1"]
+    with dropping("127.0.0.2", port):
+        assert Http(request_timeout_s=3600.0).send("GET", f"http://node.test:{port}/").status == 200
+
+
+@pytest.mark.slow
+def test_the_first_look_up_does_not_count_against_the_request(resolver):
+    resolver.go_silent()
+    threading.Timer(0.3, resolver.answer).start()
+    with pytest.raises(CtlError, match="unknown host"):  # the answer, which has come long after the timeout
+        Http(request_timeout_s=0.01).send("GET", "http://node.test:1/")
+
+
+@pytest.mark.slow
+def test_a_slow_look_up_is_named_and_not_blamed_on_the_nodes(raftctl, resolver, monkeypatch):
+    monkeypatch.setattr(lookups, "FIRST_LOOKUP_S", 0.01)
+    resolver.go_silent()
+    error = raftctl("status -e http://a.test:1 -e http://b.test:1 --request-timeout 200ms", code=4).err
+    assert mentions(error, "look-up of a.test is slow", "look-up of b.test is slow")
+    assert "running" not in error
+
+
+@pytest.mark.slow
+def test_the_deadline_ends_the_wait_for_a_look_up(resolver, monkeypatch):
+    monkeypatch.setattr(lookups, "FIRST_LOOKUP_S", 3600)
+    resolver.go_silent()
+    load_httpx()
+    with pytest.raises(CtlError, match="is slow"):
+        Http(request_timeout_s=0.5, deadline=Deadline(1.0)).send("GET", "http://node.test:1/")
+
+
+@pytest.mark.slow
+def test_a_slow_look_up_does_not_pass_for_an_unused_address(resolver):
+    resolver.answers["node.test"] = ["127.0.0.1"]
+    resolver.go_silent()
+    threading.Timer(0.3, resolver.answer).start()
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        assert accepts_connections(f"node.test:{server.getsockname()[1]}", 0.1)
 
 
 @pytest.mark.parametrize(
