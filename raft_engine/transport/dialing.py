@@ -140,7 +140,9 @@ class Link:
             reason = await self._stay_connected()
             if not self._attempt.found_other_incarnation:
                 self.events.peer_lost(self.peer, reason)
-            if not self._attempt.was_established:
+            if self._attempt.was_established:
+                self._log.lost()
+            else:
                 self._log.failed(reason, self._attempt.ips)
             if self._attempt.was_established:
                 delay_ms = self.backoff.min_ms

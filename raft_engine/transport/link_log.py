@@ -27,7 +27,7 @@ class LinkLog:
         self._node_id = node_id
         self._address = address
         self._now = now
-        self._failing_since: float | None = None
+        self._down_since = now()
         self._logged = ""
         """The last warning about the present failure, or ""."""
         self._warned_at: deque[float] = deque(maxlen=WARNINGS_MAX)
@@ -35,9 +35,7 @@ class LinkLog:
     def failed(self, reason: str, ips: Sequence[str]) -> None:
         """Note that an attempt has failed. `ips` are the addresses to which the peer's name resolved."""
         now = self._now()
-        if self._failing_since is None:
-            self._failing_since = now
-        if now < self._failing_since + QUIET_S:
+        if now < self._down_since + QUIET_S:
             return
         warning = f"no connection to {self._peer(ips)}: {reason}"
         is_flooding = len(self._warned_at) == WARNINGS_MAX and now < self._warned_at[0] + PERIOD_S
@@ -51,7 +49,10 @@ class LinkLog:
         if self._logged:
             logger.info("connected to %s", self._peer(()), extra={"node": self._node_id})
         self._logged = ""
-        self._failing_since = None
+
+    def lost(self) -> None:
+        """Note that an established connection has ended."""
+        self._down_since = self._now()
 
     def _peer(self, ips: Sequence[str]) -> str:
         host = self._address.rpartition(":")[0].strip("[]")

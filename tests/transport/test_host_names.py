@@ -113,7 +113,7 @@ async def test_a_node_that_does_not_lead_logs_address_and_error_once(start, port
 
 def logged(caplog, *failures: tuple[float, str]) -> list[str]:
     """Return the reasons that are logged for failures at these times."""
-    log = LinkLog(BOB.node_id, "10.0.0.2:7101", iter([at for at, _ in failures]).__next__)
+    log = LinkLog(BOB.node_id, "10.0.0.2:7101", iter([0, *(at for at, _ in failures)]).__next__)
     for _, reason in failures:
         log.failed(reason, ["10.0.0.2"])
     return [message.removeprefix("no connection to node 2 at 10.0.0.2:7101: ") for message in caplog.messages]
@@ -121,6 +121,14 @@ def logged(caplog, *failures: tuple[float, str]) -> list[str]:
 
 def test_only_a_lasting_failure_and_its_changes_are_logged(caplog):
     assert ["b", "c"] == logged(caplog, (0, "a"), (0.5, "a"), (1, "b"), (2, "b"), (3, "c"), (9999, "c"))
+
+
+def test_a_short_failure_after_a_long_connection_is_not_logged(caplog):
+    log = LinkLog(BOB.node_id, "10.0.0.2:7101", iter([0, 100, 100.5]).__next__)
+    log.connected()
+    log.lost()
+    log.failed("refused", [])
+    assert not caplog.messages
 
 
 def test_an_error_that_keeps_changing_does_not_flood_the_log(caplog):
