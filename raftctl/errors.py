@@ -49,7 +49,7 @@ _ERROR_CODES_BY_EXIT_CODE: Final = {
         *("malformed", "unknown_parameter", "method_not_allowed", "unsupported_media_type"),
         *("too_large", "headers_too_large"),
     ),
-    ExitCode.CONFIG: ("config", "tls_required"),
+    ExitCode.CONFIG: ("config", "tls_required", "unusable_certificate"),
     ExitCode.UNREACHABLE: ("unreachable", "not_an_endpoint", "overloaded", "shutting_down", "too_many_connections"),
     ExitCode.REFUSED: (
         *("refused", "writes_refused", "newer_format", "no_healthy_member", "not_supported", "confirmation_mismatch"),

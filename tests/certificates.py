@@ -67,10 +67,10 @@ class Authority:
         )
 
     def issue(
-        self, file: str, *names: str, purposes=BOTH, begins=-DAY, ends=365 * DAY, password: bytes | None = None
+        self, file: str, *names: str, purposes=BOTH, begins=-DAY, ends=365 * DAY, password: bytes | None = None, key=None
     ) -> tuple[Path, Path]:
         """Write a certificate with these names, and its key; return both paths."""
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = key or ec.generate_private_key(ec.SECP256R1())
         builder = (
             self._builder(_name(file), self.name, key, begins, ends)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

@@ -111,6 +111,20 @@ def read_certificate(der: bytes) -> Certificate:
         raise ValueError(f"the certificate is damaged, or not encoded as RFC 5280 requires ({error})") from error
 
 
+def key_type(certificate: Certificate) -> str:
+    """Return the type of a certificate's key, such as `RSA`, `P-256` or `Ed25519`."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePublicKey
+
+    try:
+        key = _parsed(certificate.der).public_key()
+    except (UnsupportedAlgorithm, ValueError):
+        return "unknown"
+    if isinstance(key, EllipticCurvePublicKey):
+        return re.sub(r"^secp(\d+)r1$", r"P-\1", key.curve.name)
+    return type(key).__name__.removesuffix("PublicKey")
+
+
 def has_signed(issuer: Certificate, certificate: Certificate) -> bool:
     """Return whether the key of `issuer` has signed `certificate`."""
     return issuer.subject == certificate.issuer and _has_signed(issuer.der, certificate.der)

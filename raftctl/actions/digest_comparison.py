@@ -279,7 +279,7 @@ def _why_skipped(observed: Observation, node: int) -> str:
         if status.has_alarm("snapshot_rejected") and observed.stall(node):
             return "is behind, and cannot install the leader's snapshot (alarm snapshot_rejected)"
     report = observed.report(node)  # how the poll of the node went
-    if report is not None and report.is_unknown and report.error is not None:
+    if report is not None and (report.is_unknown or report.is_unusable) and report.error is not None:
         return f"was not polled: {report.error.detail}"
     return "does not answer, or its engine is stopped" if node in observed.down else ""
 

@@ -105,11 +105,14 @@ def _is_superseded(facts: DoctorInput) -> bool:
 def exit_code(facts: DoctorInput, report: Report) -> ExitCode:
     """Return the exit code of `doctor`.
 
-    The code is `AUTH` if the caller is not authorised, `UNREACHABLE` if no node answers, `NO_QUORUM` without a
-    quorum, and `DEGRADED` for other problems. It is `DONE` if there are no findings, or only remarks.
+    The code is `AUTH` if the caller is not authorised, `CONFIG` if grpcio cannot use the certificates, `UNREACHABLE`
+    if no node answers, `NO_QUORUM` without a quorum, and `DEGRADED` for other problems. It is `DONE` if there are no
+    findings, or only remarks.
     """
     if facts.now.is_hidden_by_login:  # etcd's login needs a leader
         return ExitCode.NO_QUORUM
+    if not facts.now.statuses and facts.now.unusable:
+        return ExitCode.CONFIG
     if not facts.now.statuses:
         codes = {node.error.code for node in facts.now.nodes if node.error is not None}
         return ExitCode.AUTH if codes & {"unauthorized", "forbidden"} else ExitCode.UNREACHABLE

@@ -72,6 +72,9 @@ def health_of(observed: Observation, *besides: Check) -> Health:
     if observed.is_hidden_by_login:
         measured = "the login timed out, and a login needs a leader"
         return Health(Condition.NO_QUORUM, (Check("reachable", Condition.NO_QUORUM, measured, is_unknown=True),))
+    if not observed.statuses and observed.unusable:
+        measured = observed.unusable[0].detail
+        return Health(Condition.UNREACHABLE, (Check("reachable", Condition.UNREACHABLE, measured, is_unknown=True),))
     if not observed.statuses:
         silent = listed(node.management for node in observed.nodes)
         why = "access denied by" if all(node.is_denied for node in observed.nodes) else "no answer from"
@@ -132,7 +135,7 @@ def _quorum(observed: Observation) -> Check:
         return Check("quorum", Condition.DEGRADED, measured)
     depends_on_unpolled_voters = not quorum.reached and not quorum.is_lost
     if depends_on_unpolled_voters:
-        return Check("quorum", Condition.DEGRADED, f"{measured}; {quorum.unknown} not polled in time")
+        return Check("quorum", Condition.DEGRADED, f"{measured}; {observed.not_polled}")
     if doubt := observed.doubt_of_lost_quorum:
         return Check("quorum", Condition.NO_QUORUM, f"{measured}; {doubt}", is_unknown=True)
     return Check("quorum", Condition.OK if quorum.reached else Condition.NO_QUORUM, measured)
@@ -186,7 +189,7 @@ def _endpoint_absence(node: NodeReport) -> str:
     """Return why an endpoint with an unknown node id gave no status, as the text that follows its URL."""
     if node.is_misplaced:
         return node.silence
-    return Absence.UNKNOWN if node.is_unknown else Absence.SILENT
+    return node.absence
 
 
 def _replication(observed: Observation) -> Check:

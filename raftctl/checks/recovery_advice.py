@@ -303,6 +303,8 @@ def no_leader(observed: Observation) -> tuple[str, Hint]:
     quorum = observed.quorum
     if not quorum.voters:
         return _no_leader_without_members(observed), see("doctor")
+    if quorum.unknown and observed.unusable:
+        return f"none of the polled nodes is the leader; {observed.unusable[0].detail}", observed.unusable[0].hint
     if quorum.unknown:
         return "none of the polled nodes is the leader, and not all nodes were polled in time", "use a longer --timeout"
     if not quorum.reached:
@@ -364,7 +366,7 @@ def to_restore_quorum(observed: Observation, *, without: int | None = None) -> A
 
 def _is_known_down(observed: Observation, node: int) -> bool:
     absence = observed.absence(node)
-    return absence is not None and absence != Absence.UNKNOWN
+    return absence is not None and absence not in {Absence.UNKNOWN, Absence.UNUSABLE}
 
 
 def _to_restore_engine_quorum(observed: Observation, down: list[int], silent: list[int]) -> Advice:

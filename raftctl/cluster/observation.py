@@ -39,7 +39,7 @@ from raftctl.cluster.models import Membership, NodeStatus, Replication, SetAside
 from raftctl.cluster.pods import Pod, pod_at
 from raftctl.cluster.states import Flow, Role, State
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.text import human_ms
+from raftctl.text import human_ms, listed
 
 ALL_NODES: Final[Container[int]] = range(1 << 64)
 """Contains every node id, and 0 for an endpoint without a known id.
@@ -50,6 +50,10 @@ Pass this value as `full_timeout_for` if the result of the poll may refuse an ac
 
 NO_TIME: Final = "no_time"
 """The error code of a node that was not polled in time. Nothing is known about such a node."""
+UNUSABLE_CERTIFICATE: Final = "unusable_certificate"
+"""The error code of a member of etcd that runs, but with which grpcio can make no TLS connection."""
+UNTRUSTED: Final = "its certificate is not trusted"
+"""The cause of the error `unreachable` for a member of etcd whose certificate fails the verification."""
 
 SUPERSEDED: Final = "superseded"
 """The error code of a node that answers, but whose cluster was replaced by another cluster."""
@@ -69,6 +73,7 @@ class Absence(enum.StrEnum):
     SILENT = "does not answer"
     STOPPED = "is down"
     UNKNOWN = "was not polled in time"
+    UNUSABLE = "runs, but cannot be polled because of a certificate"
     NOT_ADMITTED = "is not admitted"
     FENCED = "is fenced"
     UNREACHED = "is not reachable from the leader"
@@ -110,6 +115,23 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         return self.error is not None and self.error.code == NO_TIME
 
     @property
+    def is_unusable(self) -> bool:
+        """Whether the node runs, but cannot be polled because grpcio cannot use a certificate."""
+        return self.error is not None and self.error.code == UNUSABLE_CERTIFICATE
+
+    @property
+    def may_be_down(self) -> bool:
+        """Whether the node is unreachable, and has not even presented a certificate."""
+        return self.error is not None and self.error.code == "unreachable" and self.error.cause != UNTRUSTED
+
+    @property
+    def absence(self) -> Absence:
+        """Why a node without a status does not count as up."""
+        if self.is_unusable:
+            return Absence.UNUSABLE
+        return Absence.UNKNOWN if self.is_unknown else Absence.SILENT
+
+    @property
     def is_misplaced(self) -> bool:
         """Whether a different node answers in place of the node of this row."""
         return self.error is not None and self.error.code in MISPLACED
@@ -129,6 +151,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
         """Why there is no status, as the text that follows the name of the node."""
         if self.error is None:
             return "does not answer"
+        if self.is_unusable:
+            return f"cannot be polled: {self.error.detail}"
         return self.error.detail if self.is_misplaced else f"does not answer: {self.error.detail}"
 
     @property
@@ -143,7 +167,7 @@ class Quorum(msgspec.Struct, frozen=True):
     Attributes:
         reachable: How many voters are up. A voter that answers, but is recovering or stalled, does not count.
         tolerance: How many more voters may fail before writes stop.
-        unknown: How many voters were not polled in time.
+        unknown: How many voters were not polled, for lack of time or because of a certificate.
         heard: How many voters do not answer raftctl, but have just answered the leader.
     """
 
@@ -275,7 +299,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.is_etcd and self.leader is not None:  # etcd's leader resigns soon after it loses its quorum
             return f"node {self.leader.node_id} still leads, so writes may be possible"
         if self._silent_leader is not None:
-            return f"leader {self._silent_leader} does not answer but still has a follower, so writes may be possible"
+            silence = self.absence(self._silent_leader)
+            why = "cannot be polled" if silence is Absence.UNUSABLE else "does not answer"
+            return f"leader {self._silent_leader} {why} but still has a follower, so writes may be possible"
         return ""
 
     @functools.cached_property
@@ -307,7 +333,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def _quorum_of(self, config: tuple[int, ...]) -> Quorum:
         needed = majority(len(config))
         up = sum(1 for node_id in config if self.is_up(node_id))
-        unknown = sum(1 for node_id in config if self.absence(node_id) is Absence.UNKNOWN)
+        unknown = sum(1 for node_id in config if self.absence(node_id) in {Absence.UNKNOWN, Absence.UNUSABLE})
         return Quorum(
             voters=len(config),
             needed=needed,
@@ -368,6 +394,21 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return f"has kept an entry waiting for {human_ms(leader.waiting_ms.get(node_id))}"
 
     @property
+    def unusable(self) -> list[NodeError]:
+        """The errors of the nodes that run, but cannot be polled because grpcio cannot use a certificate."""
+        return [node.error for node in self.nodes if node.error is not None and node.is_unusable]
+
+    @property
+    def not_polled(self) -> str:
+        """How many voters were not polled, and why."""
+        return f"{self.quorum.unknown} not polled {'because of a certificate' if self.unusable else 'in time'}"
+
+    @property
+    def to_poll_all(self) -> Advice:
+        """How to make the `unusable` nodes usable. The advice is empty if there are none."""
+        return Advice(self.unusable[0].detail, self.unusable[0].hint) if self.unusable else NO_ADVICE
+
+    @property
     def is_hidden_by_login(self) -> bool:
         """Whether no status is known although a member of etcd runs: a status needs a login, and a login needs a leader."""
         codes = {node.error.code for node in self.nodes if node.error is not None}
@@ -423,7 +464,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         status = self.status(node_id)
         if status is None:
             report = self.report(node_id)
-            return Absence.UNKNOWN if report is not None and report.is_unknown else Absence.SILENT
+            return Absence.SILENT if report is None else report.absence
         if status.stopped or status.fatal is not None:
             return Absence.STOPPED
         incarnations = self.membership.incarnations.get(node_id, ())
@@ -506,6 +547,16 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """The members for which `runs` is false: silent, not polled, stopped, failed, or with a new incarnation."""
         return [node_id for node_id in self.membership.members if not self.runs(node_id)]
 
+    @property
+    def missing(self) -> str:
+        """The members of `down` as a measurement. A member that runs, but cannot be polled, is not called unreachable."""
+        unusable = [node for node in self.down if self.absence(node) is Absence.UNUSABLE]
+        unreachable = f"unreachable: {listed([node for node in self.down if node not in unusable])}"
+        if not unusable:
+            return unreachable
+        not_polled = f"not polled because of a certificate: {listed(unusable)}"
+        return not_polled if unusable == self.down else f"{unreachable}; {not_polled}"
+
     def is_misplaced(self, node_id: int) -> bool:
         """Return whether a different node answers at this node's address."""
         report = self.report(node_id)
@@ -583,7 +634,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 def _state_without_status(node: NodeReport) -> str:
     if node.is_superseded:
         return "superseded"
-    if node.is_unknown:
+    if node.is_unknown or node.is_unusable:
         return "unknown"
     return "misplaced" if node.is_misplaced else "unreachable"
 

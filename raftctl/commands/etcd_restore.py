@@ -33,7 +33,7 @@ from raftctl.client.etcd.naming import node_named
 from raftctl.client.etcd.numbering import Numbering
 from raftctl.client.parallel import ask_each
 from raftctl.cluster.etcd_vitals import Metrics
-from raftctl.cluster.observation import ALL_NODES, Observation
+from raftctl.cluster.observation import ALL_NODES, UNTRUSTED, Observation
 from raftctl.config.endpoint_url import endpoint_url, host_and_port
 from raftctl.config.etcdctl import PORT
 from raftctl.config.file import ContextEntry
@@ -153,6 +153,8 @@ def _observe(session: Session, *, needs_survivor: bool) -> Observation:
     error = no_answer_error(observed)
     # With wrong credentials or settings, raftctl could not observe the restored cluster either.
     if error.exit_code in {ExitCode.AUTH, ExitCode.CONFIG}:
+        raise error
+    if needs_survivor and any(node.error is not None and node.error.cause == UNTRUSTED for node in observed.nodes):
         raise error
     if needs_survivor:
         error = CtlError(error.code, f"there is no survivor to restore from: {error.message}", hint=FROM_A_DATABASE)

@@ -267,6 +267,8 @@ def no_status_headline(observed: Observation) -> str:
     """Return the headline if there is no status."""
     if observed.is_hidden_by_login:
         return "A member runs, but no login finishes: the quorum may be lost."
+    if observed.unusable:
+        return "A member runs, but raftctl cannot poll it because of a certificate."
     return "Every node that answers denies access." if any(node.is_denied for node in observed.nodes) else "No node answers."
 
 
@@ -292,11 +294,10 @@ def condition(observed: Observation) -> str:
         return f"{up}, {quorum.needed} needed; {doubt}"
     if quorum.reached and observed.has_alarm("nospace", "corrupt", LEFTOVER_ALARM):
         return f"{leadership}, but AN ALARM STOPS WRITES; {up}"
-    return f"{leadership}; {up}, {_tolerance(quorum)}"
+    return f"{leadership}; {up}, {_tolerance(quorum, observed.not_polled)}"
 
 
-def _tolerance(quorum: Quorum) -> str:
-    not_asked = f"{quorum.unknown} not polled in time"
+def _tolerance(quorum: Quorum, not_asked: str) -> str:
     if quorum.is_lost:
         return f"{quorum.needed} needed. NO QUORUM: writes are impossible"
     heard_only_by_leader = quorum.heard

@@ -72,10 +72,8 @@ def _rules_to_add(observed: Observation, name: str, url: str) -> Iterator[Findin
     yield finding("one-learner", not learners, measured, "no other learner", hint=hint, overridable=True)
 
     versions = "etcd adds a member while another is down only from 3.5.30 and 3.6.11 on"
-    hint = Advice("first start or remove the unreachable member", versions)
-    yield finding(
-        "all-answer", not down, f"unreachable: {listed(down)}", "every member answers", hint=hint, overridable=True
-    )
+    hint = observed.to_poll_all if observed.unusable else Advice("first start or remove the unreachable member", versions)
+    yield finding("all-answer", not down, observed.missing, "every member answers", hint=hint, overridable=True)
 
 
 def has_peer_url(observed: Observation, url: str) -> bool:

@@ -17,7 +17,7 @@ from raftctl.checks.trigger_rules import has_leader
 from raftctl.client.etcd.etcd_client import EtcdClient
 from raftctl.cluster.etcd_vitals import LEFTOVER_ALARM
 from raftctl.cluster.models import EtcdStatus, NodeStatus
-from raftctl.cluster.observation import Observation
+from raftctl.cluster.observation import UNUSABLE_CERTIFICATE, Observation
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import Tier
 from raftctl.text import human_bytes, listed, printable
@@ -95,6 +95,9 @@ def defragment(client: EtcdClient, observed: Observation, node: int | None, thre
         raise CtlError("refused", message, hint=Advice("promote it first", Command("member promote", node)))
     voters = [status for status in observed.of_members if status.node_id not in learners]
     chosen = [status for status in voters if node is None or status.node_id == node]
+    report = None if node is None else observed.report(node)
+    if report is not None and report.is_unusable:
+        raise CtlError(UNUSABLE_CERTIFICATE, f"node {node} cannot be polled", hint=observed.to_poll_all)
     if not chosen:
         message = "no voter answers" if node is None else f"node {node} is not a member, or does not answer"
         raise CtlError("node_not_found", message, hint=see("nodes"))
@@ -191,7 +194,7 @@ def _has_equal_data(client: EtcdClient, observed: Observation) -> Finding:
     if not observed.has_alarm("corrupt"):
         return finding("data-agrees", True, "there is no alarm of corruption", required, overridable=True)
     voters = [status.node_id for status in observed.of_members if status.node_id in observed.membership.voters]
-    silent = {node: CtlError("unreachable", "it does not answer") for node in observed.down}
+    silent = {node: CtlError("unreachable", f"it {observed.absence(node)}") for node in observed.down}
     hashes = client.digests(voters, None, wait_s=WAIT_S_MAX)
     return data_agrees({**hashes, **silent}, required, overridable=True)
 

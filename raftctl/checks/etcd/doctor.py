@@ -145,7 +145,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
         if node.error is None or node.is_misplaced or is_former_endpoint(facts.now, node):
             continue
         fix = node.error.hint
-        if node.error.code == "unreachable" and node.node_id is not None:
+        if node.may_be_down and node.node_id is not None:
             fix = _for_silent_member(facts, node.node_id)
         severity = Severity.WARN if node.is_unknown else Severity.BAD
         yield Diagnosis(severity, node.error.detail, fix, node=node.node_id)
@@ -234,7 +234,7 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
 
 def _quorum(facts: DoctorInput) -> Iterator[Diagnosis]:
     yield from doctor_cluster_rules.RULES["quorum"](facts)
-    if facts.now.nodes and all(node.error is not None and node.error.code == "unreachable" for node in facts.now.nodes):
+    if facts.now.nodes and all(node.may_be_down for node in facts.now.nodes):
         evidence = "no member answers (a member that was started without a quorum answers only once there is a quorum)"
         yield Diagnosis(Severity.BAD, evidence, FROM_A_DATABASE)
 

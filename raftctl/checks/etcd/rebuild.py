@@ -55,6 +55,8 @@ def removal_rules(observed: Observation, target: int) -> list[Finding]:
     up = observed.up_without(target)
     needed = observed.quorum.needed
     hint = Advice("start the other members first", Advice(TO_RESTORE_ETCD).under("if they are lost"))
+    if observed.unusable:
+        hint = observed.to_poll_all
     wanted = f"at least {needed}, because etcd needs a quorum to remove a member"
     quorum = finding("quorum-without-target", len(up) >= needed, f"{counted(len(up), 'other voter')} up", wanted, hint=hint)
     return [quorum, revision_kept(observed)]

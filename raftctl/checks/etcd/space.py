@@ -17,7 +17,7 @@ catches up has corrupted data before etcd 3.5.23.
 
 def defragment_rules(observed: Observation) -> list[Finding]:
     slow = [one.node_id for one in observed.statuses if observed.leader and observed.why_behind(one.node_id, CAUGHT_UP_LAG)]
-    answers = finding("all-answer", not observed.down, f"unreachable: {listed(observed.down)}", "every member answers")
+    answers = finding("all-answer", not observed.down, observed.missing, "every member answers")
     if observed.down and observed.has_alarm("nospace"):  # the pause stops no write, because all are refused
         answers = warning(answers.rule, f"{answers.measured}, so reads may pause", answers.threshold)
     return [

@@ -22,14 +22,18 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from raft_engine.common.certificates import Certificate
 from raftctl.advice import Advice, Command, Hint, see
+from raftctl.client.etcd.key_types import failed_handshake, unsupported_key
 from raftctl.client.etcd.metrics import metrics_of
 from raftctl.client.etcd.protobuf import decode, encode, text
 from raftctl.client.etcd.targets import authority_of, ips_of, target_of
 from raftctl.client.http import Http
 from raftctl.client.http_types import REPLY_BYTES_MAX, Tls
+from raftctl.client.tls import inspect
 from raftctl.client.unconfirmed_changes import UnconfirmedChanges
 from raftctl.cluster.etcd_vitals import Metrics
+from raftctl.cluster.observation import UNTRUSTED
 from raftctl.config.settings import REQUEST_TIMEOUT_S
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, os_errors_as
@@ -39,6 +43,9 @@ _TEXT_MAX: Final = 300
 _GRPC_PREFIXES: Final = re.compile(r"^(?:UNKNOWN|UNAVAILABLE): |ipv[46]:\S+: (?:Failed to connect to remote host: )?")
 """Matches the status and address prefixes that grpcio repeats in its error messages."""
 _MENTIONS_TLS: Final = re.compile(r"SSL|TSI|[Hh]andshake|verification")
+_TLS_DISAGREES: Final = re.compile(r"SSL_ERROR_SSL|verification")
+"""Matches grpcio's messages for a handshake that one side has refused, unlike one whose connection has broken."""
+_FAILS_AT_ONCE: Final = re.compile(r"Connection refused|Network is unreachable|Cannot assign requested address")
 _NOT_SENT: Final = re.compile(r"failed to connect|resolution failed", re.IGNORECASE)
 """Matches grpcio's messages for a call that got no connection, and so has certainly changed nothing."""
 _PROBE_TIMEOUT_S: Final = 2.0
@@ -395,7 +402,7 @@ class Channels:
         if "Socket closed" in message:
             other_scheme = "http" if has_tls else "https"
             return CtlError("unreachable", f"{url} closed the connection", hint=f"it may need {other_scheme} in its URL")
-        if has_tls and _MENTIONS_TLS.search(message) and (why := self._why_no_tls(url)) is not None:
+        if has_tls and self._may_be_tls(url, message) and (why := self._why_no_tls(url, message)) is not None:
             return why
         hint = Advice("check that etcd runs, and that this is its client URL", "for TLS, pass --cacert, --cert and --key")
         return CtlError("unreachable", f"{url}: {message}", hint=hint, measured={"cause": message})
@@ -410,21 +417,43 @@ class Channels:
             verbose=self._verbose,
         )
 
-    def _why_no_tls(self, url: str) -> CtlError | None:
-        """Return why TLS fails at a URL, or None if it works.
+    def _may_be_tls(self, url: str, cause: str) -> bool:
+        """Return whether a connection may have failed in its handshake.
 
-        grpcio's errors are vague, so this sends a request with httpx, whose errors name the certificate at fault.
+        Of a name with several addresses, grpcio reports only the last error, which may be that of an unused address.
+        """
+        if _MENTIONS_TLS.search(cause):
+            return True
+        return _FAILS_AT_ONCE.search(cause) is not None and self._inspect(url)[0] is not None
+
+    def _why_no_tls(self, url: str, cause: str) -> CtlError | None:
+        """Return why TLS fails at a URL, or None if only the connection has broken, as when the member restarts.
+
+        grpcio's error `cause` is vague, so this sends a request with httpx, whose errors name the certificate at fault.
         """
         try:
             self._http.send("GET", f"{url}/version", within_s=_PROBE_TIMEOUT_S)
         except CtlError as error:
+            if error.code == "unreachable" and self._inspect(url)[1]:
+                return CtlError(error.code, error.message, hint=error.hint, measured={"cause": UNTRUSTED})
             if error.code != "certificate_refused":
                 return error
             if self._tls.cert is None:
                 return CtlError(error.code, f"{url} asks for a client certificate", hint="name it: --cert FILE --key FILE")
             hint = "use an unexpired client certificate from a CA in etcd's --trusted-ca-file"
             return CtlError(error.code, f"{url} refuses the certificate {self._tls.cert}", hint=hint)
-        return None
+        certificate, _why_distrusted = self._inspect(url)
+        if certificate is None:
+            return None
+        other_cause = failed_handshake(url, cause) if _TLS_DISAGREES.search(cause) else None
+        return unsupported_key(url, certificate, self._tls) or other_cause
+
+    def _inspect(self, url: str) -> tuple[Certificate | None, str | None]:
+        """Return the certificate that is presented at a URL, if any, and why it is not trusted."""
+        try:
+            return inspect(url, self._tls, _PROBE_TIMEOUT_S)
+        except CtlError:
+            return None, None
 
 
 def _shortened(details: str) -> str:
