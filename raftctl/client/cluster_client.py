@@ -42,6 +42,7 @@ from raftctl.client.replies import (
     decoded,
     key_page,
     not_an_endpoint,
+    problem_of,
     require_endpoint,
     require_explanation,
     require_success,
@@ -474,7 +475,7 @@ class HttpClusterClient:
                     raise
                 selector.silent[url] = error
                 continue
-            if reply.status == 421:
+            if reply.status == 421 or _names_unreached_leader(method, reply):
                 leader_url = self._nodes.leader_of(reply, url)
                 selector.reach(leader_url)  # raises if the leader is known to be silent, or fails its probe
                 return self._send_and_record(method, leader_url, path, body, headers)
@@ -593,6 +594,12 @@ class HttpClusterClient:
 def _needs_leader(method: str, path: str) -> bool:
     """Return whether a follower refuses this key-value request."""
     return method != "GET" or "consistency=lease" in path
+
+
+def _names_unreached_leader(method: str, reply: Reply) -> bool:
+    """Return whether a follower could not forward a write to the leader that it knows. raftctl may still reach it."""
+    problem = problem_of(reply) if method != "GET" and reply.status == 503 else None
+    return problem is not None and problem.code == "no_leader" and problem.leader is not None
 
 
 def _is_unconfirmed_read(method: str, reply: Reply) -> bool:

@@ -96,3 +96,18 @@ def test_a_leader_that_fails_is_forgotten(cluster, client, failure):
         put(client)
     put(client, times=2)
     assert asked(cluster).count(2) == 1
+
+
+def test_a_write_goes_to_the_leader_that_a_forwarding_follower_cannot_reach(cluster, client):
+    cannot_forward = problem(503, "no_leader", leader={"id": 2, "management": url(2)})
+    cluster.answers("/v1/kv/k", cannot_forward, method="PUT", node=1)
+    put(client)
+    assert asked(cluster) == [1, 2]
+
+
+def test_a_remembered_412_advises_no_header(cluster, client):
+    remembered = problem(412, "precondition_failed", duplicate=True, hint="use a new Idempotency-Key")
+    cluster.answers("/v1/kv/k", remembered, method="PUT")
+    with pytest.raises(CtlError) as refused:
+        put(client)
+    assert "Idempotency-Key" not in repr(refused.value.hint)
