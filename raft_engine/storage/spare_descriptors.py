@@ -81,10 +81,11 @@ class SpareDescriptors:
         points its descriptor to `/dev/null` in one step.
         """
         if len(self._held) < self.wanted and self._null is not None:
-            self._system.dup2(self._null, descriptor, inheritable=False)
-            self._held.append(descriptor)
-        else:
-            self._system.close(descriptor)
+            with suppress(OSError):  # `dup2` refuses a descriptor above a limit that was lowered meanwhile
+                self._system.dup2(self._null, descriptor, inheritable=False)
+                self._held.append(descriptor)
+                return
+        self._system.close(descriptor)
 
     @contextmanager
     def lent(self, count: int = OF_A_DATABASE) -> Iterator[None]:

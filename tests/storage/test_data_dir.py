@@ -98,6 +98,34 @@ def test_the_stores_can_be_closed_and_opened_again_under_the_same_lock(directory
     assert directory.identity.boot_count == 1
 
 
+def fail_after_closing(store, monkeypatch) -> None:
+    close = store.close
+
+    def failing() -> None:
+        close()
+        raise OSError("closing failed")
+
+    monkeypatch.setattr(store, "close", failing)
+
+
+@pytest.mark.parametrize("store", ["log", "snapshots"])
+def test_the_stores_can_be_opened_again_after_closing_has_failed(directory, monkeypatch, store):
+    fail_after_closing(getattr(directory, store), monkeypatch)
+    with pytest.raises(OSError, match="closing failed"):
+        directory.close_stores()
+    directory.close_stores()
+    directory.open_stores()
+    assert directory.log.state().last == log_id(1, 50)
+
+
+def test_the_lock_is_released_although_closing_fails(tmp_path, monkeypatch):
+    directory = open_dir(tmp_path / "n1")
+    fail_after_closing(directory.log, monkeypatch)
+    with pytest.raises(OSError, match="closing failed"):
+        directory.close()
+    open_dir(tmp_path / "n1").close()
+
+
 @pytest.mark.slow
 def test_a_broken_disk_is_one_clear_error(tmp_path):
     probe = FailingFiles()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import gc
 import os
+from unittest import mock
 
 import pytest
 
@@ -63,3 +65,14 @@ def test_what_was_given_up_is_taken_back_when_there_are_descriptors_again(tmp_pa
 def test_without_spares_the_error_is_the_system_s(tmp_path):
     with none_left(), pytest.raises(OSError, match="Too many open files"):
         SpareDescriptors().open(tmp_path, os.O_RDONLY)
+
+
+def test_a_file_is_closed_although_its_descriptor_is_above_a_lowered_limit(tmp_path):
+    system = mock.Mock(wraps=os)
+    system.dup2.side_effect = OSError(errno.EBADF, "Bad file descriptor")
+    spares = SpareDescriptors(system)
+    spares.keep(1)
+    descriptor = spares.open(tmp_path / "file", os.O_CREAT | os.O_RDWR, 0o600)
+    with spares.lent(1):
+        spares.close(descriptor)
+        system.close.assert_called_with(descriptor)

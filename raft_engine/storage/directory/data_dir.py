@@ -369,17 +369,22 @@ class DataDir:
             self.snapshots.on_newest(newest)
 
     def close_stores(self) -> None:
-        """Close log and snapshots; the directory stays locked. May be called repeatedly."""
-        if self._log is not None:
-            self._log.close()
+        """Close log and snapshots; the directory stays locked. May be called repeatedly.
+
+        Both stores count as closed even if this method raises, so that `open_stores` can follow.
+        """
+        with ExitStack() as closing:
+            for store in (self._snapshots, self._log):
+                if store is not None:
+                    closing.callback(store.close)
             self._log = None
-        if self._snapshots is not None:
-            self._snapshots.close()
             self._snapshots = None
 
     def close(self) -> None:
-        self.close_stores()
-        self._lock.release()
+        try:
+            self.close_stores()
+        finally:
+            self._lock.release()
 
     def ensure_first_entry(self) -> bool:
         """Write the first configuration into the log after the cluster was formed. Return whether
