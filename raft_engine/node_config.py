@@ -37,7 +37,7 @@ from raft_engine.management.access import (
     why_tokens_exposed,
 )
 from raft_engine.management.proxies import Network
-from raft_engine.node_exposure import Exposure, exposure_of
+from raft_engine.node_exposure import Exposure, exposure_of, reach_in_words
 from raft_engine.node_settings import keys_of, table_with
 from raft_engine.storage.directory.misplaced_data import holds_data
 from raft_engine.transport.dual_stack import Ipv4, is_any_ipv6
@@ -466,12 +466,13 @@ def _alarm_or_refuse_plaintext(config: NodeConfig, exposure: Exposure, *, is_acc
     Raises:
         ConfigError: The risk is not accepted.
     """
-    ports = []
+    ports = {}
     if exposure.plaintext_management:
-        ports.append(f"listen.management ({config.listen_management})")
+        ports["listen.management"] = config.listen_management
     if exposure.plaintext_raft:
-        ports.append(f"listen.raft ({config.listen_raft})")
-    detail = f"{' and '.join(ports)} can be reached from other machines, without encryption"
+        ports["listen.raft"] = config.listen_raft
+    named = " and ".join(f"{setting} ({address})" for setting, address in ports.items())
+    detail = f"{named} {reach_in_words(*ports.values())}, without encryption"
     if not is_accepted:
         remedy = "set [tls]" if config.tls is None else 'set tls.mode = "require"'
         raise ConfigError(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from raft_engine.common.hosts import is_loopback
+from raft_engine.common.lookups import is_ip_address
 from raft_engine.management.access import host_name
 from raft_engine.transport.tls_settings import TlsSettings
 
@@ -47,6 +48,15 @@ class Exposure(msgspec.Struct, frozen=True):
     def admits_anyone(self) -> bool:
         """Whether every client on another machine is an admin, although the node has TLS and so looks protected."""
         return self.management and self.tls is not None and not self.has_tokens
+
+
+def reach_in_words(*listen: str) -> str:
+    """Return that other machines reach these exposed ports, as the text that follows their names.
+
+    A host name counts as exposed, because its address may change. But it may resolve to loopback at present.
+    """
+    is_certain = all(is_ip_address(host_name(address)) for address in listen)
+    return "can be reached from other machines" if is_certain else "may be reachable from other machines"
 
 
 def exposure_of(listen_management: str, listen_raft: str, tls: TlsSettings | None, *, has_tokens: bool) -> Exposure:

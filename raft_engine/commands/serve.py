@@ -118,6 +118,7 @@ def run_check(options: argparse.Namespace) -> int:
     from raft_engine.node_config import why_not_reached
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
     from raft_engine.server.certificate_watch import load_or_refuse
+    from raft_engine.server.loopback_names import loopback_warnings
     from raft_engine.types.machine_kind import MachineKind
 
     config = load_node_config(options.config)
@@ -137,6 +138,7 @@ def run_check(options: argparse.Namespace) -> int:
         print(f"note: {error.message}, so serve alone refuses it; {error.hint}")
     _warn(why_other_family(config.listen_raft, config.advertise.raft, config.raft_ipv4))
     _warn(why_other_family(config.listen_management, urlsplit(config.advertise.management).netloc, config.management_ipv4))
+    _warn(*asyncio.run(loopback_warnings(config, config.bootstrap or {}, has_file=True)))
     _warn(why_not_reached(config), why_misnamed(loaded_tls, config.advertise.management))
     print(*_about_ports(config), sep="\n")
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):

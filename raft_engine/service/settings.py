@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from raft_engine.common.lookups import is_ip_address
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import host_name
@@ -21,6 +22,7 @@ from raft_engine.node_config import (
     read_tls,
     setting_path,
 )
+from raft_engine.node_exposure import reach_in_words
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
@@ -115,7 +117,15 @@ def _with_management_url(address: NodeAddress, listen: str, tls: TlsSettings | N
 
 
 def _plaintext_risk(config: NodeConfig) -> str:
-    return f"management={config.listen_management!r} can be reached from other machines, without encryption"
+    return f"management={config.listen_management!r} {reach_in_words(config.listen_management)}, without encryption"
+
+
+def _raft_risk(config: NodeConfig) -> str:
+    """Name the port in a way that is true even if other machines resolve its host name differently."""
+    host, _, port = config.listen_raft.rpartition(":")
+    is_name = not is_ip_address(host_name(config.listen_raft))
+    place = f"port {port} at the address that {host} has on this machine" if is_name else config.listen_raft
+    return f"every process that reaches {place} can read and change all data: there is no TLS between the members"
 
 
 def _anyone_risk(config: NodeConfig) -> str:
@@ -140,9 +150,7 @@ def _exposure_alarms(config: NodeConfig) -> list[Alarm]:
     exposure = config.exposure
     unencrypted = []
     if exposure.plaintext_raft:
-        unencrypted.append(
-            f"every process that reaches {config.listen_raft} can read and change all data: there is no TLS between the members"
-        )
+        unencrypted.append(_raft_risk(config))
     if exposure.plaintext_management:
         no_tokens = "" if exposure.has_tokens else " and without tokens: every client has all permissions"
         unencrypted.append(_plaintext_risk(config) + no_tokens)

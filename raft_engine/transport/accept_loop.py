@@ -10,14 +10,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import math
 import os
 import socket
 from collections.abc import Callable
 from typing import Any, Final
 
 from raft_engine.common.forks import close_in_children
+from raft_engine.common.lookups import awaited_addresses_of
 from raft_engine.common.tasks import Tasks
-from raft_engine.common.threads import in_thread
 from raft_engine.transport.dual_stack import ANY_IPV4, DualStack, Ipv4, is_any_ipv6
 from raft_engine.transport.reporting import LogOnce, logger
 
@@ -26,6 +27,8 @@ _PER_TURN: Final = 64
 """Connections accepted in one turn of the event loop."""
 _PAUSE_S: Final = 0.1
 """After running out of file descriptors or memory, accepting resumes after this pause."""
+_ANY_HOST: Final = "*"
+"""What the C library takes for a wildcard, although it is neither a name nor an address."""
 
 
 class Acceptor:
@@ -48,7 +51,11 @@ class Acceptor:
             OSError: The address cannot be listened on.
         """
         self._loop = asyncio.get_running_loop()
-        found = await in_thread(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        addresses = [host] if host == _ANY_HOST else await awaited_addresses_of(host, math.inf)
+        # This call asks no name server. It only converts the address, with the scope of a link-local one.
+        found = socket.getaddrinfo(
+            addresses[0], port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE | socket.AI_NUMERICHOST
+        )
         family, _, _, _, address = found[0]
         if not is_any_ipv6(host):
             return self._listen(family, address)
