@@ -14,6 +14,7 @@ from raft_engine.common.hosts import is_loopback
 from raft_engine.common.limits import QUORUM_SILENT_MS_MAX
 from raftctl.advice import DIR, FILE, Advice, Command, Hint, OtherCommand, see
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.doctor_link_advice import link_obstacles
 from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
@@ -48,7 +49,7 @@ def _leader(facts: DoctorInput) -> Iterator[Diagnosis]:
     elif why_leader_may_exist := observed.doubt_of_lost_leader:
         yield Diagnosis(Severity.WARN, why_leader_may_exist, FOR_SILENT_LEADER)
     else:
-        yield _without_leader(observed)
+        yield _without_leader(observed, facts.broken_links)
 
 
 def _without_members(facts: DoctorInput) -> Diagnosis:
@@ -72,7 +73,7 @@ def _after_corrections(observed: Observation, fix: Advice) -> Advice:
     return Advice(*corrections, fix.under("then")) if corrections else fix
 
 
-def _without_leader(observed: Observation) -> Diagnosis:
+def _without_leader(observed: Observation, broken_links: Collection[tuple[int, int]]) -> Diagnosis:
     """Return the finding for a cluster that has no leader, with the voters that could become one."""
     leaderless = _leaderless(observed)
     possible_winners = _winners(observed, without=[])
@@ -83,10 +84,34 @@ def _without_leader(observed: Observation) -> Diagnosis:
     # So a candidate is sure to win only if it does not need the vote of any other voter that has moved.
     moved = [node for node in observed.membership.voters if observed.moved_from(node) is not None]
     sure_winners = [node for node in possible_winners if _wins_without(observed, node, moved)]
-    if sure_winners:
-        evidence = f"{leaderless}; {node_list(sure_winners)} could win an election"
-        return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure_winners[0]))
-    return _needs_moved_voters(observed, possible_winners, moved)
+    if not sure_winners:
+        return _needs_moved_voters(observed, possible_winners, moved)
+    if broken_links:
+        return _with_broken_links(observed, broken_links, sure_winners, moved)
+    evidence = f"{leaderless}; {node_list(sure_winners)} could win an election"
+    return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure_winners[0]))
+
+
+def _with_broken_links(
+    observed: Observation, broken_links: Collection[tuple[int, int]], winners_by_log: list[int], moved: list[int]
+) -> Diagnosis:
+    """Return the finding for a cluster without a leader in which some voters cannot reach others.
+
+    A vote counts only if both directions work, because a voter may have to verify the candidate at its address.
+    """
+
+    def cut_off_from(node: int) -> set[int]:
+        return {other for link in broken_links if node in link for other in link}
+
+    winners = [node for node in winners_by_log if _wins_without(observed, node, {*moved, *cut_off_from(node)})]
+    targets = sorted({target for _source, target in broken_links})
+    addresses = [observed.membership.nodes[target].raft for target in targets]
+    evidence = f"{_leaderless(observed)}, and links to {node_list(targets)} are broken"
+    repair = f"check the links to {listed(addresses)}: {link_obstacles(observed, *addresses)}"
+    if not winners:
+        return Diagnosis(Severity.BAD, f"{evidence}, so no node could win an election", repair)
+    fix = Advice(repair, "to elect a leader meanwhile", Command("trigger elect", node=winners[0]))
+    return Diagnosis(Severity.BAD, f"{evidence}; {node_list(winners)} could still win an election", fix)
 
 
 def _needs_moved_voters(observed: Observation, possible_winners: list[int], moved: list[int]) -> Diagnosis:
@@ -152,6 +177,8 @@ def _tolerance(facts: DoctorInput) -> Iterator[Diagnosis]:
     is_any_voter_in_doubt = quorum.unknown > 0 or heard_only_by_leader > 0
     if not has_no_voter_to_spare or is_any_voter_in_doubt:
         return
+    if observed.leader is None and not observed.doubt_of_lost_leader:
+        return  # writes have stopped already, which the rule `leader` reports
     if observed.absences:
         evidence = f"{_up(observed)}, so the next failure stops writes"
         yield Diagnosis(Severity.WARN, evidence, _bring_back(observed))

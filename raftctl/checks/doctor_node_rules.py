@@ -24,6 +24,7 @@ from raft_engine.common.certificates import seconds
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Placeholder
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.doctor_link_advice import to_check_dns, to_check_link
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import permission_expiry
@@ -44,7 +45,7 @@ from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.sites import site_among, site_of
 from raftctl.cluster.states import Flow, Role
-from raftctl.config.endpoint_url import ENDPOINT_HINT
+from raftctl.config.endpoint_url import ENDPOINT_HINT, host_and_port
 from raftctl.errors import IS_IT_THERE
 from raftctl.text import human_bytes, human_ms, node_list
 
@@ -93,6 +94,9 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield Diagnosis(Severity.WARN, evidence, "use a longer --timeout", node=node.node_id)
         elif node.error.code in _FOR_ERROR:
             yield Diagnosis(Severity.BAD, evidence, _FOR_ERROR[node.error.code], node=node.node_id)
+        elif node.error.code == "host_refused" and (check_dns := to_check_dns(node.management, node.node_id)):
+            fix = Advice(check_dns, node.error.hint.under("if it does"))  # the name may lead to another node
+            yield Diagnosis(Severity.BAD, evidence, fix, node=node.node_id)
         elif node.error.hint not in _GENERAL_HINTS:  # for example, the node answers, but not over TLS
             yield Diagnosis(Severity.BAD, evidence, node.error.hint, node=node.node_id)
         else:
@@ -114,7 +118,9 @@ def _to_reach(facts: DoctorInput, node: NodeReport) -> _Fixes:
         return _Fixes(likely, others=Advice())
     restart = site_among(facts.now.statuses, node.node_id).service("restart")
     likely = Advice("start its process, or restart it if it hangs", restart)
-    others = Advice(f"if it is running, check the firewall for {node.management}")
+    others = Advice(
+        f"if it is running, check the firewall for {node.management}", to_check_dns(node.management, node.node_id)
+    )
     if facts.now.role(node.node_id) == Role.VOTER and facts.now.quorum.reached:
         others = Advice(others, "if its machine is permanently lost", Command("replace-node", node.node_id, with_=URL))
     return _Fixes(likely, others=Advice(others, _if_moved(facts, node)))
@@ -132,11 +138,6 @@ def _to_reach_pod(facts: DoctorInput, node: NodeReport, pod: pods.Pod) -> _Fixes
 
 def _answers_only_leader(facts: DoctorInput, node: NodeReport) -> bool:
     return facts.now.answers_only_leader(node.node_id or _NO_NODE)
-
-
-def _to_check_link(facts: DoctorInput, sources: list[int], address: str) -> str:
-    filters = "network policies" if facts.now.is_in_pods else "firewall"
-    return f"check the link from {node_list(sources)} to {address}: listener, {filters}, certificates"
 
 
 def _if_moved(facts: DoctorInput, node: NodeReport) -> Advice:
@@ -224,12 +225,29 @@ def _links(facts: DoctorInput) -> Iterator[Diagnosis]:
             yield _cut_off(facts, observed.leader, status, listed_address)
         elif observed.moved_from(node) is not None:
             yield from _other_raft_address(facts, status, listed_address)
+        elif (swapped := _answers_for_other_member(observed, node)) is not None:
+            yield swapped
         elif (stale_url := observed.stale_url(node)) is not None:
             # An outdated management URL does not stop replication, but clients are redirected to that URL.
             evidence = f"the membership lists it at {stale_url}, but it advertises {status.advertised.management}"
             fix = Command("member set-address", f"{node}={listed_address.raft},{status.advertised.management}")
             yield Diagnosis(Severity.WARN, evidence, fix, node=node)
     yield from peer_links(facts)
+
+
+def _answers_for_other_member(observed: Observation, node: int) -> Diagnosis | None:
+    """Return the finding about a node that has answered at the host name of another member."""
+    report = observed.report(node)
+    if report is None or report.management in observed.balancers:
+        return None
+    reached_at = host_and_port(report.management)
+    members = observed.membership.nodes
+    owners = [member for member, address in members.items() if host_and_port(address.management) == reached_at]
+    if not owners or node in owners or not (fix := to_check_dns(report.management, owners[0])):
+        return None
+    return Diagnosis(
+        Severity.WARN, f"answers at {report.management}, which is the address of node {owners[0]}", fix, node=node
+    )
 
 
 def _is_cut_off(facts: DoctorInput, node: int) -> bool:
@@ -278,11 +296,11 @@ def _to_reconnect(facts: DoctorInput, leader: NodeStatus, status: NodeStatus, li
         return to_tell(observed, node, leader)
     if (failure := _tls_failure(leader, node)) is not None:
         return _for_tls_failure(facts, node, failure)
-    return _to_check_link(facts, [leader.node_id], listed_address.raft)
+    return to_check_link(facts.now, [leader.node_id], listed_address.raft)
 
 
-def _tls_failure(leader: NodeStatus, node: int) -> TlsFailure | None:
-    return leader.tls.failures.get(node) if leader.tls is not None else None
+def _tls_failure(source: NodeStatus | None, node: int) -> TlsFailure | None:
+    return source.tls.failures.get(node) if source is not None and source.tls is not None else None
 
 
 def _outdated_address_of_leader(observed: Observation, leader: NodeStatus, status: NodeStatus) -> str | None:
@@ -295,11 +313,19 @@ def _outdated_address_of_leader(observed: Observation, leader: NodeStatus, statu
 
 def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report voters that cannot reach each other. Writes need only the leader's links, but elections need the others."""
-    for node, listed_address in sorted(facts.now.membership.nodes.items()):
-        if sources := sorted(source for source, target in facts.broken_links if target == node):
-            evidence = f"{node_list(sources)} cannot reach it, so the cluster may not survive the failure of its leader"
-            fix = _to_check_link(facts, sources, listed_address.raft)
-            yield Diagnosis(Severity.WARN, evidence, fix, node=node)
+    observed = facts.now
+    for node, listed_address in sorted(observed.membership.nodes.items()):
+        sources = sorted(source for source, target in facts.broken_links if target == node)
+        if not sources:
+            continue
+        evidence = f"{node_list(sources)} cannot reach it"
+        if observed.leader is not None:
+            evidence += ", so the cluster may not survive the failure of its leader"
+        fix: Hint = to_check_link(observed, sources, listed_address.raft)
+        if (failure := _tls_failure(observed.status(sources[0]), node)) is not None:
+            evidence += f": {failure.detail}"
+            fix = _for_tls_failure(facts, node, failure)
+        yield Diagnosis(Severity.WARN, evidence, fix, node=node)
 
 
 def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
@@ -309,8 +335,11 @@ def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
         needs_renewal = why.reason == "refused_certificate" or seconds(certificate.not_after) < time.time()
         if needs_renewal:
             return renewing_of_node(facts, node, certificate)
-    show = Command("cert show", facts.now.membership.nodes[node].raft)
-    return why.advice or Advice("to see the certificate that it presents", show)
+    address = facts.now.membership.nodes[node].raft
+    fix = why.advice or Advice("to see the certificate that it presents", Command("cert show", address))
+    if why.reason == "wrong_name" and (check_dns := to_check_dns(address, node)):  # another node may have answered
+        return Advice(check_dns, fix.under("if it does"))
+    return fix
 
 
 def _move_back(facts: DoctorInput, listed_address: Address, status: NodeStatus) -> Advice:

@@ -168,6 +168,9 @@ def _outlook(observed: Observation) -> str:
     quorum = observed.quorum
     if observed.doubt_of_lost_quorum:
         return "too few voters answer to know whether writes are possible"
+    if quorum.reached and observed.leader is None:
+        may_have_leader = observed.doubt_of_lost_leader or quorum.unknown
+        return "no leader answers" if may_have_leader else "writes need a leader"
     if quorum.reached:
         return tolerates(quorum.tolerance)
     if quorum.takes_writes:

@@ -18,6 +18,8 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.file_stamp import Stamp, stamp_of
+from raft_engine.common.hosts import is_loopback
+from raft_engine.common.lookups import is_ip_address
 from raft_engine.common.tls import Explanation, TlsFileError, client_context, explain, read_credentials
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.http_types import NO_TLS_FILES, Tls
@@ -144,7 +146,11 @@ def _renewal(why: Explanation, certificate: Certificate, host: str, files: Tls) 
             return Advice(renew, f"then write it to the Kubernetes secret ({CREDENTIALS})", "or correct the clock")
         return Advice("renew it", renewing(f"node-{node}", folder), "or correct the clock")
     if why.reason == "wrong_name":
+        is_name = not is_ip_address(host) and not is_loopback(host)
         return Advice(
+            Advice(
+                f"check that DNS resolves {host} to the right machine, because node {node} answers there" if is_name else ""
+            ),
             Advice("use a host name that the certificate lists"),
             f"if node {node} has moved to {host}",
             in_folder(Command("cert node", f"{node}={host}", renew=True), folder),

@@ -149,6 +149,6 @@ def _row(one: Overview) -> list[Cell | str]:
         Cell(one.condition.value, condition_tone(one.condition)),
         "-" if one.leader is None else str(one.leader),
         f"{one.reachable}/{one.voters}" if one.voters else "-",
-        str(one.failure_tolerance) if one.voters else "-",
+        "-" if one.leader is None else str(one.failure_tolerance),
         problem,
     ]

@@ -100,6 +100,8 @@ def _quorum(sample: Sample) -> str:
     up = f"{sample.up} of {sample.voters} voters up"
     if sample.voters and sample.up < majority(sample.voters):
         return f"{up}, {majority(sample.voters)} needed for a quorum{heard}"
+    if sample.leader is None:
+        return up
     return f"{up}, {tolerates(sample.failure_tolerance)}{heard}"
 
 

@@ -172,11 +172,12 @@ function checksOf(cluster, leader) {
   const alarms = alarmsOf(cluster).filter((alarm) => !limits.accepted_alarms.includes(alarm.code));
   const hasQuorum = cluster.has_quorum && !isStalled(leader?.node_id, leader) && (leader?.last_quorum_acked_ms_ago ?? 0) <= limits.quorum_silent_ms_max;
   const spare = cluster.failure_tolerance;
+  const outlook = spare || hasQuorum ? (leader ? tolerates(spare) : "writes need a leader") : "too few for writes";
   const leads = leader && `node ${leader.node_id} leads term ${leader.term}`;
   return [
     leader ? check("leader", dissent.length && `${leads}; ${named([dissent, "not following"])}`, leads) : ["leader", "no quorum", "no node leads"],
     ["quorum", hasQuorum ? "ok" : "no quorum", `${cluster.reachable} of ${cluster.voters} voters up, ${cluster.quorum} needed`],
-    ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${spare || hasQuorum ? tolerates(spare) : "too few for writes"}`],
+    ["members", notUp ? "degraded" : "ok", `${notUp || "all up"}; ${outlook}`],
     check("replication", leader ? named([stalled, "not storing entries"], [slow, `over ${count(limits.lag_max, "entry", "entries")} behind`]) : "unknown: no node leads", "no node is far behind"),
     check("recovery", named([recovering, "recovering"], [blank, "blank"], [armed, "allowed to rejoin with less data"]), "no node is recovering"),
     check("alarms", alarms.length && count(alarms.length, "alarm", "alarms"), "none"),
