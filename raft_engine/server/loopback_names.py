@@ -29,18 +29,18 @@ async def loopback_warnings(config: NodeConfig, members: Mapping[NodeId, NodeAdd
         has_file: Whether the settings are from node.toml. Otherwise the remedy names arguments of `open_raft`.
     """
     ports = [
-        ("listen.raft" if has_file else "listen=", config.listen_raft, "other nodes"),
-        ("listen.management" if has_file else "management=", config.listen_management, "clients"),
+        ("listen.raft" if has_file else "listen=", config.listen_raft),
+        ("listen.management" if has_file else "management=", config.listen_management),
     ]
     warnings = []
-    for setting, listen, callers in ports:
+    for setting, listen in ports:
         host = host_name(listen)
         is_as_written = not listen or is_ip_address(host) or is_loopback(host)
         if is_as_written or not (address := await _loopback_address(host)):
             continue
         port = listen.rpartition(":")[2]
         warnings.append(
-            f"{host} resolves to the loopback address {address} on this machine, so {callers} on other machines cannot "
+            f"{host} resolves to the loopback address {address} on this machine, so other machines cannot "
             f"reach port {port} (hint: set {setting} to an IP address that they reach or to 0.0.0.0:{port}, "
             "or correct /etc/hosts)"
         )

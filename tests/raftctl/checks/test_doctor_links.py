@@ -63,7 +63,7 @@ def test_a_linked_voter_needs_the_newer_log_too(cluster, raftctl):
     assert findings(raftctl, 11)[0]["fix"].endswith("raftctl trigger elect --node 3")
 
 
-@pytest.mark.parametrize("line", ["doctor", "status", "health", "top --count 1"])
+@pytest.mark.parametrize("line", ["doctor", "status", "health"])
 @pytest.mark.parametrize("down", [{}, {3: REFUSED}], ids=["all up", "one down"])
 def test_without_a_leader_no_tolerance_is_claimed(cluster, raftctl, line, down):
     cluster.lead(None)
@@ -100,6 +100,18 @@ def test_dns_is_suspected_if_nodes_answer_at_each_others_names(cluster, raftctl)
         2: "check that DNS resolves db3.test to the machine of node 3",
         3: "check that DNS resolves db2.test to the machine of node 2",
     }
+
+
+def test_without_a_leader_a_link_keeps_its_tls_failure(cluster, raftctl):
+    endpoints = use_names(cluster)
+    cluster.lead(None)
+    break_links(cluster, [(1, 2)])
+    certificate = {"subject": "CN=node-1", "not_before": "2020-01-01T00:00:00Z", "not_after": "2120-01-01T00:00:00Z"}
+    failure = {"reason": "wrong_name", "detail": "it is node 3", "hint": "replace the certificate"}
+    cluster.nodes[1]["tls"] = {"mode": "require", "certificate": certificate, "failures": {"2": failure}}
+    (link,) = [one for one in findings(raftctl, 11, endpoints) if one["rule"] == "links"]
+    assert link["evidence"].endswith("it is node 3")
+    assert link["fix"].startswith("check that DNS resolves db2.test")
 
 
 def test_dns_is_not_suspected_without_names(cluster, raftctl):

@@ -142,6 +142,14 @@ def test_a_node_with_other_names(raftctl, authority, node):
     assert "does not name 127.0.0.1, only node-1.demo, 10.0.0.1" in message
 
 
+def test_a_name_that_leads_to_another_node_is_suspected_first(raftctl, authority, node, resolver):
+    resolver.answers["db2.test"] = ["127.0.0.1"]
+    with node.serving(authority.node(1), authority.file, ssl.CERT_OPTIONAL) as url:
+        options = f"-e {url.replace('127.0.0.1', 'db2.test')} --cacert {authority.file}"
+        found = raftctl(f"{options} doctor -o json", code=4).data["findings"]
+    assert found[0]["fix"].startswith("check that DNS resolves db2.test")
+
+
 def test_a_node_of_an_unknown_authority(raftctl, authority, stranger, node):
     message, hint = distrusted(raftctl, authority, node, authority.node(1), stranger.file)
     assert "not known" in message

@@ -192,3 +192,10 @@ def test_a_lost_quorum_shows_how_many_voters_are_needed(cluster, observe):
     sampler = Sampler()
     shown = lines(sampler.take(1.0, observe()), sampler, [], width=80, height=20, unicode=True)
     assert "1 of 3 voters up, 2 needed" in shown[1][0]
+
+
+def test_without_a_leader_no_tolerance_is_shown(cluster, observe):
+    cluster.lead(None)
+    sampler = Sampler()
+    shown = lines(sampler.take(1.0, observe()), sampler, [], width=80, height=20, unicode=True)
+    assert shown[1][0] == "3 of 3 voters up"
