@@ -295,8 +295,9 @@ def condition(observed: Observation) -> str:
     if quorum.reached and observed.has_alarm("nospace", "corrupt", LEFTOVER_ALARM):
         return f"{leadership}, but AN ALARM STOPS WRITES; {up}"
     if leader is None and quorum.reached:  # voters that are up may still be unable to elect a leader
-        may_have_leader = observed.doubt_of_lost_leader or quorum.unknown
-        return f"{leadership}; {up}" + ("" if may_have_leader else ", but writes need a leader")
+        if quorum.unknown:
+            return f"{leadership}; {up} ({observed.not_polled})"
+        return f"{leadership}; {up}" + ("" if observed.doubt_of_lost_leader else ", but writes need a leader")
     return f"{leadership}; {up}, {_tolerance(quorum, observed.not_polled)}"
 
 
