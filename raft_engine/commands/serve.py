@@ -114,6 +114,7 @@ def run_check(options: argparse.Namespace) -> int:
     """
     from raft_engine.commands.addresses import check_apart, why_not, why_other_family
     from raft_engine.commands.directory import check_usable, why_not_new
+    from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
     from raft_engine.lifecycle.kind_guard import check_kind
     from raft_engine.node_config import why_not_reached
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
@@ -143,7 +144,7 @@ def run_check(options: argparse.Namespace) -> int:
     print(*_about_ports(config), sep="\n")
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):
         _warn(f"{alarm.code}: {alarm.detail}; {alarm.hint}")
-    _warn(why_not_new(config))
+    _warn(why_not_new(config), WHY_HASH_IS_SLOW if IS_HASH_SLOW else None)
     _warn(why_not("listen.management", config.listen_management, config.management_ipv4))
     _warn(why_not("listen.raft", config.listen_raft, config.raft_ipv4))
     return DONE

@@ -242,10 +242,22 @@ class Digests:
         if self._is_closed:
             self._abandon_all()
         elif self._thread is None:
-            self._thread = Thread(target=self._run, name="kv-digest", daemon=True)
-            self._thread.start()
+            self._start_thread()
         else:
             self._changed.notify_all()
+
+    def _start_thread(self) -> None:
+        """Start the thread. If the machine refuses another thread, the digests fail, but applying a mark does not."""
+        thread = Thread(target=self._run, name="kv-digest", daemon=True)
+        try:
+            thread.start()
+        except RuntimeError as error:
+            for digest in (*self._requested, *self._marks.values()):
+                if not digest.is_over:
+                    digest.publish(error)
+                    digest.release_view()
+        else:
+            self._thread = thread
 
     def _most_urgent(self) -> Digest | None:
         """Return the most urgent digest, which is the first that was requested, or else that of the newest mark."""

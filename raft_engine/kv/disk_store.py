@@ -55,6 +55,7 @@ from raft_engine.kv.database import Closed, Database, Pinned
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
+from raft_engine.kv.fingerprints import IS_HASH_SLOW
 from raft_engine.kv.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
 from raft_engine.kv.listing import Span, changes_from, counts_after, open_span
 from raft_engine.kv.open_views import OpenViews
@@ -205,9 +206,9 @@ class DiskStore(KeyValueStore, SendsFile):
         return self._writer.durable
 
     def may_take_long(self) -> bool:
-        """Return whether `apply` would wait for the writing thread or a slow disk, or that thread has failed."""
+        """Return whether `apply` would hash slowly, would wait for the writing thread or a slow disk, or would fail."""
         writer = self._writer
-        return writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES) or self.is_slow
+        return writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES) or self.is_slow or IS_HASH_SLOW
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         """Apply the entries to the newest layer.
@@ -220,12 +221,12 @@ class DiskStore(KeyValueStore, SendsFile):
         writer = self._writer
         is_disk_slow = self.is_slow
         must_wait_for_writer = writer.failure is not None or writer.is_beyond(layer_writer.SLOWING_BYTES)
-        runs_in_thread = is_disk_slow or must_wait_for_writer  # `may_take_long`, without the cost of a call
+        may_wait_for_disk = is_disk_slow or must_wait_for_writer  # this call then runs in a thread
         if must_wait_for_writer:
             writer.wait_for_room(self._previous_batch_write_s)
         layer = writer.now.layers[0]
         bytes_before = layer.size_bytes
-        if runs_in_thread:
+        if may_wait_for_disk:
             with DiskCall(self._directory):  # a read that hangs in a thread would otherwise go unnoticed
                 results = KeyValueStore.apply(self, entries)
         else:

@@ -20,7 +20,6 @@ import sys
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from hashlib import blake2b
 from itertools import accumulate
 from pathlib import Path
 from threading import Lock
@@ -43,6 +42,7 @@ from raft_engine.kv.commands import (
     decode_command,
 )
 from raft_engine.kv.digests import MARK_DATA, Digest, Digests
+from raft_engine.kv.fingerprints import IS_HASH_SLOW, fingerprint_of
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.plain_puts import collect_puts
 from raft_engine.kv.stream import STATE_MACHINE
@@ -56,7 +56,6 @@ REMEMBERED_MAX: Final = 65536
 """The number of idempotency keys that are kept. Every node drops the oldest at the same entry."""
 MANY_OPERATIONS: Final = 128
 """From this number of operations on, a store may check the conditions of a command together."""
-_FINGERPRINT_BYTES: Final = 16
 _NORMAL: Final = int(EntryKind.NORMAL)
 
 Row = tuple[bytes, bytes, int]
@@ -104,8 +103,8 @@ class KeyValueStore(ABC):
         """Return the last log id whose effect survives a restart."""
 
     def may_take_long(self) -> bool:
-        """Return whether `apply` would have to wait."""
-        return False
+        """Return whether `apply` would have to wait, or to hash slowly."""
+        return IS_HASH_SLOW
 
     def apply(self, entries: Sequence[Entry]) -> list[Result | None]:
         """Apply entries in order. Return a result for each command, and None for every other
@@ -339,7 +338,7 @@ class KeyValueStore(ABC):
         key = command.idempotency_key
         if key is None:
             return self._operate(command.operations, entry)
-        fingerprint = blake2b(data, digest_size=_FINGERPRINT_BYTES).digest()
+        fingerprint = fingerprint_of(data)
         known = self._recall(key)
         if known is not None:
             return _repeated(known, fingerprint)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import closing, suppress
 
 from raft_engine.api.raft import Raft
 from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
@@ -25,6 +27,8 @@ from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.outcomes import Refusal, WriteOutcome
 
+logger = logging.getLogger("raft_engine.node")
+
 
 class KeyValueHost(Host):
     """Opens the store on disk or in memory, as the settings say."""
@@ -40,6 +44,8 @@ class KeyValueHost(Host):
         return KEY_VALUE_STATE
 
     def open_state_machine(self) -> StateMachine:
+        if IS_HASH_SLOW:
+            logger.warning(WHY_HASH_IS_SLOW)
         guard = self.node.member.kind
         guard.admit(MachineKind.KEY_VALUE)  # before a database is created
         # If this directory was first opened with a replicated class, but nothing was written, remove that class's file.

@@ -338,3 +338,17 @@ def test_a_closed_store_lets_the_thread_of_its_digests_end_and_cancels_what_wait
     wait_for_the_end_of(threads())
     assert asked.value.cancelled()
     assert (walks.ended, log.store.view_count) == ([], 0)
+
+
+def test_a_mark_is_applied_although_the_machine_refuses_a_thread(monkeypatch):
+    def refuse(_thread):
+        raise RuntimeError("can't start new thread")
+
+    log = Log()
+    log.put(b"k")
+    with monkeypatch.context() as patched:
+        patched.setattr(threading.Thread, "start", refuse)
+        refused = log.store.digest_at(mark(log))
+    assert isinstance(refused.value.exception(), RuntimeError)
+    assert not log.store.known_damage.reason
+    assert log.store.digest_at(mark(log)).value.result() == digest(log.store)
