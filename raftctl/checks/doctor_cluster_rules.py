@@ -389,7 +389,9 @@ def _clocks(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _set_aside(facts: DoctorInput) -> Iterator[Diagnosis]:
     """Report the attributes of a replicated class whose changes are discarded during a deploy."""
     if aside := facts.now.set_aside:
-        yield Diagnosis(Severity.WARN, aside.detail, aside.hint)
+        are_all_up = all(map(facts.now.is_up, facts.now.down))  # the leader may reach a member that raftctl cannot
+        ends_with_deploy = are_all_up and not aside.prepared
+        yield Diagnosis(Severity.INFO if ends_with_deploy else Severity.WARN, aside.detail, aside.hint)
 
 
 def _versions(facts: DoctorInput) -> Iterator[Diagnosis]:

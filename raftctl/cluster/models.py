@@ -231,6 +231,8 @@ class SetAside(msgspec.Struct, frozen=True):
     """The attributes of a replicated class whose changes are discarded during a deploy."""
 
     attributes: tuple[str, ...] = ()
+    prepared: bool = False
+    """Whether `prepare_deploy` is a cause."""
     detail: str = ""
     hint: str = ""
 

@@ -42,6 +42,19 @@ def test_all_rules_are_listed_when_asked_for(cluster, raftctl):
     assert "ok    quorum" in raftctl("doctor -o wide").out
 
 
+@pytest.mark.parametrize(("cause", "severity"), [("a deploy", "info"), ("a rollback", "warn"), ("a member is down", "warn")])
+def test_attributes_that_are_set_aside_are_named_but_fail_no_ordinary_deploy(cluster, raftctl, cause, severity):
+    cluster.nodes[2]["set_aside"] = {
+        "attributes": ["calls"],
+        "prepared": cause == "a rollback",
+        "detail": "calls is missing",
+    }
+    if cause == "a member is down":
+        cluster.nodes[3]["state"] = "shutdown"
+    finding = found(raftctl, code=0 if severity == "info" else 10)["set-aside"]
+    assert (severity, "calls is missing") == (finding["severity"], finding["evidence"])
+
+
 def four_voters(cluster):
     cluster.voters = [1, 2, 3, 4]
     cluster.nodes[4] = cluster._status(4)
