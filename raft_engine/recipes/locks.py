@@ -62,16 +62,7 @@ from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calling.leaving import UNRELEASED, withdraw
-from raft_engine.recipes.calling.waiting import (
-    RETRY_S,
-    OverdueError,
-    Place,
-    Watch,
-    Watcher,
-    deadline_after,
-    soon_after,
-    ttl_in_ms,
-)
+from raft_engine.recipes.calling.waiting import RETRY_S, Place, Watch, Watcher, deadline_after, ttl_in_ms
 from raft_engine.recipes.definition.calls import NotYetSupported
 from raft_engine.recipes.definition.styles import Owner_co, Recipe, styled
 from raft_engine.recipes.member import MemberClient
@@ -169,7 +160,7 @@ class Holder:
 
         - `release` waits for the answer. It is used at the deadline, and after `dismiss`.
         - `withdraw` waits briefly. It is used if the caller is interrupted, or gets an error other than a refusal.
-        - `leave_later` does not wait. It is used if the cluster is silent (`OverdueError`) or refuses requests.
+        - `leave_later` does not wait. It is used if the cluster is silent or refuses requests.
         """
         UNRELEASED.add(self)
         try:
@@ -180,9 +171,6 @@ class Holder:
                     return True
         except GeneratorExit:  # the caller's event loop has ended
             raise
-        except OverdueError:
-            self.leave_later()
-            return False
         except BaseException as error:
             if self.is_over:  # no request was carried out, so there is nothing to leave
                 UNRELEASED.discard(self)
@@ -296,15 +284,13 @@ class Holder:
         """Wait until the lock is granted, or until there is a reason to ask again. Return None at the deadline.
 
         The first waiter in the line watches the lock and renews the places. Any other waiter sleeps
-        until it is woken, and then reads the lock once.
+        until it is woken or its deadline has come, and then reads the lock once. So no wait ends
+        without an answer, and an outage does not pass for a busy lock.
 
         Args:
             queued_at: When the request that joined the queue was sent, on the clock of `now`.
         """
-        if not place.is_first:
-            was_woken = await place.signal.wait(deadline - time.monotonic())
-            if not was_woken and not place.is_first:  # it may have become the first just at the deadline
-                return None
+        is_overdue = not place.is_first and not await place.signal.wait(deadline - time.monotonic())
         watch = self._shared.raft_watch_lock(self.name, self.owner, place.line.holder)
         while True:
             next_renewal_at = await self._renew_places_if_due(place, deadline)
@@ -314,8 +300,8 @@ class Holder:
                 return await self._receive_grant(reply, place, queued_at, read_at)
             if reply.must_ask:
                 return _AskAgain(reply.expired)
-            if not place.is_first:  # it was woken, but has no grant, and only the first in the line may watch
-                return _AskAgain()
+            if not place.is_first:  # it has no grant, and only the first in the line may watch
+                return None if is_overdue else _AskAgain()
             await self._wake_or_release(place, reply.holder)
             if time.monotonic() >= deadline:
                 return None
@@ -328,14 +314,14 @@ class Holder:
         due_at = place.renewed_at + period_s
         if due_at <= time.monotonic() < deadline:
             place.renewed_at = time.monotonic()
-            await soon_after(deadline, self._style, self._renew_places(self.owner))
+            await self._renew_places(self.owner)
         return place.renewed_at + period_s
 
     async def _read_turn(self, watch: Watch, place: Place, next_renewal_at: float, deadline: float) -> Grant | Turn:
         """Read the lock. The first waiter in the line waits for a change, until the deadline or its next renewal."""
         if place.is_first and time.monotonic() < deadline:
             until = min(deadline, next_renewal_at)
-            reading = soon_after(deadline, self._style, watch.next(until))
+            reading = watch.next(until)
         else:
             reading = watch.now()
         try:
@@ -558,6 +544,9 @@ class SharedLock(Recipe[Owner_co]):
 
         Returns:
             False if the lock did not become free within `wait_s`.
+
+        Raises:
+            ForwardToLeader: The cluster does not answer, so the lock may not be busy.
         """
         style = self._shared.raft_client.style
         return cast("bool", style.run(self._acquire(style)))
@@ -604,7 +593,11 @@ class SharedLock(Recipe[Owner_co]):
         holder = Holder(self._shared, self.name, self._ttl_ms)
         with contextlib.ExitStack() as on_failure:
             place = on_failure.enter_context(Place(self._line_key, style))
-            if not (await place.until_first(deadline) and await holder.acquire(deadline)):
+            if not await place.until_first(deadline):
+                if not self.is_held:  # the user in front still waits too, and the reason may be an outage
+                    await self._shared.raft_watch_lock(self.name, holder.owner).now()
+                return False
+            if not await holder.acquire(deadline):
                 return False
             on_failure.pop_all()  # keep the place until `_release`
         self._released = style.signal()

@@ -16,21 +16,12 @@ and `@styled` tells type checkers which of the two happens (styles.py).
 
 from __future__ import annotations
 
-import contextlib
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Protocol, Self, TypeVar, cast, overload
 
 from raft_engine.api.call_style import Style
-from raft_engine.recipes.calling.waiting import (
-    RETRY_S,
-    SECONDS_MAX,
-    OverdueError,
-    Place,
-    deadline_after,
-    soon_after,
-    ttl_in_ms,
-)
+from raft_engine.recipes.calling.waiting import RETRY_S, SECONDS_MAX, Place, deadline_after, ttl_in_ms
 from raft_engine.recipes.definition.calls import NotYetSupported
 from raft_engine.recipes.definition.styles import Awaited, Owner_co, Recipe, styled
 from raft_engine.recipes.shared_state import Claim, SharedState
@@ -109,6 +100,9 @@ class SharedQueue(Recipe[Owner_co]):
         Returns:
             The item, or None if the queue is empty. An item that is None looks like an empty queue, so a
                 waiting call removes it and goes on waiting. Use `claim` for such items.
+
+        Raises:
+            ForwardToLeader: The cluster does not answer, so the queue may not be empty.
         """
         if wait_s == 0:
             return self._shared.queue_take(self.name)
@@ -132,6 +126,7 @@ class SharedQueue(Recipe[Owner_co]):
             A `Claim`, or None if there is no item.
 
         Raises:
+            ForwardToLeader: The cluster does not answer, so the queue may not be empty.
             NotYetSupported: A member runs a version before 0.3.0.
         """
         ttl_ms = ttl_in_ms(ttl_s)
@@ -172,10 +167,11 @@ class SharedQueue(Recipe[Owner_co]):
         # The callers of this process wait in a line, in which only the first one watches the queue.
         style = self._shared.raft_client.style
         line = (id(self._shared), "queue", self.name, with_claims)
-        # `soon_after` raises `OverdueError` if the cluster has not answered shortly after the deadline.
-        with Place(line, style) as place, contextlib.suppress(OverdueError):
-            while time.monotonic() < deadline and await place.until_first(deadline):
-                offer = await soon_after(deadline, style, watch.next(deadline))
+        with Place(line, style) as place:
+            while time.monotonic() < deadline:
+                is_first = await place.until_first(deadline)
+                # Any other caller reads once at its deadline, so that an outage does not pass for an empty queue.
+                offer = await (watch.next(deadline) if is_first else watch.now())
                 if offer is None:  # nothing has arrived yet
                     continue
                 item = await accept(*offer)

@@ -81,11 +81,11 @@ PARTS = {
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks calling/waiting"),
-        _files("tests/recipes/test_", "lock_timing lock_grants leaving waiting leases locks queues plain_calls"),
+        _files("tests/recipes/test_", "lock_timing lock_grants outages leaving waiting leases locks queues plain_calls"),
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state stored/leases"),
-        _files("tests/recipes/test_", "locks leaving queues queue_calls leases time_notes shared_state recipes classes"),
+        _files("tests/recipes/test_", "locks outages queues queue_calls leases time_notes shared_state recipes classes"),
     ),
 }
 

@@ -13,7 +13,7 @@ from raft_engine import AsyncShared, Shared, Stopped, sync
 from raft_engine.recipes.calling import leaving, waiting
 from raft_engine.testing.replicated import in_memory
 from tests.polling import DEADLINE_S, until
-from tests.recipes.virtual_time import PROMPT, Fate, Job, in_virtual_time, now
+from tests.recipes.virtual_time import Fate, Job, in_virtual_time
 from tests.service.services import CONFIG
 
 slow = pytest.mark.slow
@@ -80,26 +80,6 @@ async def test_a_task_leaves_nothing_whenever_its_loop_ends(is_busy, ending, tur
     assert before == job.inspect()
     assert task.cancelled()
     assert not [use for use in leaving.UNRELEASED.copy() if use.client is job.client]
-
-
-@pytest.mark.parametrize("silent", ["watch", "_lock_stay"])
-@in_virtual_time
-async def test_a_silent_cluster_prolongs_the_wait_for_a_lock_only_briefly(silent):
-    job = Job()
-    job.occupy()
-    for name in (silent, "lock_release"):
-        job.client.plan(name, then=Fate(request_s=10))
-    assert (False, 3 + waiting.GRACE_S) == (await job.lock(wait_s=3).acquire(), now())
-    await asyncio.sleep(0)
-    assert job.client.moments("lock_release")
-
-
-@pytest.mark.parametrize("method", ["take", "claim"])
-@in_virtual_time
-async def test_a_silent_cluster_prolongs_the_wait_for_an_item_only_briefly(method):
-    job = Job()
-    job.client.plan("watch", PROMPT, then=Fate(request_s=13))
-    assert (None, 3 + waiting.GRACE_S) == (await getattr(job.shared.queue("jobs"), method)(wait_s=3), now())
 
 
 @pytest.mark.usefixtures("patient")

@@ -4,7 +4,7 @@ The callers of one process that wait for the same thing form a line. Only the fi
 the cluster, and the others sleep until the first caller wakes them.
 
 `Watch` is that caller's long poll of one query, and `Watcher` is the client that sends it. The public iterator
-`watch` is in watching.py. `soon_after` limits how long a request may outlast a caller's deadline.
+`watch` is in watching.py. `soon_after` limits how long a caller that leaves waits for its release.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ RETRY_S: Final = 0.1
 """The pause of a waiting caller after the cluster has not answered."""
 SECONDS_MAX: Final = 10 * 365 * 86400
 GRACE_S: Final = 2.0
-"""How long a caller whose wait is over still waits for the cluster. That is enough to pass one silent member."""
+"""How long a caller that leaves still waits for the cluster. That is enough to pass one silent member."""
 T = TypeVar("T")
 
 
@@ -47,8 +47,6 @@ async def soon_after(deadline: float, style: Style, request: Coroutine[Any, Any,
         OverdueError: The time is over. With asyncio, the request is cancelled. A blocking request
             continues in its thread.
     """
-    if deadline == math.inf:
-        return await request
     limit_s = deadline + GRACE_S - time.monotonic()
     if style is not AWAITED:
         return await _from_thread(request, limit_s)
