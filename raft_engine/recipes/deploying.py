@@ -30,10 +30,10 @@ def prepare_deploy(app: Replicated, version: Callable[[], Replicated] | None) ->
 def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     """Make the cluster write only entries that another version of the class can apply.
 
-    Call this before you roll back. The cluster then behaves as if one member ran `version` already:
-    commands see the initial values of the attributes that `version` lacks, and cannot change them.
-    That lasts until you cancel it, or a member starts with other attributes, commands or types. An
-    edit inside a method may not end it.
+    Call this before you roll back, or remove an attribute that affects only itself. The cluster then
+    behaves as if one member ran `version` already: commands see the initial values of the attributes
+    that `version` lacks, and cannot change them. That lasts until you cancel it, or a member starts
+    with other attributes, commands or types. An edit inside a method may not end it.
 
     Args:
         app: The object of a member, or one that `connect` has returned.
@@ -46,6 +46,6 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     Raises:
         NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
         Rejected: `version` has never run in this cluster, and lacks an attribute that has changed and
-            that commands still read.
+            that may affect another attribute or the outcome of a command.
     """
     return app.raft_send(_EXPECT, None if version is None else version().raft_state.full_program.encoded)

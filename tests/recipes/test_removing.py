@@ -12,10 +12,13 @@ from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
 from tests.polling import until
-from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, version
+from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, REFUND, version
 from tests.service.services import node_of
 
 RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
+FILLED = "self.recent.append(booking.seat)\n        if len(self.recent) > 2: "
+RECENT = [("#attribute", "recent: list[str]"), ("#effect", f"{FILLED}del self.recent[0]")]
+QUOTA = [("#attribute", "recent: list[str]"), ("#effect", f"{FILLED}self.charged.append(5)")]
 UNANNOTATED = [("has_fee: bool", "has_fee = False")]
 IN_A_DICT = [
     ("has_fee: bool", ""),
@@ -67,6 +70,7 @@ def test_a_flag_cannot_go_while_it_is_set_and_read(form, enabled):
     [
         pytest.param([*FEE, *FEE_FOR_GOOD], id="no command reads it"),
         pytest.param(RECEIPTS, id="commands only fill it"),
+        pytest.param(RECENT, id="commands fill and trim it"),
         pytest.param(
             [*RECEIPTS, ("#methods", "@command\n    def last(self) -> int: return self.receipts[-1]")],
             id="its reader goes too",
@@ -83,6 +87,26 @@ def test_a_prepared_rollback_may_hide_a_flag_but_a_prepared_removal_may_not():
         prepare_deploy(app, without_flag().Served)
     prepare_deploy(app, version().Served)
     assert "" == objection_to(version(), cluster)
+
+
+def test_an_attribute_that_affects_only_itself_goes_in_one_prepared_deploy():
+    cluster, app = in_use(*RECENT)
+    later = version(("#methods", REFUND))
+    prepare_deploy(app, later.Served)
+    for node in (1, 2):
+        assert "" == objection_to(later, cluster)
+        cluster.restart(node, later.Served, cluster.snapshot(node))
+        for seat in "ABC":
+            cluster.client(later.Served).book(later.Booking(seat=seat))
+        assert cluster.nodes[1].charged == cluster.nodes[2].charged
+
+
+def test_a_quota_cannot_go_although_its_reader_also_changes_it():
+    cluster, app = in_use(*QUOTA)
+    later = version(("#methods", REFUND))
+    with pytest.raises(Rejected, match="recent, which the command book still reads"):
+        prepare_deploy(app, later.Served)
+    assert "recent, which the command book still reads" in objection_to(later, cluster)
 
 
 def test_an_earlier_release_objects_if_it_runs_commands_that_change_the_attribute():

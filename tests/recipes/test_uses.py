@@ -31,7 +31,7 @@ def uses_of(statement):
         pytest.param(f"if self.items: {LONG_BODY}", "loaded influential", id="a long if"),
         pytest.param(f"while self.items is None: {LONG_BODY}", "loaded influential", id="a long while"),
         pytest.param(f"{MANY_NAMES}self.items = x", "assigned", id="many names, and an assignment"),
-        pytest.param(f"{MANY_NAMES}self.items.get(x)", "loaded influential", id="many names, and a lookup"),
+        pytest.param(f"{MANY_NAMES}return self.items.get(x)", "loaded influential", id="many names, and a lookup"),
         ("super().items", ""),
         ("return self.items and x or None", "loaded influential"),
         ("return (self.items or x or x) and 1", "loaded influential"),

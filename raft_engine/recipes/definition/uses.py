@@ -24,6 +24,7 @@ from types import CodeType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from raft_engine.recipes.definition.calls import Command, Method
+from raft_engine.recipes.definition.self_contained import self_contained
 from raft_engine.recipes.values.kinds import SCALARS
 
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
@@ -42,8 +43,8 @@ class Uses(NamedTuple):
         loaded: The attributes of `self` that are read.
         maybe_mutated: The loaded attributes whose values may be changed in place, because the code does
             more than test or search those values.
-        influential: The loaded attributes that some line reads without also writing them. Their values
-            may affect other attributes or a result. This set is no part of an id.
+        influential: The loaded attributes whose values may affect other attributes or a result. This set is
+            no part of an id.
     """
 
     assigned: set[str]
@@ -163,15 +164,16 @@ def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> None
             uses.loaded.add(name)
             if not _only_reads(steps, at + 1):
                 uses.maybe_mutated.add(name)
-    uses.influential.update(_read_without_write_on_same_line(steps, self_name))
+    uses.influential.update(_influential(steps, self_name))
 
 
-def _read_without_write_on_same_line(steps: list[dis.Instruction], self_name: str) -> set[str]:
-    """Return the attributes of `self` that some line reads, other than to write them again.
+def _influential(steps: list[dis.Instruction], self_name: str) -> set[str]:
+    """Return the attributes of `self` whose values may affect something other than themselves.
 
-    `self.count = self.count + 1` and `self.items.append(x)` do not count, because the value affects only itself.
+    A read does not count if its line writes the attribute again, as in `self.count = self.count + 1` and
+    `self.items.append(x)`. Nor does it count in code that changes only that attribute (self_contained.py).
     """
-    reads: set[tuple[str, object]] = set()
+    reads: list[tuple[str, int | None, int]] = []
     writes: set[tuple[str, object]] = set()
     for at, step in enumerate(steps):
         accesses_attribute = step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS)
@@ -181,8 +183,17 @@ def _read_without_write_on_same_line(steps: list[dis.Instruction], self_name: st
         if step.opname in _ATTRIBUTE_STORES or _only_fills(steps, at + 1):
             writes.add((step.argval, line))
         else:
-            reads.add((step.argval, line))
-    return {name for name, _line in reads - writes}
+            reads.append((step.argval, line, at))
+
+    influential: set[str] = set()
+    harmless: set[tuple[str, int]] = set()
+    for name, line, at in reads:  # a test comes before the reads that it makes harmless
+        if name in influential or (name, at) in harmless:
+            continue
+        harmless.update((name, position) for position in self_contained(steps, self_name, at))
+        if (name, at) not in harmless and (name, line) not in writes:
+            influential.add(name)
+    return influential
 
 
 def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_name: str) -> bool:

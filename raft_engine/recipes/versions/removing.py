@@ -56,6 +56,7 @@ def readers(state: State, among: Collection[str] | None = None) -> dict[str, lis
     """Return the commands that read each attribute (`Needs.readers`), for all attributes or those `among` some names.
 
     An attribute that still has its first value is left out, because setting it aside changes nothing.
+    So is a read that affects only the attribute itself.
     """
     all_commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
     by_attribute: dict[str, list[str]] = {}

@@ -1,0 +1,106 @@
+"""Which attributes affect only themselves: raft_engine/recipes/definition/self_contained.py."""
+
+from __future__ import annotations
+
+import textwrap
+
+import pytest
+
+from raft_engine import Replicated, command
+from raft_engine.recipes.definition.uses import used_by_commands
+
+ONLY_ITSELF = [
+    "if len(self.own) > 100:\n del self.own[0]",
+    "if len(self.own) > self.limit:\n self.own.pop(0)",
+    "if len(self.own) > LIMIT:\n self.own = self.own[1:]",
+    "if len(self.own) > 100:\n self.own.popitem(last=False)",
+    "if len(self.own) > 100:\n del self.own[next(iter(self.own))]",
+    "if x and len(self.own) > 100:\n self.own.popleft()",
+    "if len(self.own) > 100 and x:\n self.own.clear()",
+    "while len(self.own) > 100:\n self.own.pop(0)",
+    "while self.own and self.own[0] < self.now_ms - 1000:\n self.own.popleft()",
+    "if x in self.own:\n self.own.remove(x)",
+    "if x not in self.own:\n self.own[x] = 0\nelse:\n self.own[x] += 1",
+    "if x > self.own:\n self.own = x",
+    "if self.own is None:\n self.own = x",
+    "if self.own >= 10:\n self.own = 0\nelif self.own:\n self.own += 1",
+    "del self.own[:-100]",
+    "self.own.sort()",
+    "self.own.pop(x, None)",
+    "self.own.setdefault(x, []).append(x)",
+]
+OTHERS_TOO = [
+    "if self.own:\n self.other += 1",
+    "if self.own:\n self.own = False\n self.other += 1",
+    "if self.own:\n self.own = False\nelse:\n self.other.append(x)",
+    "self.own += 1\nif self.own > 100:\n raise ValueError",
+    "self.own.append(x)\nif len(self.own) > 100:\n return 'full'",
+    "assert len(self.own) < 100",
+    "if len(self.own) > 100:\n self.other.append(self.own.pop(0))",
+    "if len(self.own) > 100:\n del self.other[self.own.pop(0)]",
+    "if len(self.own) > 100:\n x = 0",
+    "if len(self.own) > 100:\n x.clear()",
+    "if len(self.own) > 100:\n x[0] = 1",
+    "if len(self.own) > 100:\n x.own = 1",
+    "if len(self.own) > 100:\n self.trim()",
+    "if len(self.own) > 100:\n trim(self)",
+    "if len(self.own) > 100:\n self.own.append(self.other.pop())",
+    "if len(self.own) > 100:\n self.own.append(self.other[x])",
+    "if len(self.own) > 100:\n self.own.append(next(x))",
+    "if self.own:\n self.own[0].count += 1",
+    "if self.own:\n if x:\n  self.other = 1",
+    "while self.own:\n self.own.pop()\n self.other += 1",
+    "for y in x:\n if self.own:\n  break\n self.other += 1",
+    "for y in x:\n if self.own:\n  continue\n self.other += 1",
+    "if x or len(self.own) > 100:\n del self.own[0]",
+    "if self.own:\n self.own.clear()\ndel self.own[x]",
+    "if 1 / self.own > 2:\n self.own = 1",
+    "del self.own[x]",
+    "self.own.remove(x)",
+    "self.own.pop(x)",
+    "self.own[x]",
+    "self.own.check(x)",
+    "self.own.setdefault(x, self.other).clear()",
+    "x = len(self.own)",
+    "self.other = x + self.own",
+    "self.other = 1 if self.own else 2",
+    "self.other = self.own or x",
+    "self.other.append(\n len(self.own)\n)",
+    "return 1 if self.own else True",
+    "self.other = [y for y in x if y in self.own]",
+]
+SURROUNDINGS = {
+    "at the end": "{0}",
+    "before a short end": "{0}\nreturn x",
+    "before other changes": "self.other = 0\n{0}\nif x:\n self.other += 1\nreturn self.other",
+    "in a loop": "for z in x:\n self.other += 1\n{1}",
+    "in a branch": "if x:\n{1}\nelse:\n self.other = 1\nself.other += 1",
+    "in a try": "try:\n{1}\nfinally:\n self.other += 1",
+}
+
+
+def is_influential(code, surrounding="{0}"):
+    body = surrounding.format(code, textwrap.indent(code, " "))
+    found = {"__name__": __name__, "Replicated": Replicated, "command": command}
+    exec(f"class App(Replicated):\n @command\n def run(self, x):\n{textwrap.indent(body, '  ')}", found)
+    return "own" in used_by_commands(found["App"]).influential
+
+
+@pytest.mark.parametrize("code", ONLY_ITSELF)
+def test_an_attribute_that_affects_only_itself(code):
+    assert [] == [name for name, surrounding in SURROUNDINGS.items() if is_influential(code, surrounding)]
+
+
+@pytest.mark.parametrize("code", OTHERS_TOO)
+def test_an_attribute_that_may_affect_another_or_the_outcome(code):
+    assert [] == [name for name, surrounding in SURROUNDINGS.items() if not is_influential(code, surrounding)]
+
+
+def test_an_early_return_counts_only_if_it_skips_other_changes():
+    code = "if x in self.own:\n return\nself.own.add(x)"
+    assert not is_influential(code)
+    assert is_influential(code + "\nself.other += 1")
+
+
+def test_the_test_of_one_attribute_does_not_excuse_the_read_of_another():
+    assert is_influential("if self.other:\n self.other = self.own")
