@@ -100,6 +100,8 @@ class Session:
         """The context that was derived from a cluster's directory, if the command uses one."""
         self._first_seen: Observation | None = None
         """The first observation, which shows the members before the command has changed them."""
+        self.node_of_run: int | None = None
+        """The node that the run of `members_before_run` is about. It is the only member that the run can have removed."""
         self.members_before_run: Mapping[str, str] = {}
         """The members' addresses at the start of the interrupted run that this command continues."""
 
@@ -228,9 +230,10 @@ class Session:
             return
         self.deadline.restart()
         try:
-            after = addresses_in(self.client.observe())
+            observed = self.client.observe()
+            after = addresses_in(observed)
             if self._may_have_directory:
-                self._update_directory(before, after)
+                self._update_directory(self._without_lost_members(before, observed), after)
             if context_to_update:
                 follow_members(context_to_update, before, after)
         except CtlError as error:
@@ -249,6 +252,17 @@ class Session:
         if self.changes.has_changed_members and self._first_seen:
             return addresses_in(self._first_seen)
         return {}
+
+    def _without_lost_members(self, before: Mapping[str, str], observed: Observation) -> Mapping[str, str]:
+        """Return `before` without the nodes that are no members any more, but that this command has not removed.
+
+        A recovery or a restore may lie in between, or the rollback of a run. Such nodes may be waiting to join.
+        """
+        is_same_cluster = self._first_seen is not None and self._first_seen.cluster_id == observed.cluster_id
+        if is_same_cluster and not self.members_before_run:
+            return before
+        kept = {*observed.membership.nodes, self.node_of_run}
+        return {node: url for node, url in before.items() if int(node) in kept}
 
     def _update_directory(self, before: Mapping[str, str], after: Mapping[str, str]) -> None:
         from raftctl.credentials.folder_context import folders_of, record_members  # noqa: PLC0415 (loads tomlkit)

@@ -4,30 +4,31 @@ The *directory* is the folder with the cluster's certificates, and it knows a *m
 A machine is *in use* unless the local files show that it is a former member's, or a node with a higher id has its
 host and port (`machines_in_use`). The *context* is the cluster's entry in raftctl's configuration.
 
-A machine that is not a member is either *removed* (it has once been one) or waits to join. The directory records
-former members, but misses a removal that was made in another copy of it, or by an earlier release. So each of these
-facts also proves that a node has been a member:
+A machine that is not a member is either *removed* or waits to join. `cluster apply` disables a removed machine, so
+that takes evidence. The directory records former members, but misses a removal that was made in another copy of it, or
+by an earlier release. So each of these facts also proves a removal:
 
-- The context has seen the node in this cluster.
-- The node itself has this cluster's log.
 - A member with a higher id has the node's URL.
 - The members' history records the removal.
+- The node itself has this cluster's log, and is not a learner in it.
 
-Without such proof, a machine is *new* only if there is a sign of that (`_may_be_new`). Otherwise it is *unclear*.
+The last two do not count for a node that is known to be *waiting*: a recovery or a restore has prepared it, or the
+rollback of a run has taken it out again. That the context has reached a node proves nothing, as a waiting node answers too.
+
+Without any evidence, a machine is *new* only if there is a sign of that (`_may_be_new`). Otherwise it is *unclear*.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Collection, Container, Mapping
 from contextlib import closing
 from typing import NamedTuple
 
 from raftctl.actions.node_reports import Reports
-from raftctl.cluster.history import removed_nodes
+from raftctl.cluster.history import departures
 from raftctl.cluster.models import NodeStatus
 from raftctl.cluster.observation import Observation
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.known_clusters import last_reached
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.machine_notes import notes_of
 from raftctl.credentials.machines import machines_in_use, machines_of
@@ -42,6 +43,7 @@ class Inventory(NamedTuple):
         new: The machines that wait to become members. If no node names any members, all machines in use.
         unclear: The machines that seem to be of former members, although nothing proves that.
         answering: The removed nodes that still run.
+        waiting: The new nodes that are known to wait for this cluster, so that their data is not that of a former member.
     """
 
     members: dict[int, str]
@@ -49,6 +51,14 @@ class Inventory(NamedTuple):
     removed: dict[int, str]
     unclear: dict[int, str]
     answering: set[int]
+    waiting: frozenset[int] = frozenset()
+
+
+class Evidence(NamedTuple):
+    """The nodes that the cluster and their own answers show to be removed, and those that they show to be waiting."""
+
+    removed: set[int]
+    waiting: set[int]
 
 
 def take_inventory(session: Session, folder: CertificateFolder, observed: Observation) -> Inventory:
@@ -62,18 +72,21 @@ def take_inventory(session: Session, folder: CertificateFolder, observed: Observ
     members = _member_urls(observed, folder, machine_urls, urls_in_use)
     non_members = _non_member_urls(machine_urls, notes.removed, members)
     answers = ask_nodes(session, observed, non_members)
-    former = _former_members(session, observed, notes.former, members, non_members, answers)
+    former = notes.former | _replaced_by_members(non_members, members)
+    evidence = evidence_about(session, observed, non_members.keys() - former, answers)
+    former |= evidence.removed
 
-    removed_but_running = answers.keys() & former
-    inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=removed_but_running)
+    inventory = Inventory(members=members, new={}, removed={}, unclear={}, answering=answers.keys() & former)
     for node, url in non_members.items():
         if node in former:
             inventory.removed[node] = url
-        elif node in urls_in_use and _may_be_new(session, observed, node, url):
+        elif node in urls_in_use and (node in evidence.waiting or _may_be_new(session, observed, node, url)):
             inventory.new[node] = url
+        elif node in evidence.waiting and node in answers and url not in urls_in_use.values():
+            inventory.new[node] = url  # only the context has dropped it
         else:
             inventory.unclear[node] = url
-    return inventory
+    return inventory._replace(waiting=frozenset(evidence.waiting & inventory.new.keys()))
 
 
 def _non_member_urls(machine_urls: dict[int, str], last_urls: Mapping[int, str], members: Container[int]) -> dict[int, str]:
@@ -94,40 +107,24 @@ def _without_members(machine_urls: Mapping[int, str], urls_in_use: dict[int, str
     return Inventory(members={}, new=urls_in_use, removed={}, unclear=unclear, answering=set())
 
 
-def _former_members(
-    session: Session,
-    observed: Observation,
-    recorded: set[int],
-    members: Mapping[int, str],
-    non_members: Mapping[int, str],
-    answers: Mapping[int, NodeStatus | CtlError],
-) -> set[int]:
-    """Return the nodes for which there is evidence that they have been members. Present members may be among them.
-
-    Args:
-        recorded: The nodes that the directory records as former members.
-        non_members: The URLs of the machines that are not members.
-        answers: The answers of those machines.
-    """
-    former = recorded | remembered_members(session, observed).keys()
-    former |= {node for node, answer in answers.items() if _has_left(answer, observed)}
-    former |= _replaced_by_members(non_members, members)
-    if non_members.keys() - former:  # reading the history takes further requests
-        former |= _removed_in_history(session, observed)
-    return former
+def evidence_about(
+    session: Session, observed: Observation, nodes: Collection[int], answers: Mapping[int, NodeStatus | CtlError]
+) -> Evidence:
+    """Return what the history and the `answers` of `ask_nodes` show about some nodes that are not members."""
+    if not nodes:  # reading the history takes further requests
+        return Evidence(set(), set())
+    logs = Reports(observed, "history", session.engine.audit_lines).found
+    history = departures(log.items for log in logs.values())
+    statuses = [one for one in answers.values() if isinstance(one, NodeStatus) and one.cluster_id == observed.cluster_id]
+    prepared = {status.node_id for status in statuses if status.last_log is None}
+    waiting = prepared | history.withdrawn
+    removed = history.removed | {status.node_id for status in statuses if _has_left(status, observed)}
+    return Evidence(removed=(removed - waiting).intersection(nodes), waiting=waiting.intersection(nodes))
 
 
 def is_in_context(session: Session, url: str) -> bool:
     """Return whether a URL is an endpoint of a context that is not merely assumed. `cluster new` adds each machine there."""
     return url in session.settings.endpoints and not session.settings.is_context_assumed
-
-
-def remembered_members(session: Session, observed: Observation) -> dict[int, str]:
-    """Return a URL of each node that the context has ever seen in this cluster."""
-    remembered = last_reached(session.settings.context_name or "")
-    if remembered is None or remembered.id != observed.cluster_id:
-        return {}
-    return {node: url for url, node in remembered.nodes.items()}
 
 
 def cluster_ids(observed: Observation) -> list[str]:
@@ -158,15 +155,15 @@ def _is_answer_of(node: int, answer: NodeStatus | CtlError, observed: Observatio
     return is_of_this_cluster and answer.node_id == node
 
 
-def _has_left(answer: NodeStatus | CtlError, observed: Observation) -> bool:
-    """Return whether a node's answer shows that it was once a member.
+def _has_left(status: NodeStatus, observed: Observation) -> bool:
+    """Return whether the status of a node of this cluster shows that the node was removed.
 
-    Only a member receives this cluster's log. But a node whose membership is newer than the observed one may have
-    been added since, so it does not count.
+    Only a member receives the cluster's log. But a learner may have been taken out by a rollback, and a node whose
+    membership is newer than the observed one may have been added since. So these do not count.
     """
-    if isinstance(answer, CtlError) or answer.cluster_id != observed.cluster_id or answer.last_log is None:
+    if status.last_log is None or status.node_id in status.membership.learners:
         return False
-    return answer.membership.order <= observed.membership.order
+    return status.membership.order <= observed.membership.order
 
 
 def _member_urls(
@@ -188,11 +185,6 @@ def _replaced_by_members(non_members: Mapping[int, str], members: Mapping[int, s
         if any(member > node and member_url == url for member, member_url in members.items()):
             replaced.add(node)
     return replaced
-
-
-def _removed_in_history(session: Session, observed: Observation) -> set[int]:
-    logs = Reports(observed, "history", session.engine.audit_lines).found
-    return removed_nodes(log.items for log in logs.values())
 
 
 def _may_be_new(session: Session, observed: Observation, node: int, url: str) -> bool:

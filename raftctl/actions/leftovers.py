@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from raft_engine.common.installer.timers import TIMERS
-from raftctl.actions.inventory import ask_nodes, remembered_members, take_inventory
+from raftctl.actions.inventory import ask_nodes, evidence_about, take_inventory
 from raftctl.checks.diagnosis import Leftovers, LostTimer
 from raftctl.cluster.observation import Observation
+from raftctl.config.known_clusters import last_reached
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.folder_context import folders_of
 from raftctl.credentials.machine_notes import notes_of
@@ -29,10 +30,13 @@ def find_leftovers(session: Session, observed: Observation) -> Leftovers:
 
 
 def _remembered_nodes_that_still_run(session: Session, observed: Observation) -> dict[int, str]:
-    """Return the URL of each former member that the context has seen, and that still answers."""
-    members = observed.membership.nodes
-    former_urls = {node: url for node, url in remembered_members(session, observed).items() if node not in members}
-    return {node: former_urls[node] for node in ask_nodes(session, observed, former_urls)}
+    """Return the URL of each node that the context has seen in this cluster, that was removed, and that still answers."""
+    remembered = last_reached(session.settings.context_name or "")
+    if remembered is None or remembered.id != observed.cluster_id:
+        return {}
+    urls = {node: url for url, node in remembered.nodes.items() if node not in observed.membership.nodes}
+    answers = ask_nodes(session, observed, urls)
+    return {node: urls[node] for node in sorted(evidence_about(session, observed, answers, answers).removed)}
 
 
 def _lost_timers(folder: CertificateFolder, removed: Collection[int]) -> Iterator[LostTimer]:

@@ -161,8 +161,7 @@ class ClockConflict(NamedTuple):
 def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     """Return the events in the audit logs of several nodes, oldest first, each once."""
     lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
-    ends = {line.id: line for line in lines if line.event == "end"}
-    requests = [_Request(line, ends.get(line.id)) for line in lines if line.event == "begin"]
+    requests = _requests_in(lines)
     in_raft_order = _agreed_events(lines, requests)
     others = [*map(_action, _by_command(requests)), *_local_events(lines), *_changes_of_access(lines)]
     others.sort(key=lambda event: event.at)
@@ -170,9 +169,18 @@ def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     return list(heapq.merge(others, in_raft_order, key=lambda event: event.at))
 
 
+def _requests_in(lines: Sequence[_Line]) -> list[_Request]:
+    ends = {line.id: line for line in lines if line.event == "end"}
+    return [_Request(line, ends.get(line.id)) for line in lines if line.event == "begin"]
+
+
+def _succeeded(requests: Iterable[_Request]) -> list[tuple[_Line, _Line]]:
+    return [(begin, end) for begin, end in requests if end is not None and end.status < 300]
+
+
 def _agreed_events(lines: Sequence[_Line], requests: Sequence[_Request]) -> list[Event]:
     """Return the elections and the changes of members, each with the operator who asked for it."""
-    succeeded = [(begin, end) for begin, end in requests if end is not None and end.status < 300]
+    succeeded = _succeeded(requests)
     request_by_term = _requested_terms(succeeded)
     member_requests = [(begin, end) for begin, end in succeeded if _may_change_members(begin.path)]
     events = []
@@ -276,15 +284,37 @@ def _owners(credentials: Iterable[str]) -> set[str]:
     return {one.split()[-1] for one in credentials}
 
 
-def removed_nodes(logs: Iterable[Iterable[Mapping[str, object]]]) -> set[int]:
-    """Return the nodes that a change of members has removed, and that no later change has added again."""
-    removed: set[int] = set()
-    for line in _one_line_per_event([line for log in logs for line in _readable(log)]):
-        members_before = {*line.voters_before, *line.learners_before}
+class Departures(NamedTuple):
+    """The nodes that a change of members has taken out, and that no later change has added again.
+
+    Attributes:
+        removed: The nodes that have voted, or whose removal an operator has asked for.
+        withdrawn: The other nodes. They were only learners, and a run has taken them out in its rollback, or the
+            history lacks the request.
+    """
+
+    removed: set[int]
+    withdrawn: set[int]
+
+
+def departures(logs: Iterable[Iterable[Mapping[str, object]]]) -> Departures:
+    """Return the nodes that have left the cluster, according to the audit logs of several nodes."""
+    lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
+    requests = _succeeded(_requests_in(lines))
+    member_requests = [(begin, end) for begin, end in requests if _may_change_members(begin.path)]
+    is_removed: dict[int, bool] = {}
+    have_voted: set[int] = set()
+    for line in _one_line_per_event(lines):
+        have_voted.update(line.voters_before)
         members_after = {*line.voters, *line.learners}
-        removed |= members_before - members_after
-        removed -= members_after  # a node may have been added again
-    return removed
+        for node in {*line.voters_before, *line.learners_before} - members_after:
+            request = _request_in_progress(line, member_requests)
+            is_removed[node] = node in have_voted or (request is not None and not request.run)
+            have_voted.discard(node)
+        for node in members_after:  # a node may have been added again
+            is_removed.pop(node, None)
+    removed = {node for node in is_removed if is_removed[node]}
+    return Departures(removed, withdrawn=is_removed.keys() - removed)
 
 
 def _readable(log: Iterable[Mapping[str, object]]) -> Iterator[_Line]:

@@ -42,7 +42,7 @@ import msgspec
 from raft_engine.common.hosts import is_domain
 from raftctl.advice import HOST, NODE, Advice, Command, EngineCommand, Labelled
 from raftctl.client.cluster_client import HttpClusterClient
-from raftctl.cluster.history import removed_nodes
+from raftctl.cluster.history import departures
 from raftctl.cluster.models import NodeStatus
 from raftctl.commands.cert import renew as renew_certificates
 from raftctl.commands.credential_steps import folder_at, other_context
@@ -314,7 +314,8 @@ def _removed(client: HttpClusterClient, answers: Sequence[NodeStatus | CtlError]
     """Return the removed nodes in the cluster's history. This copy of the directory may never have had them."""
     nodes = [one.node_id for one in answers if isinstance(one, NodeStatus) and one.membership.members]
     with suppress(CtlError):
-        return removed_nodes(log.items for log in client.audit_lines(nodes).values() if not isinstance(log, CtlError))
+        gone = departures(log.items for log in client.audit_lines(nodes).values() if not isinstance(log, CtlError))
+        return gone.removed | gone.withdrawn
     return set()
 
 

@@ -166,6 +166,7 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
         if not is_dry_run:
             _close_taken_over(dead)
         session.members_before_run = dead.files[0].began.addresses if dead.files else {}
+        session.node_of_run = runbook.node
 
         course, run_id, why = _decide_on_dead_runs(session, runbook, dead)
         match course:
@@ -860,6 +861,7 @@ def _continue_run(session: Session, run_id: str, *, is_abort: bool, typed: Runbo
 
         observed = _poll_cluster_of_run(session, runbook, file)
         session.members_before_run = file.began.addresses
+        session.node_of_run = runbook.node
         progress = file.progress
         lock = lock_type(session.client, journal.run_id, runbook.name, dead=progress.facts.get("took_over", ()))
         run = Run(session, runbook, progress, _overrides(session, file), journal, lock)

@@ -211,6 +211,22 @@ def test_a_colleague_disables_a_removed_machine_and_its_timer(machines, is_recor
     assert machines.apply().data["changed"] is False
 
 
+def test_the_machine_of_a_rolled_back_replacement_waits_for_the_next_attempt(machines):
+    machines.begin()
+    machines.add_machine(4)
+    machines.raftctl("cluster", "new", machines.name, f"{machines.network}4")
+    machines.apply("--package", "wheels", "--backups-on", "4")
+    here, url = machines.directory, f"https://{machines.network}4:9101"
+    words = ["replace-node", "3", "--with", url, "--yes", "--confirm", machines.name]
+    fault = partial(plant, here, here / "places", "replace/set_voters", "fails before", machines[4].data / "lock")
+    assert forked.run(words, machines.environment(), fault).returncode == 8
+    printed = machines.raftctl("cluster", "apply", "--yes").stdout
+    assert (f"--with {url}" in printed, "# removed" in (here / "certs/tokens").read_text()) == (True, False)
+    assert machines[4].systemctl("show", "UnitFileState", "raft-backup.timer")
+    machines.raftctl(*words)
+    assert machines.apply().data["disabled"] == [3]
+
+
 @pytest.mark.parametrize("machines", [2], indirect=True)
 def test_a_node_that_a_recovery_has_lost_is_not_taken_for_a_removed_one(machines):
     def on_survivor(*words):

@@ -80,6 +80,7 @@ class ApplyState(RestartState, kw_only=True):
         removals: What the run does on the machines of removed nodes.
         optional: The machines that the directory names, but that are not members yet. They may be long gone,
             so their failure does not stop the run.
+        waiting: The nodes that are known to wait to become members, even if they have data.
         forms: Whether the run forms a new cluster.
         changes: The planned changes of each machine.
         differences: The old and new values of the plan, for the result.
@@ -99,6 +100,7 @@ class ApplyState(RestartState, kw_only=True):
     undecided: dict[str, str] = msgspec.field(default={})
     removals: Removals = msgspec.field(default_factory=Removals)
     optional: list[int] = msgspec.field(default=[])
+    waiting: list[int] = msgspec.field(default=[])
     forms: bool = False
     changes: dict[int, list[str]] = msgspec.field(default={})
     differences: list[dict[str, Any]] = msgspec.field(default=[])

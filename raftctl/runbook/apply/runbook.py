@@ -172,6 +172,7 @@ class Apply(Runbook):
         self.state = ApplyState(
             cluster=session.cluster_name(observed) or self._folder.domain,
             optional=_optional_machines(session, observed, inventory),
+            waiting=sorted(inventory.waiting),
             urls=urls,
             endpoints=[urls[node] for node in endpoint_nodes],
             environment=self._package.environment,
@@ -472,16 +473,16 @@ class Apply(Runbook):
     def _about_outsiders(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
         """Return what to do about the machines whose nodes are no members."""
         steps = []
-        empty_urls = []
+        joining_urls = []
         for node, url in self.state.urls.items():
             if node in observed.membership.nodes:
                 continue
-            if reports[node].has_data:
+            if reports[node].has_data and node not in self.state.waiting:
                 steps.append(Advice(f"Node {node} has data, but is no member.", how_to_record(self._folder, node)))
             else:
-                empty_urls.append(url)
-        if empty_urls:
-            steps += _uses_of_empty_nodes(observed, empty_urls)
+                joining_urls.append(url)
+        if joining_urls:
+            steps += _uses_of_new_nodes(observed, joining_urls)
         return Advice(*steps)
 
     def _about_members(self, observed: Observation, reports: Mapping[int, Report]) -> Advice:
@@ -582,8 +583,8 @@ def _default_to_ssh_driver(session: Session) -> None:
         change_context(settings.context_name, lambda entry: msgspec.structs.replace(entry, driver="ssh"))
 
 
-def _uses_of_empty_nodes(observed: Observation, urls: Sequence[str]) -> list[Advice]:
-    """Return how to add the empty nodes, and how to replace a member. The latter comes first if a member is down."""
+def _uses_of_new_nodes(observed: Observation, urls: Sequence[str]) -> list[Advice]:
+    """Return how to add the new nodes, and how to replace a member. The latter comes first if a member is down."""
     add = Advice("To add to the cluster", Command("member add", *urls, voter=True))
     replaced_node = min(observed.down, default=NODE)
     swap = Advice("To replace a node", Command("replace-node", replaced_node, with_=urls[0]))

@@ -28,6 +28,14 @@ URL = "https://127.0.0.4:9101"
 GONE = CtlError("unreachable", "no reply")
 TOKEN = new_token("operate", "backup-timer").line
 REMOVAL = {"at": "", "node": 1, "event": "membership_committed", "index": 5, "voters_before": [1, 4], "voters": [1]}
+LEARNER_GONE = REMOVAL | {"at": "2", "voters_before": [1], "learners_before": [4]}
+PREPARED = {"last_log": None}
+
+
+def learner_removal(run=""):
+    """Return the audit lines of a request that removes the learner 4."""
+    begin = {"at": "1", "node": 1, "event": "begin", "id": "a", "path": "/v1/membership/nodes/4", "run": run}
+    return [begin, LEARNER_GONE, begin | {"at": "3", "event": "end", "status": 200}]
 
 
 class World:
@@ -47,6 +55,9 @@ class World:
 
     def run(self, **own):
         self.answer = poll(4, own={4: own}).status(4)
+
+    def remember(self):
+        remember("demo", KnownCluster(self.observed.cluster_id, "demo", {URL: 4}))
 
     def take(self):
         return inventory.take_inventory(self.session, self.folder, self.observed)
@@ -72,11 +83,18 @@ def world(raftctl, tmp_path):
         "has the log": (World.run, "removed"),
         "in the history": (lambda w: w.history.append(REMOVAL), "removed"),
         "added again, then lost": (lambda w: w.history.extend([REMOVAL, REMOVAL | {"index": 6, "voters": [1, 4]}]), "new"),
-        "seen by the context": (
-            lambda w: remember("demo", KnownCluster(w.observed.cluster_id, "demo", {URL: 4})),
+        "seen by the context": (World.remember, "new"),
+        "prepared by a recovery": (lambda w: (w.run(**PREPARED), w.remember()), "new"),
+        "removed before a restore, and prepared": (lambda w: (w.run(**PREPARED), w.history.append(REMOVAL)), "new"),
+        "prepared, but recorded": (lambda w: (w.run(**PREPARED), w.note()), "removed"),
+        "a learner that an operator has removed": (lambda w: w.history.extend(learner_removal()), "removed"),
+        "a learner of a rolled-back run": (lambda w: (w.run(), w.history.extend(learner_removal("run"))), "new"),
+        "a learner whose request is lost": (lambda w: (w.run(), w.history.append(LEARNER_GONE)), "new"),
+        "a learner without a history": (lambda w: setattr(w, "answer", poll(3, learners=1).status(4)), "new"),
+        "a voter that a run has demoted and removed": (
+            lambda w: w.history.extend([REMOVAL | {"index": 4, "learners": [4]}, *learner_removal("run")]),
             "removed",
         ),
-        "seen before a recovery": (lambda w: remember("demo", KnownCluster("f" * 32, "demo", {URL: 4})), "new"),
     },
 )
 def test_a_removal_needs_evidence(world, prepare, kind):
@@ -140,6 +158,14 @@ def test_doctor_names_the_node_and_its_timer(world, monkeypatch):
     assert findings() == {"lost-timers": "info"}
     removals.record(world.folder, removals.Removals(), world.observed, {}, ["backups"])
     assert findings() == {}
+
+
+@cases("own, reported", {"removed": ({}, {4: URL}), "waiting": (PREPARED, {})})
+def test_doctor_without_the_directory_needs_the_same_evidence(world, monkeypatch, own, reported):
+    monkeypatch.setattr(leftovers, "folders_of", lambda _settings: [])
+    world.remember()
+    world.run(**own)
+    assert leftovers.find_leftovers(world.session, world.observed).nodes == reported
 
 
 def test_a_removal_is_recorded_only_for_the_own_machines_and_is_not_sent(world):
