@@ -52,6 +52,7 @@ def run(options: argparse.Namespace) -> int:
         copy="install",  # takes the place of the id of an operator's copy of the cluster's directory
         switches=True,  # also install what takes effect only at a restart
         allows_revoked=options.allow_revoked,
+        owns_clients=True,
         dry_run=options.dry_run,
     )
     if (hidden := _hidden_from_service(environment)) is not None:

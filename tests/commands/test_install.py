@@ -109,10 +109,61 @@ def test_a_revocation_outlives_its_comment(host):
     assert line.id in host.install(code=5)["error"]
 
 
-def test_a_missing_line_stays_until_its_revocation_is_recorded(host):
+@pytest.mark.parametrize("is_on_machine_first", [False, True])
+def test_a_line_that_install_has_delivered_goes_with_its_deletion(host, is_on_machine_first):
     file = host.directory / "tokens"
     older, line = file.read_text(), host.add_token()
+    if is_on_machine_first:  # as after an installation by an earlier version
+        host.deliver()
+    assert host.install()["changed"] != is_on_machine_first
+    file.write_text(older)
+    assert f"remove read credential {line.id}" in str(host.install("--dry-run")["changes"])
     host.install()
+    assert (host.etc / "tokens").read_text() == older
+    append(file, f"{line}\n")
+    assert line.id in host.install(code=5)["error"]
+
+
+def test_cluster_apply_keeps_a_line_that_install_has_delivered(host):
+    older, line = host.folder.tokens_file.read_text(), host.add_token()
+    host.install()
+    host.folder.tokens_file.write_text(older)
+    assert str(line) in host.deliver().clients
+
+
+@pytest.mark.parametrize("is_deletion_killed", [False, True])
+def test_a_killed_installation_knows_the_lines_that_it_has_delivered(host, monkeypatch, is_deletion_killed):
+    def die(file, _target):
+        if file.name == ".tokens.new":
+            if not is_deletion_killed:
+                rename(file, _target)
+            raise SystemExit
+        return rename(file, _target)
+
+    host.install()
+    file, rename = host.directory / "tokens", Path.replace
+    older, _ = file.read_text(), host.add_token()
+    if is_deletion_killed:
+        host.install()
+        file.write_text(older)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "replace", die)
+        with pytest.raises(SystemExit):
+            host.install()
+    file.write_text(older)
+    host.install()
+    assert (host.etc / "tokens").read_text() == older
+
+
+@pytest.mark.parametrize("is_added_by_hand", [False, True])
+def test_any_other_missing_line_stays_until_its_revocation_is_recorded(host, is_added_by_hand):
+    host.install()
+    file = host.directory / "tokens"
+    older, line = file.read_text(), host.add_token()
+    if is_added_by_hand:
+        append(host.etc / "tokens", f"{line}\n")
+    else:
+        host.deliver()
     file.write_text(older)
     for _ in range(2):
         (problem,) = host.install(code=3)["problems"]

@@ -2,6 +2,7 @@
 
 Operators have their own copies of a cluster's directory, and a colleague may have added a client in another copy.
 So a client that is merely missing from a file does not count as revoked. Only a `# revoked:` line revokes it.
+The exception is a line that `raft-engine install` has delivered itself (`Request.owns_clients`).
 """
 
 from __future__ import annotations

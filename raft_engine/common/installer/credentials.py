@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.installer.clients import ID, NEW_BELOW, REVOKED, clients_in, revoked_in, unknown_to, with_clients
 from raft_engine.common.installer.machine import ETC, Changes, InstallError, Request, text_of
+from raft_engine.common.installer.record import Record
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.service_layout import SERVICE_USER
 
@@ -41,10 +42,14 @@ _CERTIFICATE: Final = re.compile(
 
 
 class CredentialHistory(NamedTuple):
-    """The credentials that a machine has ever had or seen revoked, before and after an installation."""
+    """The credentials that a machine has ever had or seen revoked, before and after an installation.
+
+    `owned_clients` is the new value of `Record.owned_clients`.
+    """
 
     before: list[str]
     after: list[str]
+    owned_clients: list[str]
 
 
 class _Update(NamedTuple):
@@ -119,18 +124,20 @@ def _history_in(text: str) -> set[str]:
     return credentials_in(text) | revoked_names | revoked_ids
 
 
-def put_credentials(request: Request, in_use: Settings, remembered: Collection[str], changes: Changes) -> CredentialHistory:
+def put_credentials(request: Request, in_use: Settings, record: Record, changes: Changes) -> CredentialHistory:
     """Add the changes of the credential files, and report each credential that would return after its removal.
 
     Args:
         in_use: The machine's present settings.
-        remembered: `Record.credentials`, the credentials that the machine has had in earlier installations.
+        record: What the machine remembers of earlier installations.
     """
     report = changes.report
-    history_before = set(remembered)
+    history_before = set(record.credentials)
+    owned = set(record.owned_clients)
+    removable = record.owned_clients if request.owns_clients else []
     new_texts = []
     for setting, sent in intended(request, report.settings).items():
-        update = _update_of(setting, sent, report.settings, in_use)
+        update = _update_of(setting, sent, report.settings, in_use, removable)
         if setting == "tls.ca":
             _check_shares_authority(update)
         if problem := _why_not_replace(update):
@@ -139,25 +146,37 @@ def put_credentials(request: Request, in_use: Settings, remembered: Collection[s
         history_before |= _history_in(update.old_text)
         _put_update(update, history_before, changes)
         new_texts.append(update.new_text)
+        if setting == "security.tokens":
+            owned = _owned_after(request, owned, update)
     # The new files count only afterwards. Otherwise a credential that is new would seem to return.
     history_after = history_before.union(*map(_history_in, new_texts))
-    return CredentialHistory(before=sorted(history_before), after=sorted(history_after))
+    return CredentialHistory(before=sorted(history_before), after=sorted(history_after), owned_clients=sorted(owned))
 
 
-def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings) -> _Update:
+def _owned_after(request: Request, owned: set[str], tokens: _Update) -> set[str]:
+    """Return the ids of the clients that a later request with `owns_clients` removes by leaving their lines out."""
+    if request.owns_clients and "tokens" in request.files:
+        return {client.id for client in clients_in(request.files["tokens"])}
+    return owned & {client.id for client in clients_in(tokens.new_text)}
+
+
+def _update_of(setting: str, sent: str, settings: Settings, in_use: Settings, removable: Collection[str]) -> _Update:
     """Compare the text that was `sent` for a setting with the file that the machine uses for it."""
     path = ETC / str(settings[setting])
     old_text = text_of(ETC / str(in_use.get(setting, path)))
-    new_text = _tokens_file(sent, old_text) if setting == "security.tokens" else sent
+    new_text = _tokens_file(sent, old_text, removable) if setting == "security.tokens" else sent
     return _Update(setting, path, old_text, new_text, credentials_in(old_text), credentials_in(new_text))
 
 
-def _tokens_file(sent: str, present: str) -> str:
+def _tokens_file(sent: str, present: str, removable: Collection[str]) -> str:
     """Return the intended tokens file: the one that was sent, plus the present clients that it does not mention.
 
     Copies of a directory may list the same lines in different orders. The present file then stays as it is.
+
+    Args:
+        removable: The ids of the present clients that stay only if `sent` has their lines.
     """
-    only_on_machine = unknown_to(sent, present)
+    only_on_machine = [one for one in unknown_to(sent, present) if one.id not in removable]
     text = with_clients(sent, only_on_machine)
     ids = [one.id for one in clients_in(text)]
     order_matters = len(set(ids)) < len(ids)  # a credential has lines with different roles

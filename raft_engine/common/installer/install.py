@@ -163,7 +163,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     # The node's files: settings, credentials, data and software.
     first_file_action = len(changes.actions)
     new_settings, record_with_settings = plan_settings(request, record, service, software, present, changes)
-    credentials = put_credentials(request, present, record.credentials, changes)
+    credentials = put_credentials(request, present, record, changes)
     report.replaces += [f"bring back the {one}" for one in report.returning]
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
@@ -174,7 +174,9 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
 
     # The record is saved twice: as unfinished before the files change, and as final afterwards.
     changed_values = {name: new_settings.get(name) for name in differing(present, new_settings)}
-    installed = replace(record_with_settings, credentials=credentials.after, is_complete=True)
+    installed = replace(
+        record_with_settings, credentials=credentials.after, owned_clients=credentials.owned_clients, is_complete=True
+    )
     final_record = _with_due_restart(installed, request, service, decision, present, changed_values)
     unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
     _put_records(unfinished_record, final_record, service, changes, first_file_action=first_file_action)
@@ -283,7 +285,8 @@ def _with_due_restart(
 def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
     """Return the record that the machine has while the changes are made, and keeps if the installation is killed.
 
-    It already says what a rollback would put back, but does not claim the new settings and credentials yet.
+    It already says what a rollback would put back, but does not claim the new settings and credentials yet. The
+    tokens file may be the old or the new one, so the clients of both count as owned.
     """
     return replace(
         after,
@@ -291,6 +294,7 @@ def _unfinished_record(before: Record, after: Record, changed_values: Settings, 
         pending=before.pending,
         writing=changed_values,
         credentials=credentials_before,
+        owned_clients=sorted({*before.owned_clients, *after.owned_clients}),
         is_complete=False,
     )
 
@@ -298,17 +302,17 @@ def _unfinished_record(before: Record, after: Record, changed_values: Settings, 
 def _put_records(unfinished: Record, final: Record, service: Service, changes: Changes, *, first_file_action: int) -> None:
     """Save `unfinished` before the changes to the files, and `final` after those changes and the reloads.
 
-    A record's `origins` only say who has sent each setting. If nothing else changes, `final` is saved without a
-    reload, and without a line in the report.
+    A record's `origins` and `owned_clients` only say who has sent what. If nothing else changes, `final` is saved
+    without a reload, and without a line in the report.
     """
     stored = load_record()
     origins_differ = final.origins != stored.origins
-    other_fields_differ = replace(final, origins={}) != replace(stored, origins={})
+    other_fields_differ = replace(final, origins=stored.origins, owned_clients=stored.owned_clients) != stored
     if changes.actions or other_fields_differ:
         changes.actions.insert(first_file_action, unfinished.save)
         _put_reloads(service, changes)
         changes.add(f"write {RECORD_FILE}", final.save)
-    elif origins_differ:
+    elif final != stored:
         changes.actions.append(final.save)
     changes.report.is_copy_behind = origins_differ
 

@@ -34,7 +34,7 @@ class Request:
 
     - The action is to install the node, unless `rolls_back` or `disables` selects another one.
     - What to install: `files`, `directory`, `environment`, `wheels`, `timers` and `endpoints`.
-    - What is allowed: `approved`, `switches`, `starts`, `allows_revoked` and `keeps_previous`.
+    - What is allowed: `approved`, `switches`, `starts`, `allows_revoked`, `owns_clients` and `keeps_previous`.
     - Who the sender is, and what it has seen: `sender`, `copy`, `is_member`, `is_up` and `is_tried`.
 
     Attributes:
@@ -52,6 +52,8 @@ class Request:
             a running node gets only the changes that it can reload.
         starts: Whether to start a stopped service. A new service is always started.
         allows_revoked: Whether to install credentials even if the machine has removed them before.
+        owns_clients: Whether a client is removed if the previous request with this flag had its line, and this one
+            lacks it. Otherwise a missing line removes no client.
         keeps_previous: Whether to remember the present software and settings, so that a rollback can restore them.
         sender: The user, computer and path that the files come from.
         copy: The id of the sender's copy of the operator's directory.
@@ -76,6 +78,7 @@ class Request:
     starts: bool = False
     is_member: bool = True
     allows_revoked: bool = False
+    owns_clients: bool = False
     keeps_previous: bool = False
     is_up: bool = False
     is_tried: bool = False

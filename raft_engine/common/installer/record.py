@@ -63,6 +63,7 @@ class Record:
         origins: The latest values of each setting, and where they came from.
         credentials: A name for every token and certificate that the machine has had, and the ids of the revoked
             ones, so that none returns unnoticed.
+        owned_clients: The ids of the clients in the tokens file that `raft-engine install` has delivered last.
         outdated: systemd's invocation id of the process that ran when the software or the settings were last changed.
             While the service still has this id, the node needs a restart.
         is_complete: Whether the last installation ran to its end, including the reloads of systemd and the node.
@@ -74,6 +75,7 @@ class Record:
     previous: Previous | None = None
     origins: dict[str, list[Origin]] = field(default_factory=dict)
     credentials: list[str] = field(default_factory=list)
+    owned_clients: list[str] = field(default_factory=list)
     outdated: str = ""
     is_complete: bool = False
 
