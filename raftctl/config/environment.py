@@ -49,9 +49,15 @@ def etcdctl_variable(name: str) -> str | None:
     return unquoted(os.environ.get(f"ETCDCTL_{name}", "")) or None
 
 
-def without_secrets() -> dict[str, str]:
-    """Return the environment for another program, without the tokens and passwords of raftctl and etcdctl."""
-    return {name: value for name, value in os.environ.items() if not _is_secret(name, value)}
+def without_secrets(*, keeps_etcdctl: bool = False) -> dict[str, str]:
+    """Return the environment for another program, without raftctl's token and password.
+
+    etcdctl's token and password are left out too, unless `keeps_etcdctl` is set.
+    """
+    withheld = {name for name, value in os.environ.items() if _is_secret(name, value)}
+    if keeps_etcdctl:
+        withheld = {name for name in withheld if not name.startswith("ETCDCTL_")}
+    return {name: value for name, value in os.environ.items() if name not in withheld}
 
 
 def _is_secret(name: str, value: str) -> bool:

@@ -589,6 +589,15 @@ class Settings:
         return login.password
 
     @property
+    def logs_in_as_etcdctl(self) -> bool:
+        """Whether `password` comes from etcdctl's variables."""
+        if self.engine is not Engine.ETCD or self.user is None:
+            return False
+        login = self._login_of_raftctl
+        has_own_password = (login is not None and login.password is not None) or self._separate_password is not None
+        return not has_own_password and self.password_of_etcdctl is not None
+
+    @property
     def may_use_login_of_etcdctl(self) -> bool:
         """Whether etcdctl's user and password may be sent to the chosen endpoints.
 

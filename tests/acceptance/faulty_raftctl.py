@@ -23,7 +23,6 @@ from raftctl.runbook.drivers import command, ssh
 from raftctl.runbook.drivers.remote import Result, run_on
 from raftctl.runbook.framework import Run
 from raftctl.runbook.steps import catch_up
-from raftctl.runbook.toml import runbook
 
 FAULTS = ("fails before", "fails after", "pretends", "machine off", "killed before", "killed after")
 PRETENDED = {
@@ -127,4 +126,4 @@ def _install(fault):
             setattr(client, name, functools.partialmethod(functools.partial(request, name, getattr(client, name))))
     original_enter, original_run_words = Run._enter, command.run_words
     Run._enter = lambda run, step, undo=False: fault.enter(original_enter, run, step, undo=undo)
-    command.run_words = runbook.run_words = run_words
+    command.run_words = run_words

@@ -32,6 +32,7 @@ from raftctl.runbook.drivers.interface import Driver, Poll, WipeOrder
 from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import doubts_about, split_template
 from raftctl.runbook.shell_values import check_harmless, fill
+from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 
 TIME_LIMIT_S: Final = 300.0
@@ -132,9 +133,19 @@ def warn_of_templates(output: Output, entry: NodeEntry, node: int) -> None:
 
 
 def run_words(
-    words: list[str], where: str, limit_s: float, poll: Poll, report: Callable[[str], None], stdin: Path | None = None
+    words: list[str],
+    where: str,
+    limit_s: float,
+    poll: Poll,
+    report: Callable[[str], None],
+    stdin: Path | None = None,
+    *,
+    keeps_etcdctl: bool = False,
 ) -> str:
     """Run one command, show its output as it arrives, and return the output.
+
+    Args:
+        keeps_etcdctl: Whether the command inherits etcdctl's secrets.
 
     Raises:
         CtlError: `command_failed` if the command fails. The message has the exit status and the last lines.
@@ -148,7 +159,7 @@ def run_words(
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
                 start_new_session=True,
-                env=environment_for(words[0]),
+                env=environment_for(words[0], keeps_etcdctl=keeps_etcdctl),
             )
     except OSError as error:
         raise CtlError("command_failed", f"{where}: {words[0]} cannot be started: {error}") from error
@@ -168,10 +179,33 @@ def run_words(
     return output
 
 
-def environment_for(program: str) -> dict[str, str]:
+def run_users_command(
+    session: Session,
+    words: list[str],
+    where: str,
+    limit_s: float,
+    poll: Poll,
+    report: Callable[[str], None],
+    stdin: Path | None = None,
+) -> str:
+    """Run a command that the user has written into a runbook or a context, as `run_words` does.
+
+    The command gets etcdctl's variables, which the user may have exported for it. But a password that raftctl has
+    logged in with is raftctl's own secret.
+    """
+    is_login_ours = session.settings.logs_in_as_etcdctl
+    try:
+        return run_words(words, where, limit_s, poll, report, stdin, keeps_etcdctl=not is_login_ours)
+    except CtlError as error:
+        if is_login_ours and error.code == "command_failed" and any("etcdctl" in word for word in words):
+            error.add_hint("the command inherits etcdctl's password only if raftctl has its own, as with --password-file")
+        raise
+
+
+def environment_for(program: str, *, keeps_etcdctl: bool = False) -> dict[str, str]:
     """Return the environment of a command. raftctl's secrets are passed on only if the program is raftctl itself."""
     is_ours = os.path.basename(program) == "raftctl"  # noqa: PTH119 (a word of a command)
-    return dict(os.environ) if is_ours else without_secrets()
+    return dict(os.environ) if is_ours else without_secrets(keeps_etcdctl=keeps_etcdctl)
 
 
 def _lines_of(process: subprocess.Popen[bytes], again: Callable[[], bool]) -> Iterator[bytes]:
@@ -245,7 +279,9 @@ class CommandDriver(Driver):
             CtlError: `command_failed` if the command fails. The message has the exit status and the last
                 lines.
         """
-        return run_words(self._words(verb, more), f"{verb} of node {self.node}", self.limit_s, self.run.poll, self.run.quote)
+        run = self.run
+        words = self._words(verb, more)
+        return run_users_command(run.session, words, f"{verb} of node {self.node}", self.limit_s, run.poll, run.quote)
 
     def _words(self, verb: str, more: Mapping[str, object] | None) -> list[str]:
         values = {"node": self.node, "host": self.host, "cluster": self.run.state.cluster, **(more or {})}

@@ -449,7 +449,8 @@ class MemberDriver:
         limit_s = time_limit_s(run.session.settings.node(machine.node))
         if verb == "stop" and self._limit_s:
             limit_s = min(limit_s, self._limit_s)
-        return machine.run(machine.words(run.session, verb, values), verb, limit_s, run.poll, self._show, stdin)
+        words = machine.words(run.session, verb, values)
+        return machine.run(run.session, words, verb, limit_s, run.poll, self._show, stdin)
 
     def _print_command(self, verb: str, values: Mapping[str, str], redirection: str) -> None:
         """Print the command that a person can type for a verb.

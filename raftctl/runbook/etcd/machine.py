@@ -32,7 +32,7 @@ from raftctl.client.parallel import ask_each
 from raftctl.deadline import poll
 from raftctl.errors import CtlError, or_error
 from raftctl.runbook.builtin.rolling_restart import RestartState
-from raftctl.runbook.drivers.command import run_words, verb_words
+from raftctl.runbook.drivers.command import run_users_command, run_words, verb_words
 from raftctl.runbook.drivers.interface import Poll
 from raftctl.runbook.drivers.remote import run_on
 from raftctl.runbook.etcd.local_driver import MemberProcess, process_of
@@ -211,10 +211,19 @@ class Machine(msgspec.Struct, frozen=True):
         return [f"RAFTCTL_MEMBER_NAME={self.place.name}", f"RAFTCTL_MEMBER_URL={self.place.peer_url}"]
 
     def run(
-        self, words: list[str], verb: str, limit_s: float, poll: Poll, show: Callable[[str], None], stdin: Path | None = None
+        self,
+        session: Session,
+        words: list[str],
+        verb: str,
+        limit_s: float,
+        poll: Poll,
+        show: Callable[[str], None],
+        stdin: Path | None = None,
     ) -> str:
         """Run the `words` of a verb, and return their output. The errors are those of `run_words` and `run_on`."""
         what = f"{verb} of node {self.node}"
+        if self.driver == "command":
+            return run_users_command(session, words, what, limit_s, poll, show, stdin)
         if self.driver != "ssh":
             return run_words(words, what, limit_s, poll, show, stdin)
         show(printable(f"{self.host}# {verb} {self.place.name}"))
@@ -278,7 +287,7 @@ def check_machines(session: Session, machines: Sequence[Machine]) -> dict[int, M
 
     def check(machine: Machine) -> MachineReport:
         words = machine.words(session, "check", {"cluster": session.settings.context_name or "", "initial_cluster": ""})
-        return MachineReport(machine.run(words, "check", _CHECK_S, poll, lambda _line: None), machine.node)
+        return MachineReport(machine.run(session, words, "check", _CHECK_S, poll, lambda _line: None), machine.node)
 
     def has_check(machine: Machine) -> bool:
         if machine.needs_person:

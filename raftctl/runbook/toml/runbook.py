@@ -30,7 +30,7 @@ from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.builtin.drain import drain, set_campaigns, undrain
 from raftctl.runbook.builtin.rolling_restart import NO_NODE, RestartParams, RestartState, RollingRestart
-from raftctl.runbook.drivers.command import run_words
+from raftctl.runbook.drivers.command import run_users_command
 from raftctl.runbook.drivers.interface import is_up
 from raftctl.runbook.drivers.selection import check_driver
 from raftctl.runbook.framework import Plan, Rules, Run, Runbook, Step
@@ -319,7 +319,7 @@ class FileRunbook(Runbook):
     def _command(self, run: Run, template: str, file_step: FileStep, node: int) -> str:
         values = self._values_for_node(self.state.cluster, node)
         where = f"step {file_step.name or file_step.do}"
-        run_words(_words(template, values, where), where, self._limit_s(file_step), run.poll, run.quote)
+        run_users_command(run.session, _words(template, values, where), where, self._limit_s(file_step), run.poll, run.quote)
         return "exit status 0"
 
     def _manual(self, run: Run, file_step: FileStep, node: int) -> str:

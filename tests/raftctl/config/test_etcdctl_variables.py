@@ -15,7 +15,7 @@ from raftctl.config.known_clusters import KnownCluster, remember
 from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.config.warning import warnings_to
 from raftctl.errors import CtlError
-from raftctl.runbook.drivers.command import environment_for
+from raftctl.runbook.drivers.command import environment_for, run_users_command
 from raftctl.runbook.etcd.local_driver import LocalMember, MemberProcess
 from raftctl.session import Session
 
@@ -268,3 +268,32 @@ def test_a_member_that_raftctl_starts_gets_no_password(shell, monkeypatch, tmp_p
 def test_other_programs_get_no_secret(shell):
     shell(**LOGIN, PASSWORD="plum", USERNAME="root:plum", AUTH_JWT_TOKEN="plum")
     assert {name for name in environment_for("ssh") if name.startswith("ETCDCTL_")} == {"ETCDCTL_ENDPOINTS"}
+
+
+def run_script(settings, script):
+    session = mock.Mock(settings=settings)
+    return run_users_command(session, ["sh", "-c", script], "step 1", 120.0, lambda _limit_s: lambda: True, print)
+
+
+@pytest.mark.parametrize(
+    ("flags", "own_password", "inherited"),
+    [
+        ({"engine": Engine.RAFT, "endpoint": [FIRST]}, "", "root:plum"),
+        ({"engine": Engine.ETCD}, "", ""),
+        ({"engine": Engine.ETCD, "user": "root"}, "", ""),
+        ({"engine": Engine.ETCD, "endpoint": [SECOND]}, "", "root:plum"),
+        ({"engine": Engine.ETCD, "user": "ann:pear"}, "", "root:plum"),
+        ({"engine": Engine.ETCD}, "plum", "root:plum"),
+    ],
+)
+def test_a_users_command_gets_the_login_unless_raftctl_uses_it(shell, monkeypatch, flags, own_password, inherited):
+    shell(**LOGIN)
+    monkeypatch.setenv("RAFTCTL_PASSWORD", own_password)
+    assert run_script(Settings(Flags(**flags)), 'printf %s "$ETCDCTL_USER$RAFTCTL_PASSWORD"') == inherited
+
+
+def test_a_failed_etcdctl_is_told_how_to_get_the_login(shell):
+    shell(**LOGIN)
+    with pytest.raises(CtlError) as caught:
+        run_script(on_etcd(), "false etcdctl")
+    assert "--password-file" in caught.value.hint

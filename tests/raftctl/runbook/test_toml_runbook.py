@@ -230,6 +230,12 @@ def test_the_plan_says_if_it_ends_a_drain(cluster, raftctl, book, action):
     assert ("ends the drain of node 3" in raftctl(f"runbook run {path} --dry-run").out) == (action == "restart")
 
 
+def test_a_command_gets_the_login_that_was_exported_for_etcdctl(cluster, raftctl, book, monkeypatch):
+    monkeypatch.setenv("ETCDCTL_PASSWORD", "plum")
+    path = book('[[steps]]\ndo = "command"\nrun = "printenv ETCDCTL_PASSWORD"')
+    raftctl(f"runbook run {path} --yes")
+
+
 def test_a_command_that_failed_with_nothing_to_undo_can_be_gone_on_with_or_given_up(cluster, raftctl, book, tmp_path: Path):
     path = book(f'[[steps]]\ndo = "command"\nrun = "ls {tmp_path}/there"')
     error = raftctl(f"runbook run {path} --yes -o json", code=9).error

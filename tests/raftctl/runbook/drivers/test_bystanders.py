@@ -25,7 +25,7 @@ CLUSTER = OperationsCluster
 def test_the_node_that_a_wrong_command_stops_is_started_again(raftctl, cluster, monkeypatch, tables, calls):
     seen = []
 
-    def run_words(words, *_rest):
+    def run_words(words, *_rest, **_options):
         _program, verb, node, *fails = words
         seen.append(f"{verb} {node}")
         getattr(cluster, f"_{verb}_raft")(int(node), {})

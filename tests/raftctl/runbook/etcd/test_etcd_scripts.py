@@ -57,7 +57,7 @@ def member(name="cp1", url=URL):
 
 def over_ssh(machine, verb, **values):
     words = machine.words(SESSION, verb, {"retired": "retired-1", "initial_cluster": MEMBERS, **values})
-    return MachineReport(machine.run(words, verb, 120.0, poll, lambda _line: None), 1)
+    return MachineReport(machine.run(None, words, verb, 120.0, poll, lambda _line: None), 1)
 
 
 @pytest.mark.parametrize(("name", "url"), [("cp2", OTHER_URL), ("cp1", OTHER_URL), ("cp2", "https://127.0.0.1:238")])
