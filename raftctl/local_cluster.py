@@ -42,6 +42,8 @@ _STOP_S: Final = 15.0
 _TCP_LISTEN: Final = "0A"
 _STATE_FILE: Final = "sandbox.json"
 _CLIENT: Final = f"client-{CLUSTER}"
+_AS_IN_PRODUCTION: Final = {"RAFT_ENGINE_STAY_ON_DAMAGE": "1", "RAFT_ENGINE_STAY_ON_FULL_DISK": "1"}
+"""The variables with which a node whose engine cannot start stays reachable, so that it can be examined and rebuilt."""
 _TLS: Final = """
 [security]
 tokens = "../certs/tokens"
@@ -226,7 +228,7 @@ class Sandbox:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                env=without_secrets(),
+                env=_AS_IN_PRODUCTION | without_secrets(),
             )
 
     def _note_process(self, number: int, pid: int) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from contextlib import closing
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 from raftctl.advice import Advice, Command
 from raftctl.checks.health import Condition, health_of
@@ -35,6 +35,7 @@ _Nodes = Annotated[list[str], argument("NODE...", "Node ids.", autocompletion=co
 """The nodes stay text until `_find` resolves them. The session would look them up in the cluster of the current
 context, which need not be the local cluster.
 """
+_TO_REPAIR: Final = Advice("to see the cause and the repair", Command("doctor", c=CONTEXT))
 
 
 def up(
@@ -149,6 +150,9 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
             if health.condition is Condition.OK and all(map(sandbox.is_listening, sandbox.state.nodes)):
                 return observed
             _check_no_data_lost(observed)
+            if damaged := [status.node_id for status in observed.statuses if status.cannot_start]:
+                message = f"the nodes are running, but {node_list(damaged, 'has', 'have')} damaged files"
+                raise CtlError("not_observed", message, hint=_TO_REPAIR)
             has_failed = any(status.fatal is not None for status in observed.statuses)
             if has_failed or not session.deadline.again():
                 message = "the nodes were started, but the cluster is not healthy"
@@ -245,12 +249,15 @@ def start(session: Session, node: _Nodes, directory: DirOption = None) -> None:
 
 
 def _wait_for_answer(session: Session, sandbox: Sandbox, client: ClusterClient, number: int, *, was_running: bool) -> None:
-    while not (sandbox.is_listening(number) and client.observe().status(number)):
+    """Wait until a node answers, and warn if it does so without its engine."""
+    while not (sandbox.is_listening(number) and (status := client.observe().status(number))):
         sandbox.check_alive([number])
         if not session.deadline.again():
             if was_running:
                 raise sandbox.hung(number)
             raise CtlError("not_observed", f"node {number} does not answer", hint=f"see {sandbox.log_path(number)}")
+    if status.cannot_start or status.fatal is not None:
+        session.output.warn(f"node {number} answers, but its engine cannot run", _TO_REPAIR)
 
 
 def _find(directory: Path | None, typed: list[str]) -> tuple[Sandbox, list[int]]:

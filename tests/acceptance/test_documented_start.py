@@ -125,6 +125,23 @@ def test_the_quick_start(script):
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("start", ["", "raftctl dev start 3", "raftctl dev up"])
+def test_a_damaged_node_of_the_quick_start_is_rebuilt(script, start):
+    directory = script.data("raftctl dev up")["directory"]
+    script.run("raftctl kv put greeting hello")
+    script.run("raftctl purge-log --upto snapshot --snapshot --all --yes")
+    script.run("raftctl dev stop 3")
+    (database,) = Path(directory).glob("n3/data/sm/*.db")
+    with database.open("r+b") as file:
+        file.write(b"x" * 5000)
+    if start:
+        assert "raftctl doctor" in script.run(start, code=7 if start.endswith("up") else 0).stderr
+        assert "raftctl rejoin-node 3" in script.run("raftctl doctor", code=None).stdout
+    script.run("raftctl trigger elect --yes", code=None)  # node 3 may have led, and the timeouts are long
+    assert script.data("raftctl rejoin-node 3 --yes --confirm dev")["proof"]["equal"]
+
+
+@pytest.mark.full
 @needs_jq
 def test_the_script_for_cron(script):
     script.run("raftctl dev up")

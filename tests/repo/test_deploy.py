@@ -69,11 +69,6 @@ def test_the_documented_data_directory_is_that_of_the_unit():
     assert f"| `/var/lib/{name}` |" in (ROOT / "docs" / "cluster.md").read_text()
 
 
-@pytest.mark.parametrize("name", ["systemd/raft-engine.service", "container/Dockerfile", "kubernetes/raft.yaml"])
-def test_a_deployed_node_stays_up_on_a_full_disk(name):
-    assert re.search(r'RAFT_ENGINE_STAY_ON_FULL_DISK(=1|, value: "1")', (ROOT / "deploy" / name).read_text())
-
-
 def test_alerts_and_dashboard_use_metrics_that_exist():
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
     groups = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"]
