@@ -546,7 +546,8 @@ class Session:
         whether the cluster's state allows the commands that the hint suggests.
         """
         workable_hint = None
-        if not self.changes.has_changed and self.seen is not None and error.exit_code is ExitCode.REFUSED:
+        is_refusal = error.exit_code is ExitCode.REFUSED or error.code == "locked"
+        if not self.changes.has_changed and self.seen is not None and is_refusal:
             workable_hint = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS:
             self._add_hint_of_credentials(error)

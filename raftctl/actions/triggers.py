@@ -17,7 +17,7 @@ from raft_engine.common.run_record import RunSummary
 from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.advice import Advice, Command, Hint, see
-from raftctl.checks.findings import Finding, finding
+from raftctl.checks.findings import Finding, finding, held_lock
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
     best_successor,
@@ -247,7 +247,8 @@ def start_engine(session: Session, observed: Observation, node: int, run: RunSum
 def _not_stopped_by(run: RunSummary | None, status: NodeStatus) -> Finding:
     wanted = "the engine was not stopped by a run"
     if run is not None and status.node_id in run.nodes and status.stopped:
-        return finding("no-lock", False, printable(run.text), wanted, hint=see("doctor"), overridable=True)
+        found = finding("no-lock", False, printable(run.text), wanted, hint=see("doctor"), overridable=True)
+        return held_lock(found) if run.running else found
     return finding("no-lock", True, "no run is using the node", wanted, hint=see("doctor"), overridable=True)
 
 

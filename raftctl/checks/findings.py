@@ -66,6 +66,10 @@ class Finding(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, verdict=Verdict.WARN) if self.verdict.refuses else self
 
 
+class LockFinding(Finding, frozen=True):
+    """A finding of `no-lock` whose cause is the unexpired lock of another run, so that waiting may help."""
+
+
 class LockHolder(msgspec.Struct, frozen=True):
     """The run that holds the lock of the cluster, and what to do about it."""
 
@@ -76,6 +80,11 @@ class LockHolder(msgspec.Struct, frozen=True):
 def finding(rule: str, holds: bool, measured: str, threshold: str, *, hint: Hint = "", overridable: bool = False) -> Finding:
     verdict = Verdict.OK if holds else Verdict.FAIL
     return Finding(rule, verdict, measured, threshold, Advice(hint), overridable)
+
+
+def held_lock(found: Finding) -> LockFinding:
+    """Return a finding of `no-lock`, marked as caused by the unexpired lock of another run."""
+    return LockFinding(*msgspec.structs.astuple(found))
 
 
 def unknown(rule: str, why: str, threshold: str, *, hint: Hint = "", overridable: bool = False) -> Finding:
@@ -106,7 +115,11 @@ def with_overrides(findings: Sequence[Finding], overrides: Sequence[str]) -> lis
 
 
 def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
-    """Return the error that refuses `what`, an imperative phrase. Return None if every check passed."""
+    """Return the error that refuses `what`, an imperative phrase. Return None if every check passed.
+
+    The error is `locked` if another run holds the lock, and otherwise `refused`. Other failed rules do not change
+    that, because the steps of the other run may be their cause.
+    """
     failed = [item for item in findings if item.verdict.refuses]
     if not failed:
         return None
@@ -114,7 +127,7 @@ def refusal(findings: Sequence[Finding], what: str) -> CtlError | None:
     for item in failed:
         by_rule.setdefault(item.rule, []).append(item)
     return CtlError(
-        "refused",
+        "locked" if any(isinstance(item, LockFinding) for item in failed) else "refused",
         f"refused to {what}",
         unchanged=True,
         reasons=[str(item) for item in failed],

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.wording import voter_sets
 from raftctl.advice import Advice, Command, Hint, see
-from raftctl.checks.findings import Finding, LockHolder, finding
+from raftctl.checks.findings import Finding, LockHolder, finding, held_lock
 from raftctl.checks.limits import CONTACT_MS_MIN
 from raftctl.checks.recovery_advice import (
     IF_LOST,
@@ -256,7 +256,8 @@ def no_lock(observed: Observation, target: int, lock_holder: LockHolder | None, 
     measured = ", ".join(sign.text for sign in signs) or "no run is in progress"
     first_hint = next((sign.hint for sign in signs if sign.hint), "")
     threshold = "no other run is in progress on this cluster"
-    return finding("no-lock", not signs, measured, threshold, hint=first_hint, overridable=True)
+    found = finding("no-lock", not signs, measured, threshold, hint=first_hint, overridable=True)
+    return found if lock_holder is None else held_lock(found)
 
 
 def _unused_permission(observed: Observation, target: int) -> _SignOfRun | None:

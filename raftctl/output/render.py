@@ -417,7 +417,7 @@ class Output:
 
     def _error_as_text(self, error: CtlError, summary: str, hint: Advice) -> None:
         # A failed check has a colon of its own, so even a single one gets its own line.
-        has_own_lines = len(error.reasons) > 1 or error.code == "refused"
+        has_own_lines = len(error.reasons) > 1 or error.code in {"refused", "locked"}
         listed_reasons = error.reasons if has_own_lines else ()
         headline = f"{summary}:" if listed_reasons else with_reasons(summary, error.reasons)
         self._write_stderr(_fitted(f"{self.tone('error:', Tone.BAD)} {printable(headline)}", sys.stderr, "  "))

@@ -158,7 +158,7 @@ def start(session: Session, runbook: Runbook, found: DeadRuns | None = None) -> 
     """Plan, confirm and run; with `--dry-run` only plan. `found` is the result of `dead_runs`, if the caller has it.
 
     Raises:
-        CtlError: `refused` if a rule fails before any change. Otherwise the error says how the run ended.
+        CtlError: `refused` or `locked` if a rule fails before any change. Otherwise the error says how the run ended.
     """
     with reporting(session, runbook):
         dead = found or dead_runs(session, runbook)

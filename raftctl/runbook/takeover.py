@@ -37,7 +37,7 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress, Stage
 from raftctl.advice import Advice, Command
-from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, unknown, with_overrides
+from raftctl.checks.findings import Finding, LockHolder, Verdict, finding, held_lock, unknown, with_overrides
 from raftctl.checks.member_rules import no_lock
 from raftctl.checks.runs import command_of
 from raftctl.cluster.models import NodeStatus
@@ -210,7 +210,8 @@ def _lock_finding(
         return lock_finding
     why = f"without a quorum, raftctl cannot tell whether run {printable(held.holder.run)} is still in progress"
     hint = "if the run's process is gone, add --override no-lock"
-    return unknown(lock_finding.rule, why, lock_finding.threshold, hint=hint, overridable=True)
+    found = unknown(lock_finding.rule, why, lock_finding.threshold, hint=hint, overridable=True)
+    return held_lock(found) if held.left_s > 0 else found
 
 
 def _finishing_plan(

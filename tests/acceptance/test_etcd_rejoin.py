@@ -104,6 +104,7 @@ def test_an_old_journal_does_not_wipe_a_member_that_another_run_has_rebuilt(clus
     assert killed.returncode == -9, killed
     (journal,) = {*runs.glob("*.jsonl")} - known
     away = journal.rename(cluster.folder / journal.name)
+    assert cluster.raftctl("rejoin-node", "2", *YES).returncode == 6
     cluster.done("rejoin-node", "2", *YES, "--override", "no-lock")
     away.rename(journal)
     cluster.etcdctl("del", "raftctl/runs", everywhere=True)  # as if an earlier version had finished the run

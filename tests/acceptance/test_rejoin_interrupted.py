@@ -182,7 +182,7 @@ def test_two_operators_cannot_rejoin_at_once(gated: Gated):
     fill(cluster, 30)
     node, other = cluster.followers()
     running = gated.begin(node, "stop-raft")
-    refused = cluster.raftctl("rejoin-node", str(other.node_id), *SURE, "-o", "json", code=5, more=elsewhere(gated)).error
+    refused = cluster.raftctl("rejoin-node", str(other.node_id), *SURE, "-o", "json", code=6, more=elsewhere(gated)).error
     assert refused["rule_ids"] == ["no-lock"]
     assert gated.run()["run"] in json.dumps(refused["measured"])
     gated.hold_no_more()

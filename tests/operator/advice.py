@@ -88,8 +88,10 @@ class Operator:
         self.typed.append(line)
         command = perform(self.world, [*shlex.split(line), *SURE, "-o", "json", "--timeout", "15s"], desk=desk)
         if command.code != 0 and command.err.text and len(self.typed) <= COMMANDS_MAX and not self.world.violations:
-            hint = json.loads(command.err.text)["hint"] or ""
-            if command.code == 5 and is_plain:
+            error = json.loads(command.err.text)
+            hint = error["hint"] or ""
+            is_refused = command.code == 5 or (error["code"] == "locked" and not error.get("run"))
+            if is_refused and is_plain:
                 self.world.fail("bad advice", f"doctor says {command}, which is refused")
             elif (
                 not self.follow(hint, node, desk) and (more := re.search(r"--override [\w-]+", hint)) and more[0] not in line

@@ -13,6 +13,7 @@ import pytest
 
 from raftctl.advice import Command
 from raftctl.checks.findings import finding
+from raftctl.checks.member_rules import no_lock
 from raftctl.cluster.sites import Site
 from raftctl.config.settings import Flags, OutputFormat
 from raftctl.errors import CtlError
@@ -58,7 +59,7 @@ class Toy(Runbook):
     def plan(self, session, observed, lock_holder) -> Plan:
         rules = [
             finding("toy-rule", self.holds, "2 of 3", "3 of 3", overridable=True),
-            finding("no-lock", lock_holder is None, str(lock_holder or "free"), "free", overridable=True),
+            no_lock(observed, 0, lock_holder),
         ]
         return Plan(
             cluster=observed.cluster or session.settings.context_name,
@@ -200,7 +201,7 @@ class RunForDriver:
 
     def __init__(self, client, poll, show=lambda _line: None, cluster="demo"):
         self.client = client
-        self.session = SimpleNamespace(engine=client)
+        self.session = SimpleNamespace(settings=SimpleNamespace(logs_in_as_etcdctl=False), engine=client)
         self.state = State(cluster=cluster)
         self.output = SimpleNamespace(say=show)
         self.quote = show

@@ -115,7 +115,7 @@ def _run(cluster: Cluster, words: list[str]) -> bool:
     done = cluster.run("raftctl", *words, "--yes", "--confirm", NAME)
     if done.code and cluster.shape.voters < 3:
         raise NoRepairError(f"raftctl {' '.join(words)} exits with {done.code}")
-    if done.code == 5 and words[0] != "runs" and (resume := re.search(r"raftctl (runs resume \S+)", done.err)):
+    if done.code in {5, 6} and words[0] != "runs" and (resume := re.search(r"raftctl (runs resume \S+)", done.err)):
         _run(cluster, resume[1].split())  # the damage has interrupted another run, which still holds the lock
         return False
     return not (done.code in {6, 11} or (done.code == 5 and _PASSING.search(done.err)))

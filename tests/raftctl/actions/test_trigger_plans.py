@@ -14,7 +14,7 @@ from raftctl.actions import election, triggers
 from raftctl.actions.action import WAIT_S, Action
 from raftctl.actions.purge import purge_log
 from raftctl.advice import Command
-from raftctl.checks.findings import Finding
+from raftctl.checks.findings import Finding, refusal
 from raftctl.checks.trigger_rules import best_successor, has_working_leader, how_to_elect, why_catching_up, without_data
 from raftctl.cluster.models import ActionReply, NodeStatus
 from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
@@ -688,6 +688,7 @@ def test_a_start_accepts_the_override_even_if_no_run_is_in_its_way():
 def test_an_engine_that_a_run_has_stopped_starts_only_with_an_override():
     found = rule(start(poll({3: STOPPED}), run_on(3)), "no-lock")
     assert (found.verdict, found.measured, found.overridable) == ("fail", "a rejoin", True)
+    assert refusal([found], "start").code == "locked"
 
 
 @pytest.mark.parametrize(("status", "run"), [(STOPPED, None), (STOPPED, run_on(2)), ({}, run_on(3))])

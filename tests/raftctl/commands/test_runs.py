@@ -123,7 +123,7 @@ def test_the_holder_of_the_lock_is_named_with_the_run_to_resume(cluster, raftctl
         run="one", command="drain", operator="o", host=host, pid=1, since="s", expires_at="2999-01-01T00:00:00Z", token="t"
     )
     cluster.keys[b"raftctl/lock"] = (msgspec.json.encode(holder), 7)
-    error = raftctl(f"{LINE} -o json", code=5).error
+    error = raftctl(f"{LINE} -o json", code=6).error
     assert ["no-lock"] == error["rule_ids"]
     assert mentions(error["hint"], "machine", "raftctl runs resume one", "raftctl runs abort one")
 

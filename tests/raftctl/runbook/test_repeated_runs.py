@@ -214,7 +214,7 @@ def test_an_error_before_the_run_says_whether_to_retry(cluster, raftctl, clock, 
 
 def test_a_refusal_names_the_run_that_holds_the_lock(cluster, raftctl, killer, colleague):
     killer.kills(REJOIN, "after node/wipe")
-    error = colleague(f"{REJOIN} -o json", code=5).error
+    error = colleague(f"{REJOIN} -o json", code=6).error
     assert (error["other_run"], error["retry"]) == (the_run().run_id, True)
 
 

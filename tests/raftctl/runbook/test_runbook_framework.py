@@ -225,7 +225,7 @@ def test_a_lock_of_another_run_is_a_refusal_with_its_holder_and_can_be_overridde
     other = lock.ClusterLock(session().client, "other", "rejoin-node")
     other.take()
     error = ended(start)
-    assert (5, ("no-lock",)) == (error.exit_code, error.rule_ids)
+    assert (6, ("no-lock",)) == (error.exit_code, error.rule_ids)
     assert "run other (rejoin-node) by" in error.measured["no-lock"]["measured"]
     start(override=["no-lock"])
     assert "done" == the_run().outcome

@@ -143,7 +143,7 @@ def test_a_fault_beside_the_run_is_reported(cluster, raftctl, killer):
 
 def test_a_lock_that_has_not_expired_says_what_to_type(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
-    assert raftctl(f"{REJOIN} -o json", code=5).error["hint"].endswith("to expire, then: raftctl rejoin-node 3")
+    assert raftctl(f"{REJOIN} -o json", code=6).error["hint"].endswith("to expire, then: raftctl rejoin-node 3")
     raftctl(f"{REJOIN} --override no-lock")
     assert is_rebuilt(cluster)
 
@@ -315,7 +315,7 @@ def test_a_run_without_a_quorum_is_finished_on_request(raftctl, killer):
         cluster.voters, cluster.learners = [1, 2], [3]
         cluster.lead(1)
         dies(killer, line, "after node/stop-raft#2")
-        assert "--override no-lock" in raftctl(f"{line} -o json", code=5).error["hint"]
+        assert "--override no-lock" in raftctl(f"{line} -o json", code=6).error["hint"]
         raftctl(f"{line} --override no-lock")
         assert cluster.all_run()
 

@@ -424,10 +424,18 @@ def test_the_run_ends_when_the_node_has_no_alarm_any_more(cluster: RejoinCluster
 def test_a_rule_of_way_b_that_does_not_hold_refuses_with_its_numbers(cluster: RejoinCluster, raftctl, rule, prepare):
     cluster.lose(3)
     prepare(cluster)
-    error = raftctl(f"{BLANK} -o json --dry-run", code=5).error
+    error = raftctl(f"{BLANK} -o json --dry-run", code=6 if rule == "no-lock" else 5).error
     assert rule in error["rule_ids"]
     assert error["measured"][rule]["measured"]
     assert [] == cluster.mutations
+
+
+@pytest.mark.parametrize("line", ["rejoin-node 3", "rejoin-node 3 --dry-run", "rolling-restart", "drain 3"])
+def test_a_held_lock_is_a_conflict_even_if_its_run_has_stopped_a_node(cluster: RejoinCluster, raftctl, line):
+    cluster.keys[b"raftctl/lock"] = LOCK
+    cluster.down[2] = REFUSED
+    error = raftctl(f"{line} --yes --confirm demo -o json", code=6).error
+    assert (error["code"], error["retry"], "no-lock" in error["rule_ids"]) == ("locked", True, True)
 
 
 @pytest.mark.slow
