@@ -79,7 +79,9 @@ async def repeat_backup(raft: Raft, create: Callable[[], Awaitable[T]]) -> T:
             if not is_interrupted(error.refusal):
                 raise
         outcome = await repeat_read(raft, deadline - now())
-        if outcome is None:
-            raise read_timed_out(CONFIRMED_WITHIN_S)
+        is_overdue = outcome is None or (isinstance(outcome, Refusal) and outcome.code is RefusalCode.TIMED_OUT)
+        if is_overdue:  # raftctl keeps waiting for a quorum after `no_leader`, but gives up after `timed_out`
+            detail = f"the leader changed, and no other confirmed the backup within {CONFIRMED_WITHIN_S:g} s"
+            raise ProblemError(RefusalCode.NO_LEADER.value, detail)
         if isinstance(outcome, Refusal):
             raise refusal_problem(outcome)

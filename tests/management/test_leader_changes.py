@@ -108,6 +108,15 @@ async def test_a_backup_begins_again_with_the_next_leader(http, node, path):
     assert (await http.post(f"{path}?wait=1m")).status_code == 200
 
 
+@pytest.mark.parametrize("answer", [ELECTING, refused(RefusalCode.TIMED_OUT)])
+async def test_a_backup_that_finds_no_next_leader_gets_503(http, node, monkeypatch, answer):
+    monkeypatch.setattr(leader_changes, "CONFIRMED_WITHIN_S", 0.02)
+    node.raft.trigger.outcome = ForwardToLeader(CHANGED)
+    node.raft.read_answer = answer
+    reply = await http.post("/v1/backup?wait=1m")
+    assert (reply.status_code, reply.json()["code"]) == (503, "no_leader")
+
+
 async def test_a_query_that_has_waited_in_vain_gets_503(http, node):
     class Leaderless:
         async def query(self, *_):
