@@ -13,6 +13,7 @@ import httpx
 from tests.rehearsal.clients import Clients
 from tests.rehearsal.deployment import accept_host_key
 from tests.rehearsal.hosts import Host
+from tests.rehearsal.names import NamedHost
 from tests.rehearsal.programs import Failure, require, wait_until
 from tests.rehearsal.services import Service
 from tests.rehearsal.shell import Shell
@@ -22,7 +23,7 @@ from tests.rehearsal.store import Store
 class Cluster:
     unit = "raft-engine"
 
-    def __init__(self, operator: Shell, hosts: dict[int, Host]) -> None:
+    def __init__(self, operator: Shell, hosts: dict[int, NamedHost]) -> None:
         self.operator = operator
         self.hosts = hosts
         self.services = self.read_services()
@@ -54,10 +55,10 @@ class Cluster:
         for node in nodes:
             del self.services[node]
 
-    def new_host(self) -> tuple[int, Host]:
+    def new_host(self) -> tuple[int, NamedHost]:
         """Boot an empty machine, and return it with the id that its node will get."""
         node = next(self._new_ids)
-        host = Host(f"n{node}", node)
+        host = NamedHost(f"n{node}")
         accept_host_key(self.operator, host)
         return node, host
 
@@ -69,7 +70,7 @@ class Cluster:
         with self.clients.resting():
             self._addresses.remove(host.address)
 
-    def replace_host(self, old: int, new: int, host: Host) -> None:
+    def replace_host(self, old: int, new: int, host: NamedHost) -> None:
         """Put a node in the place of another one, for the clients too."""
         self._addresses[self._addresses.index(self.hosts.pop(old).address)] = host.address
         self.hosts[new] = host
@@ -77,10 +78,13 @@ class Cluster:
     def wait_until_healthy(self) -> None:
         self.operator.type("raftctl health --wait --timeout 4m")
 
-    def get(self, node: int, path: str, **headers: str) -> httpx.Response:
+    def get(self, node: int, path: str, *, at: str = "", **headers: str) -> httpx.Response:
+        """Ask a node under its name. `at` chooses one of the name's addresses."""
+        name = self.hosts[node].address
         try:
             with self._connect() as http:
-                return http.get(f"https://{self.hosts[node].address}:9101{path}", headers=headers)
+                url = f"https://{at or name}:9101{path}"
+                return http.get(url, headers={"Host": f"{name}:9101", **headers}, extensions={"sni_hostname": name})
         except httpx.HTTPError as error:
             raise Failure(f"node {node} does not answer {path}: {error!r}") from error
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from tests.acceptance.pages import calm
 from tests.rehearsal.hosts import Host
+from tests.rehearsal.names import with_names
 from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import RELEASED_WHEELS, ROOT, WHEELS
 from tests.samples import commands
@@ -34,10 +35,10 @@ sudo systemctl enable --now raft-engine
 
 
 def documented() -> tuple[str, str]:
-    """Return the README's two commands, as a script types them for the rehearsal's cluster."""
+    """Return the README's two commands, as a script types them for the rehearsal's cluster and host names."""
     lines = commands((ROOT / "README.md").read_text("utf-8"))
     create, apply = (line.replace("orders", NAME) for line in lines if line.startswith("raftctl cluster "))
-    return create, f"{apply} --yes"
+    return with_names(create), f"{apply} --yes"
 
 
 def install_raftctl(operator: Shell, wheels: Path, requirement: str = "raftctl") -> None:
@@ -50,7 +51,8 @@ def install_raftctl(operator: Shell, wheels: Path, requirement: str = "raftctl")
 
 
 def accept_host_key(operator: Shell, host: Host) -> None:
-    operator.type(f"ssh-keyscan {host.address} >>.ssh/known_hosts")
+    """The manual's commands for ssh name a machine by its IPv4 address, and the others by its name."""
+    operator.type(f"ssh-keyscan {host.address} {host.ipv4} >>.ssh/known_hosts")
 
 
 def deploy(operator: Shell, hosts: dict[int, Host], *, is_calm: bool, wheels: Path = WHEELS) -> float:

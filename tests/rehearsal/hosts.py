@@ -36,13 +36,13 @@ class Host:
 
     def __init__(self, name: str, number: int) -> None:
         self.name = name
-        self.address = f"10.0.0.{number}"
+        self.ipv4 = self.address = f"10.0.0.{number}"
         self._directory = HOSTS / name
         self._cgroup = cgroup() / name
         self._directory.mkdir(parents=True)
         run("ip", "netns", "add", name)
         run("ip", "link", "add", name, "up", "master", "switch", "type", "veth", "peer", "eth0", "netns", name)
-        run("ip", "-n", name, "address", "add", f"{self.address}/24", "dev", "eth0")
+        run("ip", "-n", name, "address", "add", f"{self.ipv4}/24", "dev", "eth0")
         for device in ("lo", "eth0"):
             run("ip", "-n", name, "link", "set", device, "up")
         self.replace_volume()

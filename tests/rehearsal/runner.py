@@ -2,10 +2,12 @@
 
 The rehearsal boots four Debian 12 hosts in namespaces, each with systemd, sshd and an ext4 volume. On
 one of them, a user with sudo deploys a wheel to the other three, with the README's commands and without
-the calls that only Linux has. The cluster has TLS, default timeouts and 200 MB of data. Three clients
+the calls that only Linux has. The hosts are known by names, each with an IPv4 and an IPv6 address.
+The cluster has TLS, default timeouts and 200 MB of data. Three clients
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
 timers, a revocation, a renewal, reboots, slow, hanging and full disks, a narrow link, a removed and a replaced
-machine, two operators, a wrong setting, a version that does not start, and a restore from a copied backup.
+machine, a silent name server, both address families, a firewall that drops IPv6,
+two operators, a wrong setting, a version that does not start, and a restore from a copied backup.
 The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients
 rest until the survivor is back, and during a restore.
 
@@ -41,6 +43,7 @@ from tests.rehearsal.etcd.cluster import EtcdCluster
 from tests.rehearsal.etcd.deployment import deploy_etcd
 from tests.rehearsal.events import ETCD_EVENTS, EVENTS, OWN_CLUSTERS, PAUSES_MAX_S
 from tests.rehearsal.hosts import Host, create_network
+from tests.rehearsal.names import NamedHost, serve_names
 from tests.rehearsal.programs import Failure, require
 from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import ROOT
@@ -61,8 +64,9 @@ def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool
     logs.mkdir(parents=True)
     print(f"Booting the hosts. Commands and journals are kept in {logs.relative_to(ROOT)}/.")
     create_network()
-    operator = Shell(Host("desk", 100), logs / "operator.log")
-    hosts = {node: Host(f"n{node}", node) for node in (1, 2, 3)}
+    serve_names()
+    operator = Shell(NamedHost("desk"), logs / "operator.log")
+    hosts = {node: NamedHost(f"n{node}") for node in (1, 2, 3)}
     try:
         print(f"Deploying {kind.unit} with {'long' if is_calm else 'default'} election timeouts.")
         print(f"The deployment took {form(operator, hosts, is_calm=is_calm):.0f} s.")

@@ -27,7 +27,14 @@ HOSTS: Final = SCRATCH / "hosts"
 CONFINED: Final = ("setpriv", "--pdeathsig", "KILL", "unshare", "--pid", "--kill-child", "--mount-proc")
 """Before a command: its processes and mounts end when the caller does."""
 FREE_GB_MIN: Final = 6
-DEBIAN_PACKAGES: Final = {"debootstrap": "debootstrap", "ip": "iproute2", "mkfs.ext4": "e2fsprogs", "strace": "strace"}
+DEBIAN_PACKAGES: Final = {
+    "debootstrap": "debootstrap",
+    "dnsmasq": "dnsmasq-base",
+    "ip": "iproute2",
+    "mkfs.ext4": "e2fsprogs",
+    "nft": "nftables",
+    "strace": "strace",
+}
 """The package of each program that is needed besides those of util-linux."""
 
 

@@ -7,6 +7,7 @@ import pytest
 from tests.rehearsal import deployment, manual, sandbox
 from tests.rehearsal.__main__ import by_cluster, parse
 from tests.rehearsal.etcd.deployment import documented
+from tests.rehearsal.names import DOMAIN
 from tests.rehearsal.programs import Failure
 
 
@@ -46,7 +47,7 @@ def test_the_manual_has_the_commands_of_the_events(page, heading, count):
 
 def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():
     create, apply = deployment.documented()
-    assert create.split()[3:] == [deployment.NAME, "10.0.0.1", "10.0.0.2", "10.0.0.3"]
+    assert create.split()[3:] == [deployment.NAME, *(f"n{node}.{DOMAIN}" for node in (1, 2, 3))]
     assert "--package wheels" in apply
 
 

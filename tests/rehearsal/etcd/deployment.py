@@ -9,6 +9,7 @@ from typing import Final
 from tests.rehearsal.deployment import accept_host_key, install_raftctl
 from tests.rehearsal.etcd.layouts import variables
 from tests.rehearsal.hosts import DATA, Host
+from tests.rehearsal.names import with_names
 from tests.rehearsal.programs import require, wait_until
 from tests.rehearsal.shell import Shell
 from tests.rehearsal.wheels import ROOT, WHEELS
@@ -34,7 +35,7 @@ def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> fl
     _issue(operator, "client", "DNS:desk")
     for node, host in hosts.items():
         accept_host_key(operator, host)
-        _issue(operator, "member", f"IP:{host.address}")
+        _issue(operator, "member", f"DNS:{host.address}")
         host.path("/etc/etcd").mkdir()
         for name in ("ca.crt", "member.crt", "member.key"):
             shutil.copy(operator.home / name, host.path("/etc/etcd"))
@@ -47,7 +48,7 @@ def deploy_etcd(operator: Shell, hosts: dict[int, Host], *, is_calm: bool) -> fl
     for host in hosts.values():
         wait_until(lambda host=host: host.attempt("systemctl", "is-active", "etcd").returncode == 0, "etcd has started")
     for line in documented("Connect"):
-        operator.type(line)
+        operator.type(with_names(line))
     return time.monotonic() - began
 
 
@@ -70,8 +71,10 @@ def options_of(node: int, hosts: dict[int, Host], *, is_calm: bool) -> dict[str,
     return {
         "name": f"cp{node}",
         "initial-cluster": ",".join(f"cp{number}=https://{host.address}:2380" for number, host in hosts.items()),
-        **dict.fromkeys(("listen-client-urls", "advertise-client-urls"), f"{url}:2379"),
-        **dict.fromkeys(("listen-peer-urls", "initial-advertise-peer-urls"), f"{url}:2380"),
+        "listen-client-urls": "https://0.0.0.0:2379",  # for etcd, that includes IPv6
+        "advertise-client-urls": f"{url}:2379",
+        "listen-peer-urls": "https://0.0.0.0:2380",
+        "initial-advertise-peer-urls": f"{url}:2380",
         **{side + name: value for side in ("", "peer-") for name, value in tls.items()},
         **({"election-timeout": "3000"} if is_calm else {}),
     }

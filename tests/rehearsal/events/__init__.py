@@ -21,6 +21,7 @@ from tests.rehearsal.events import (
     etcd_layouts,
     machines,
     mistakes,
+    network,
     offsite,
     recovery,
     rejoins,
@@ -71,6 +72,9 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "reboot": machines.reboot,
     "slow-disks": slowness.slow_disks,
     "narrow-link": slowness.narrow_link,
+    "silent-resolver": network.silent_resolver,
+    "both-families": network.both_families,
+    "ipv6-dropped": network.ipv6_dropped,  # after both-families, so that open connections between the nodes are cut
     "disk-hangs": disks.hangs,
     "disk-fills": disks.fills,
     "replace": machines.replace,
