@@ -118,7 +118,7 @@ def test_write_whose_reply_was_lost_is_not_reported_as_refused(cluster, raftctl)
     raftctl("kv put k v --timeout 1s", code=7)
 
 
-@pytest.mark.parametrize(("cluster_id", "code"), [("c" * 32, 5), ("d" * 32, 0)])
+@pytest.mark.parametrize(("cluster_id", "code"), [("c" * 32, 6), ("d" * 32, 0)])
 def test_lock_that_came_with_another_clusters_data_blocks_nothing(cluster, raftctl, cluster_id, code):
     stage = {"cluster_id": cluster_id, "what": "drain", "command": "raftctl drain 2", "goal": "", "titles": {}, "nodes": []}
     holder = dict.fromkeys(("run", "command", "operator", "host", "since", "token"), "x")
