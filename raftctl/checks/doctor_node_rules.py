@@ -312,14 +312,16 @@ def _outdated_address_of_leader(observed: Observation, leader: NodeStatus, statu
 
 
 def peer_links(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report voters that cannot reach each other. Writes need only the leader's links, but elections need the others."""
+    """Report voters that cannot reach each other. Clients need the links to the leader, and elections need the others."""
     observed = facts.now
     for node, listed_address in sorted(observed.membership.nodes.items()):
         sources = sorted(source for source, target in facts.broken_links if target == node)
         if not sources:
             continue
         evidence = f"{node_list(sources)} cannot reach it"
-        if observed.leader is not None:
+        if observed.leader is not None and observed.leader.node_id == node:
+            evidence += f", so linearizable reads and forwarded writes fail on {node_list(sources)}"
+        elif observed.leader is not None:
             evidence += ", so the cluster may not survive the failure of its leader"
         fix: Hint = to_check_link(observed, sources, listed_address.raft)
         if (failure := _tls_failure(observed.status(sources[0]), node)) is not None:

@@ -56,6 +56,13 @@ def test_the_links_come_before_an_election_that_a_linked_voter_can_win(cluster, 
     assert fix.endswith("raftctl trigger elect --node 2")
 
 
+def test_a_follower_without_a_link_to_the_leader_is_said_to_fail_its_clients(cluster, raftctl):
+    cluster.lead(1)
+    break_links(cluster, [(2, 1)])
+    (found,) = findings(raftctl, 10)
+    assert mentions(found["evidence"], "reads", "fail on node 2")
+
+
 def test_a_linked_voter_needs_the_newer_log_too(cluster, raftctl):
     cluster.lead(None)
     cluster.nodes[3]["last_log"] = log_id(101)
