@@ -78,7 +78,9 @@ class Context:
             raise ProblemError("fatal", fatal, hint=FAILURE_HINT)
         if raft is None:
             detail = f"the Raft engine of node {self.node.node_id} is stopped"
-            raise ProblemError("raft_stopped", detail, hint="POST /v1/node/start-raft starts it")
+            raise ProblemError(
+                "raft_stopped", detail, hint="ask another node, or start the engine with POST /v1/node/start-raft"
+            )
         return raft
 
     def admit(self, scope: Scope, needed: Role) -> Caller:
