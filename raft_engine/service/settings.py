@@ -52,9 +52,14 @@ def node_config_of(given: Arguments) -> NodeConfig:
     """Return the checked settings.
 
     Raises:
+        TypeError: `listen` or `dual_stack` has the wrong type.
         ValueError: This node is not among the members.
         ConfigError: An argument is invalid or unsafe.
     """
+    if not isinstance(given.listen, str | None):
+        raise TypeError(f'listen must be a string such as "0.0.0.0:7101", not {given.listen!r}')
+    if not isinstance(given.dual_stack, bool | None):  # a true value such as "no" would open the port to IPv4
+        raise TypeError(f"dual_stack must be True, False or None, not {given.dual_stack!r}")
     if given.node_id not in given.members:
         raise ValueError(f"node {given.node_id} is not among the members {sorted(given.members)}")
     node_id = NodeId(given.node_id)

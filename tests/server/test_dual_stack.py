@@ -225,3 +225,12 @@ def test_the_blocking_open_raft_listens_where_it_is_told(tmp_path):
 async def test_open_raft_names_an_unusable_argument(tmp_path, how, message):
     with pytest.raises(ConfigError, match=message):
         await open_raft(tmp_path / "data", node_id=1, members={1: "127.0.0.1:1"}, state_machine=Counter(), **how)
+
+
+@pytest.mark.parametrize(
+    ("how", "name"), [({"listen": 7101}, "listen"), ({"listen": "[::]:0", "dual_stack": "no"}, "dual_stack")]
+)
+async def test_open_raft_refuses_an_argument_of_the_wrong_type(tmp_path, how, name):
+    with pytest.raises(TypeError, match=f"{name} must be"):
+        await open_raft(tmp_path / "data", node_id=1, members={1: "127.0.0.1:7101"}, state_machine=Counter(), **how)
+    assert not (tmp_path / "data").exists()
