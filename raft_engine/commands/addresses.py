@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.errors import ConfigError
-from raft_engine.management.access import host_name
 from raft_engine.transport.connection import split_address
 from raft_engine.transport.dual_stack import ANY_IPV4, Ipv4, is_any_ipv6
 
@@ -93,30 +92,6 @@ def _try_to_bind(family: socket.AddressFamily, place: tuple[Any, ...]) -> None:
 def _reason_and_hint(error: OSError) -> str:
     reason, hint = _REASONS.get(error.errno or 0, (f"cannot be used ({error.strerror})", "choose another address"))
     return f"{reason}; {hint}"
-
-
-def why_other_family(listen: str, advertised: str, ipv4: Ipv4 = Ipv4.OFF) -> str | None:
-    """Return a warning if a port listens on all addresses of one family, but is advertised only in the other.
-
-    Args:
-        listen: `host:port`.
-        advertised: `host:port`, or only the host.
-        ipv4: what the port does about IPv4, if it listens on `[::]`.
-    """
-    listen_host = host_name(listen)
-    host = host_name(advertised)
-    if listen_host == ANY_IPV4 and _families_of(host) == {socket.AF_INET6}:
-        return f"{host} has only IPv6 addresses, but {listen} accepts only IPv4; in [listen], replace 0.0.0.0 with [::]"
-    if is_any_ipv6(listen_host) and ipv4 is Ipv4.OFF and _families_of(host) == {socket.AF_INET}:
-        return f"{host} has only IPv4 addresses, but {listen} accepts only IPv6; in [listen], set dual_stack = true"
-    return None
-
-
-def _families_of(host: str) -> set[socket.AddressFamily]:
-    try:
-        return {found[0] for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)}
-    except (OSError, UnicodeError):
-        return set()
 
 
 def _resolved(address: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:

@@ -13,7 +13,6 @@ import os
 import signal
 import sys
 from typing import Final
-from urllib.parse import urlsplit
 
 from raft_engine.commands.allocator import limit_arenas
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, ENGINE_FAILED, exit_code
@@ -112,14 +111,14 @@ def run_check(options: argparse.Namespace) -> int:
     - A directory with an application's data causes only a note, because `serve --state-machine` can open it.
     - Data that is found at another path causes only a warning.
     """
-    from raft_engine.commands.addresses import check_apart, why_not, why_other_family
+    from raft_engine.commands.addresses import check_apart, why_not
     from raft_engine.commands.directory import check_usable, why_not_new
     from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
     from raft_engine.lifecycle.kind_guard import check_kind
     from raft_engine.node_config import why_not_reached
+    from raft_engine.server.address_warnings import address_warnings
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
     from raft_engine.server.certificate_watch import load_or_refuse
-    from raft_engine.server.loopback_names import loopback_warnings
     from raft_engine.types.machine_kind import MachineKind
 
     config = load_node_config(options.config)
@@ -137,9 +136,7 @@ def run_check(options: argparse.Namespace) -> int:
         check_kind(config.data_dir, MachineKind.KEY_VALUE)
     except WrongDirectory as error:
         print(f"note: {error.message}, so serve alone refuses it; {error.hint}")
-    _warn(why_other_family(config.listen_raft, config.advertise.raft, config.raft_ipv4))
-    _warn(why_other_family(config.listen_management, urlsplit(config.advertise.management).netloc, config.management_ipv4))
-    _warn(*asyncio.run(loopback_warnings(config, config.bootstrap or {}, has_file=True)))
+    _warn(*asyncio.run(address_warnings(config, config.bootstrap or {}, has_file=True)))
     _warn(why_not_reached(config), why_misnamed(loaded_tls, config.advertise.management))
     print(*_about_ports(config), sep="\n")
     for alarm in (*config.alarms, *alarms_of(loaded_tls, config.node_id)):

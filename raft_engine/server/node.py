@@ -31,9 +31,9 @@ from raft_engine.management.control import Application
 from raft_engine.management.forwarded_keys import KeyForwarder
 from raft_engine.management.store_reads import CountsReader
 from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
+from raft_engine.server.address_warnings import address_warnings
 from raft_engine.server.certificate_alarms import why_misnamed
 from raft_engine.server.certificate_watch import CertificateWatch, load_in_thread
-from raft_engine.server.loopback_names import loopback_warnings
 from raft_engine.server.scrub import Scrub
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile
@@ -272,7 +272,7 @@ class Node:
             raise
         node._watch_files()
         node._log_start()
-        node._watches.append(asyncio.create_task(node._warn_of_loopback_names(), name="raft-names"))
+        node._watches.append(asyncio.create_task(node._warn_of_addresses(), name="raft-names"))
         if not starts_engine:
             logger.warning(
                 "the engine is stopped, as requested; rebuild the node (raftctl rejoin-node %d) or start it (POST /v1/node/start-raft)",
@@ -358,11 +358,11 @@ class Node:
                     logger.warning("%s", problem)
         self._log_certificate_alarms()
 
-    async def _warn_of_loopback_names(self) -> None:
-        """Log the ports that listen on loopback by accident. The look-ups may be slow, so no start waits for this."""
+    async def _warn_of_addresses(self) -> None:
+        """Log the ports that cannot be reached as advertised. The look-ups may be slow, so no start waits for this."""
         stored = {} if self.raft is None else self.raft.metrics().membership.membership.nodes
         members = stored or self.config.bootstrap or {}
-        for warning in await loopback_warnings(self.config, members, has_file=self._file is not None):
+        for warning in await address_warnings(self.config, members, has_file=self._file is not None):
             logger.warning("%s", warning)
 
     def _log_certificate_alarms(self) -> None:

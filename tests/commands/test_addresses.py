@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from raft_engine.commands.addresses import check_apart, why_not, why_other_family
+from raft_engine.commands.addresses import check_apart, why_not
 from raft_engine.errors import ConfigError
 
 FILE = Path("n1/node.toml")
@@ -88,13 +88,6 @@ def test_ports_that_are_chosen_at_the_start_are_two():
 
 def test_a_name_without_an_address_is_not_compared():
     check_apart(FILE, "127.0.0.1:7101", "a..b:7101")
-
-
-@pytest.mark.parametrize(("families", "warns"), [([socket.AF_INET6], True), ([socket.AF_INET6, socket.AF_INET], False)])
-def test_a_name_with_only_ipv6_addresses_is_not_reached_on_ipv4(monkeypatch, families, warns):
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_options: [(family,) for family in families])
-    assert (why_other_family("0.0.0.0:7101", "db1:7101") is not None) is warns
-    assert why_other_family("[::]:7101", "db1:7101") is None
 
 
 @pytest.mark.parametrize("other", ["127.0.0.1:7101", "0.0.0.0:7101"])

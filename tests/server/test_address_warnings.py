@@ -1,4 +1,4 @@
-"""A node says so if its own host name makes it listen on loopback."""
+"""A node says so if others cannot reach one of its ports at the advertised address."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from raft_engine import open_raft
 from raft_engine.__main__ import main
 from raft_engine.node_config import parse_node_config
-from raft_engine.server.loopback_names import loopback_warnings
+from raft_engine.server.address_warnings import address_warnings
 from raft_engine.types.membership import NodeAddress
 from tests.names import NO_NAME_SERVER
 from tests.polling import DEADLINE_S
@@ -50,13 +50,30 @@ async def test_only_a_name_that_hides_the_node_from_others_is_reported(
     tmp_path, resolver, listen, own, other, members, warns
 ):
     resolver.answers |= {"db1": own, "db2": other}
-    assert len(await loopback_warnings(config_of(tmp_path, listen), members, has_file=True)) == warns
+    assert len(await address_warnings(config_of(tmp_path, listen), members, has_file=True)) == warns
 
 
 async def test_the_management_port_is_reported_too(tmp_path, resolver):
     resolver.answers |= {"db1": OWN, "db2": REMOTE}
-    (warning,) = await loopback_warnings(config_of(tmp_path, "0.0.0.0", "db1"), MEMBERS, has_file=True)
+    (warning,) = await address_warnings(config_of(tmp_path, "0.0.0.0", "db1"), MEMBERS, has_file=True)
     assert "listen.management" in warning
+
+
+@pytest.mark.parametrize(
+    ("listen", "addresses", "has_file", "remedy"),
+    [
+        ("0.0.0.0", ["2001:db8::1"], True, "replace 0.0.0.0 with [::]"),
+        ("0.0.0.0", ["2001:db8::1", "192.0.2.1"], True, None),
+        ("[::]", ["2001:db8::1"], True, None),
+        ("[::]", ["192.0.2.1"], True, "set dual_stack = true"),
+        ("[::]", ["192.0.2.1"], False, "pass dual_stack=True"),
+        ("[::]", NO_NAME_SERVER, True, None),
+    ],
+)
+async def test_a_wildcard_of_the_other_family_is_reported(tmp_path, resolver, listen, addresses, has_file, remedy):
+    resolver.answers["db1"] = addresses
+    warnings = await address_warnings(config_of(tmp_path, listen), MEMBERS, has_file=has_file)
+    assert [warning.endswith(remedy) for warning in warnings] == ([True] if remedy else [])
 
 
 def test_the_security_alarm_does_not_claim_to_know_where_a_name_leads(tmp_path):
