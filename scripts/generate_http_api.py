@@ -101,7 +101,8 @@ def _route(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], 
 
 
 def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, Any], common: set[str]) -> Iterator[str]:
-    yield f"Role: `{operation['x-role']}`"
+    limited = ", which may be [limited to prefixes](security.md#limit-a-client-to-prefixes)"
+    yield f"Role: `{operation['x-role']}`{limited if operation['x-prefix-rights'] else ''}"
     shared = {"X-Raft-Cluster", "X-Raft-Node", *(() if name.startswith("GET ") else _COMMON_PARAMETERS)}
     parameters = [one for one in operation["parameters"] if one["name"] not in shared]
     for place, title in (("query", "Query"), ("header", "Headers")):

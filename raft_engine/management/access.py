@@ -27,7 +27,7 @@ import msgspec
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import node_ids, why_exposed
-from raft_engine.common.token_lines import DIGEST_PREFIX, parse_line
+from raft_engine.common.token_lines import DIGEST_PREFIX, TokenLine, parse_line
 from raft_engine.errors import ConfigError
 from raft_engine.management.proxies import Network
 from raft_engine.transport.tls_settings import TlsSettings
@@ -53,16 +53,38 @@ class Role(enum.IntEnum):
         return self.name.lower()
 
 
+class Limit(msgspec.Struct, frozen=True):
+    """A role that holds only for the keys with certain prefixes. `prefix_rights.py` applies it."""
+
+    role: Role
+    prefixes: tuple[bytes, ...]
+
+
 class Token(msgspec.Struct, frozen=True):
     """One line of the tokens file: a credential, with its role and the name of its owner.
 
     The credential is either a token, whose SHA-256 is `digest`, or a certificate with the DNS name `host`.
+    A credential with a `limit` has the role `monitor`, so code that looks only at the role refuses it every key.
     """
 
     role: Role
     name: str
     digest: bytes
     host: str = ""
+    limit: Limit | None = None
+
+    @classmethod
+    def of(cls, line: TokenLine) -> Token:
+        role = Role[line.role.upper()]
+        if line.prefixes:
+            return cls(Role.MONITOR, line.name, line.digest, line.host, Limit(role, line.prefixes))
+        return cls(role, line.name, line.digest, line.host)
+
+    @property
+    def line(self) -> TokenLine:
+        if self.limit is None:
+            return TokenLine(str(self.role), self.name, self.digest, self.host)
+        return TokenLine(str(self.limit.role), self.name, self.digest, self.host, self.limit.prefixes)
 
 
 class Security(msgspec.Struct, frozen=True):
@@ -93,7 +115,7 @@ class Security(msgspec.Struct, frozen=True):
             return None
         matching = [line for line in self.tokens if line.host and line.host in certificate.hosts]
         if matching:
-            return max(matching, key=lambda line: line.role)
+            return max(matching, key=_rank)
         nodes = sorted(node_ids(certificate, self.tls.domain))
         return Token(Role.MONITOR, f"node-{nodes[0]}", b"") if nodes else None
 
@@ -125,6 +147,11 @@ class Security(msgspec.Struct, frozen=True):
         """
         host = host_name(host_header)
         return host in self.hosts or is_address(host)
+
+
+def _rank(token: Token) -> tuple[Role, Role]:
+    """Order the lines that match one certificate. A limited line ranks above `monitor`, and below `read`."""
+    return token.role, token.role if token.limit is None else token.limit.role
 
 
 @lru_cache(maxsize=64)
@@ -196,7 +223,7 @@ def load_tokens(path: Path) -> tuple[Token, ...]:
         except ValueError as error:
             raise ConfigError(f"{path} line {number}: {error}") from None
         if line is not None:
-            tokens.append(Token(Role[line.role.upper()], line.name, line.digest, line.host))
+            tokens.append(Token.of(line))
     if not tokens:
         raise ConfigError(f"{path} has no token; a line is `role name sha256:HEX`")
     return tuple(tokens)

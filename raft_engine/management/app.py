@@ -352,7 +352,7 @@ class _EndpointApp:
         if scope["method"] == "HEAD":
             fields.range = None  # Range only applies to GET (RFC 9110 14.2)
         app = self._app
-        caller = app.context.admit(scope, endpoint.role)
+        caller = app.context.admit(scope, endpoint.role, endpoint.reach)
         query = read_query(scope["query_string"], endpoint.parameters)
         state.can_redirect = "forward" in endpoint.parameters
         state.wants_redirect = wants_redirect(query)

@@ -22,7 +22,8 @@ import msgspec
 from raft_engine.common.tasks import Tasks
 from raft_engine.common.text import printable_json
 from raft_engine.common.threads import in_daemon_thread
-from raft_engine.management.access import Security
+from raft_engine.common.token_lines import shown_prefixes
+from raft_engine.management.access import Security, Token
 from raft_engine.management.authentication import Caller
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Reply, Scope
@@ -150,8 +151,8 @@ class AuditLog:
         new = set(now.tokens)
         newly_refused = sorted(_refused_certificates(now) - _refused_certificates(before))
         if old != new or newly_refused:
-            granted = sorted(f"{one.role} {one.name}" for one in new - old)
-            revoked = sorted(f"{one.role} {one.name}" for one in old - new)
+            granted = sorted(map(_client_text, new - old))
+            revoked = sorted(map(_client_text, old - new))
             self._logging.start(self._log_and_append(event="access", granted=granted, revoked=revoked, refuse=newly_refused))
 
     def note(self, event: str, **facts: object) -> None:
@@ -248,6 +249,12 @@ class AuditLog:
         if alarm not in self.alarms:
             logger.warning("%s (hint: %s)", alarm.detail, alarm.hint)
         self.alarms = (alarm,)
+
+
+def _client_text(token: Token) -> str:
+    """Return `write shop`, or `write shop on shop/, jobs/` for a limited client."""
+    line = token.line
+    return f"{line.role} {line.name}" + (f" on {shown_prefixes(line.prefixes)}" if line.prefixes else "")
 
 
 def _refused_certificates(security: Security) -> frozenset[str]:

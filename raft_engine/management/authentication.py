@@ -11,14 +11,15 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.networks import network_of
-from raft_engine.management.access import Role, Security, Token
+from raft_engine.management.access import Limit, Role, Security, Token
+from raft_engine.management.prefix_rights import check_limit
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import AFTER_REDIRECT
 
@@ -39,11 +40,12 @@ TRIED_MAX: Final = 8192
 
 class Caller(msgspec.Struct, frozen=True):
     """The client of a request. `by` says what identified the client: `token`, `certificate`, or
-    `nobody` if the node has no tokens.
+    `nobody` if the node has no tokens. `limit` is set if the client was admitted only for some keys.
     """
 
     name: str = ""
     by: str = "nobody"
+    limit: Limit | None = None
 
 
 NOBODY: Final = Caller()
@@ -78,6 +80,7 @@ class Authentication:
         client: str,
         needed: Role,
         certificate: Certificate | None = None,
+        reach: Sequence[bytes] | None = None,
     ) -> Caller:
         """Return the client that sent the token. If no token is configured, every request is
         allowed.
@@ -86,6 +89,7 @@ class Authentication:
             authorization: The Authorization header.
             client: The address of the client, or "" if it is unknown.
             certificate: The certificate of the connection, which counts only if there is no token.
+            reach: As in `check_limit`.
 
         Raises:
             ProblemError: The code is `unauthorized`, `forbidden` or `too_many_attempts`.
@@ -93,7 +97,7 @@ class Authentication:
         if not security.tokens or needed is Role.OPEN:
             return NOBODY
         if authorization is None and certificate is not None:
-            return _admit_certificate(security, certificate, needed)
+            return _admit_certificate(security, certificate, needed, reach)
         digest = digest_of(authorization)
         if digest is None:
             raise _unauthorized("the request has no token")
@@ -108,7 +112,7 @@ class Authentication:
             self._tried.popitem(last=False)
         if token is None and is_new_guess:
             self._count_guess(client)
-        return _admit_token(token, needed)
+        return _admit_token(token, needed, reach)
 
     def was_tried(self, client: str, digest: bytes) -> bool:
         """Return whether this token was sent from this address within the last hour."""
@@ -135,7 +139,13 @@ class Authentication:
             self._guessing.popitem(last=False)
 
 
-def check_again(security: Security, authorization: bytes | None, needed: Role, certificate: Certificate | None) -> None:
+def check_again(
+    security: Security,
+    authorization: bytes | None,
+    needed: Role,
+    certificate: Certificate | None,
+    reach: Sequence[bytes] | None = None,
+) -> None:
     """Check again the credentials of a request that was admitted earlier. This does not count as a
     guess.
 
@@ -145,22 +155,22 @@ def check_again(security: Security, authorization: bytes | None, needed: Role, c
     if not security.tokens:
         return
     if authorization is None and certificate is not None:
-        _admit_certificate(security, certificate, needed)
+        _admit_certificate(security, certificate, needed, reach)
     elif (digest := digest_of(authorization)) is None:
         raise _unauthorized("the request has no token")
     else:
-        _admit_token(security.token_of(digest), needed)
+        _admit_token(security.token_of(digest), needed, reach)
 
 
-def _admit_token(token: Token | None, needed: Role) -> Caller:
+def _admit_token(token: Token | None, needed: Role, reach: Sequence[bytes] | None) -> Caller:
     if token is None:
         raise _unauthorized("the request has a token that this node does not know", _UNKNOWN_HINT)
     if token.role < needed:
-        raise ProblemError("forbidden", f"the role of token {token.name} is {token.role}, but this request needs {needed}")
+        return Caller(token.name, "token", _admitting_limit(token, f"token {token.name}", needed, reach))
     return Caller(token.name, "token")
 
 
-def _admit_certificate(security: Security, certificate: Certificate, needed: Role) -> Caller:
+def _admit_certificate(security: Security, certificate: Certificate, needed: Role, reach: Sequence[bytes] | None) -> Caller:
     token = security.token_of_certificate(certificate)
     named = ", ".join(certificate.names) or certificate.subject
     if why := security.why_not_accepted(certificate):
@@ -170,8 +180,21 @@ def _admit_certificate(security: Security, certificate: Certificate, needed: Rol
         detail = f"no line of the tokens file names the certificate of {named}"
         raise ProblemError("unauthorized", detail, hint=_UNLISTED_HINT)
     if token.role < needed:
-        raise ProblemError("forbidden", f"the role of certificate {named} is {token.role}, but this request needs {needed}")
+        who = f"certificate {named if token.limit is None else token.name}"
+        return Caller(token.name, "certificate", _admitting_limit(token, who, needed, reach))
     return Caller(token.name, "certificate")
+
+
+def _admitting_limit(token: Token, who: str, needed: Role, reach: Sequence[bytes] | None) -> Limit:
+    """Return the limit within which a client may make a request, although its role is too low.
+
+    Raises:
+        ProblemError: The code is `forbidden`.
+    """
+    if token.limit is None:
+        raise ProblemError("forbidden", f"the role of {who} is {token.role}, but this request needs {needed}")
+    check_limit(token.limit, who, needed, reach)
+    return token.limit
 
 
 def digest_of(authorization: bytes | None) -> bytes | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -17,9 +17,10 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import expectation_of, metrics_of, unmet_expectation
 from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
+from raft_engine.management.prefix_rights import Reach, qualified
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.readiness import Readiness
-from raft_engine.management.request_response import HeaderList, Scope, standing_headers
+from raft_engine.management.request_response import HeaderList, Scope, idempotency_key, standing_headers
 from raft_engine.management.request_state import state_of
 from raft_engine.management.schema import ExpectBody
 from raft_engine.runtime.fatal_error import FAILURE_HINT
@@ -83,20 +84,38 @@ class Context:
             )
         return raft
 
-    def admit(self, scope: Scope, needed: Role) -> Caller:
+    def admit(self, scope: Scope, needed: Role, reach: Reach | None = None) -> Caller:
         """Check that the client of a request has the role `needed`, and return that client.
 
         The role is noted in the request's state, so that `why_revoked` can repeat the check later.
+
+        Args:
+            reach: Opens the route to credentials that are limited to prefixes. The Idempotency-Key of such a client
+                is replaced with its qualified form, so pass this only once for a request.
 
         Raises:
             ProblemError: The client may not make this request.
         """
         if needed is Role.OPEN:
             return NOBODY
-        caller = self._identify(scope, needed)
+        caller = self._identify(scope, needed, None if reach is None else ())
         state = state_of(scope)
         state.role = needed if state.role is None else max(needed, state.role)
+        if caller.limit is not None and reach is not None:
+            self.admit_reach(scope, reach(scope))
+            if (key := idempotency_key(state.headers)) is not None:
+                state.headers.idempotency_key = qualified(key, caller.limit)
         return caller
+
+    def admit_reach(self, scope: Scope, reach: Sequence[bytes]) -> None:
+        """Check that an admitted client may use these keys and prefixes, and note them for `why_revoked`.
+
+        Raises:
+            ProblemError: The client may not.
+        """
+        state_of(scope).reach = reach
+        if (problem := self.why_revoked(scope)) is not None:
+            raise problem
 
     def why_revoked(self, scope: Scope) -> ProblemError | None:
         """Return why a request that was admitted earlier would be refused now, or None if it would
@@ -108,20 +127,25 @@ class Context:
         if state.trust is not None and state.trust.has_ended:
             return ProblemError("unauthorized", "the TLS settings have changed, and do not allow this connection")
         try:
-            check_again(self.node.security, state.headers.authorization, state.role, state.certificate)
+            check_again(self.node.security, state.headers.authorization, state.role, state.certificate, state.reach)
         except ProblemError as problem:
             state.is_known = _has_valid_credentials(problem)
             return problem.with_traceback(None)
         return None
 
-    def _identify(self, scope: Scope, needed: Role) -> Caller:
+    def _identify(self, scope: Scope, needed: Role, reach: Sequence[bytes] | None = None) -> Caller:
         """Check the credentials, and note in `is_known` whether they are valid. They may be valid for a lower role only."""
         client = scope.get("client")
         state = state_of(scope)
         state.is_known = False
         try:
             caller = self.authentication.admit(
-                self.node.security, state.headers.authorization, client[0] if client else "", needed, state.certificate
+                self.node.security,
+                state.headers.authorization,
+                client[0] if client else "",
+                needed,
+                state.certificate,
+                reach,
             )
         except ProblemError as problem:
             state.is_known = _has_valid_credentials(problem)

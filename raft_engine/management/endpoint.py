@@ -12,6 +12,7 @@ from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.convert import action_reply, expectation_of, metrics_of
 from raft_engine.management.events import EventLog
+from raft_engine.management.prefix_rights import Reach
 from raft_engine.management.problems import malformed
 from raft_engine.management.request_response import DEFAULT_WAIT_S, JSON_BODY_BYTES_MAX, Fields, Reply, json_reply
 from raft_engine.types.outcomes import Expectation, TriggerOutcome
@@ -84,6 +85,11 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
         """The allowed query parameters."""
         return self.query
 
+    @property
+    def admits_limited(self) -> bool:
+        """Whether `role` may be limited to prefixes. That holds for all routes of `KeyValueRoutes`."""
+        return True
+
 
 class Endpoint(Description, frozen=True, kw_only=True):
     """An endpoint that the router serves. `KeyValueRoutes.answer` routes the requests for keys itself.
@@ -93,6 +99,7 @@ class Endpoint(Description, frozen=True, kw_only=True):
         has_tag: Whether replies have an ETag. The handler then checks If-Match and If-None-Match
             itself.
         is_logged: Returns whether a change with this body goes into the audit log.
+        reach: If this is None, a credential that is limited to prefixes counts as a monitor here.
     """
 
     handle: Callable[[Call], Awaitable[Reply]]
@@ -100,6 +107,11 @@ class Endpoint(Description, frozen=True, kw_only=True):
     default_wait_s: float = DEFAULT_WAIT_S
     has_tag: bool = False
     is_logged: Callable[[Any], bool] = lambda _body: True
+    reach: Reach | None = None
+
+    @property
+    def admits_limited(self) -> bool:
+        return self.reach is not None
 
     @property
     def parameters(self) -> tuple[str, ...]:

@@ -7,6 +7,7 @@ request's ASGI scope. They share one `RequestState`, which the scope carries und
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -41,6 +42,7 @@ class RequestState(msgspec.Struct):
         proxy: The address of the trusted proxy that the request came through.
         route: The route under which the metrics count the request.
         role: The highest role for which the request was admitted; None before it was admitted.
+        reach: The keys and prefixes for which a limited credential was admitted; None for any other client.
         is_known: Whether the client sent a valid credential; None before that was checked.
         is_read: Whether the route changes nothing, whatever its method is.
         can_redirect: Whether `forward=redirect` works for this request, so that a hint may advise it.
@@ -61,6 +63,7 @@ class RequestState(msgspec.Struct):
     proxy: str | None = None
     route: str = NOT_MATCHED
     role: Role | None = None
+    reach: Sequence[bytes] | None = None
     is_known: bool | None = None
     is_read: bool = False
     can_redirect: bool = False

@@ -497,7 +497,11 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClientBody(msgspec.Struct, frozen=True):
-    """A line of the tokens file. `certificate` is the DNS name in the client's certificate, or null for a bearer token."""
+    """A line of the tokens file. `certificate` is the DNS name in the client's certificate, or null for a bearer token.
+
+    `role` and `name` are the first two words of the line. So a client that is limited to prefixes appears as a
+    monitor, and its `name` includes its role and its prefixes.
+    """
 
     role: str
     name: str

@@ -78,4 +78,4 @@ def with_clients(text: str, clients: list[TokenLine]) -> str:
 
 def label_of(client: TokenLine) -> str:
     """Return how messages name a client. The label is no secret."""
-    return f"{client.name} ({client.role}, id {client.id})"
+    return f"{client.name} ({client.rights}, id {client.id})"

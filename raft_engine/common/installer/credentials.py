@@ -26,6 +26,7 @@ from raft_engine.common.installer.machine import ETC, Changes, InstallError, Req
 from raft_engine.common.installer.record import Record
 from raft_engine.common.installer.settings import Settings
 from raft_engine.common.service_layout import SERVICE_USER
+from raft_engine.common.token_lines import TokenLine, client_of, shown_prefixes
 
 _FILE_CONTENT: Final = re.compile("\n|-----BEGIN|sha256:")
 """Matches what only the content of a PEM file or a tokens file has, and no path."""
@@ -105,8 +106,17 @@ def credentials_in(text: str, prefix: str = "") -> set[str]:
         prefix: A regular expression. Only the clients whose line begins with it count.
     """
     clients = re.findall(rf"^[ \t]*{prefix}{_CLIENT_LINE}", text, re.MULTILINE)
-    client_names = {f"{role} credential {digest or host} of {owner}".lower() for role, owner, digest, host in clients}
+    client_names = {_client_name(role, owner, digest or host) for role, owner, digest, host in clients}
     return client_names | set(_certificates_in(text))
+
+
+def _client_name(first_word: str, second_word: str, credential: str) -> str:
+    """Return the name of a client. It includes any prefixes, so that an older copy cannot widen them unnoticed."""
+    client = TokenLine(first_word, second_word)
+    with suppress(ValueError):
+        client = client_of(first_word, second_word)
+    name = f"{client.role} credential {credential} of {client.name}".lower()
+    return f"{name} on {shown_prefixes(client.prefixes, ' and ')}" if client.prefixes else name
 
 
 def _certificates_in(text: str) -> dict[str, bytes]:

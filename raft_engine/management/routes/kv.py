@@ -156,7 +156,7 @@ class KeyValueRoutes:
         # The path of the collection has an empty key, which is not one of them.
         if role is Role.WRITE and is_operators(unescape(raw_path[_KEY_AT:], "the key")):
             role = Role.OPERATE
-        caller = self._context.admit(scope, role)
+        caller = self._context.admit(scope, role, _reach_of_item if route is ITEM else _reach_of_collection)
         if not self._context.node.has_store and not is_operators(unescape(raw_path[_KEY_AT:], "the key")):
             detail = "this service has its own state machine instead of the key-value store"
             raise ProblemError("not_supported", detail, hint="use the service's own interface")
@@ -313,6 +313,8 @@ class KeyValueRoutes:
         request = decode_json(body, state_of(scope).headers, self._operations)
         try:
             operations, changes_operators = operations_of(request)
+            if state_of(scope).reach is not None:  # the credential is limited to prefixes
+                self._context.admit_reach(scope, [operation.key for operation in operations])
             if changes_operators:
                 self._context.admit(scope, Role.OPERATE)
             data = encode_operations(operations, repeat_key)
@@ -572,6 +574,17 @@ def _keys_to_delete(query: dict[str, bytes]) -> _KeysToDelete:
 
 def _deletion_reply(batch: Deletion) -> Reply:
     return json_reply(schema.DeletionReply(batch.deleted, batch.kept, batch.following))
+
+
+def _reach_of_item(scope: Scope) -> list[bytes]:
+    return [_key_in_path(scope)]
+
+
+def _reach_of_collection(scope: Scope) -> list[bytes]:
+    if scope["method"] == "POST":
+        return []  # the keys are in the body, and `_check_and_encode_operations` checks them
+    query = read_query(scope["query_string"], DELETE_QUERY if scope["method"] == "DELETE" else LIST_QUERY)
+    return [_key_in_query(query, "prefix")]
 
 
 def _timeout_s(query: dict[str, bytes]) -> float:

@@ -112,6 +112,7 @@ def _operation(row: Description, reference_of: dict[type, dict[str, Any]]) -> di
         "operationId": f"{row.method.lower()}{re.sub('[^a-z0-9]+', '_', row.path)}".rstrip("_"),
         "summary": row.summary,
         "x-role": str(row.role),
+        "x-prefix-rights": row.admits_limited,
         "security": [] if row.role is Role.OPEN else [{"token": []}],
         "parameters": _parameters(row),
         "responses": {

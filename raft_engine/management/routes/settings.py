@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.common.token_lines import TokenLine, tag_of
+from raft_engine.common.token_lines import tag_of
 from raft_engine.management import schema
 from raft_engine.management.access import Role
 from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.endpoint import Call, Routes
+from raft_engine.management.prefix_rights import no_keys
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Reply, json_reply
 from raft_engine.types.outcomes import RefusalCode
@@ -28,7 +29,7 @@ routes: Final = Routes()
 )
 async def settings(call: Call) -> Reply:
     node = call.context.node
-    clients = [schema.ClientBody(str(one.role), one.name, one.host or None) for one in node.security.tokens]
+    clients = [schema.ClientBody(*one.line.words, one.host or None) for one in node.security.tokens]
     return json_reply(schema.Settings(node.node_id, dict(node.settings), clients))
 
 
@@ -41,7 +42,7 @@ async def settings(call: Call) -> Reply:
     has_tag=True,
 )
 async def compare_tokens(call: Call) -> Reply:
-    lines = [TokenLine(str(one.role), one.name, one.digest, one.host) for one in call.context.node.security.tokens]
+    lines = [one.line for one in call.context.node.security.tokens]
     wanted = read_preconditions(call.fields)
     if wanted is not None and not wanted.match(tag_of(lines).encode()):
         raise ProblemError(RefusalCode.PRECONDITION_FAILED.value, "this node uses a different tokens file")
@@ -51,8 +52,9 @@ async def compare_tokens(call: Call) -> Reply:
 @routes.add(
     "GET /v1/settings/may-write",
     Role.WRITE,
-    "The settings in use. Dry runs call this route to check that the client may write.",
+    "The settings in use. Dry runs call this route to check that the client may write, at least below some prefix.",
     replies={200: schema.Settings},
+    reach=no_keys,
 )
 async def may_write(call: Call) -> Reply:
     return await settings(call)
