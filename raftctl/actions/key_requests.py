@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -157,6 +158,12 @@ def read_key(session: Session, key: bytes) -> Value | None:
         CtlError: The cluster gave no answer within `--timeout`.
     """
     return until_decided(session, partial(find_key, session.client, key, "linearizable"))
+
+
+def allowed_prefixes(error: CtlError) -> list[bytes]:
+    """Return the prefixes that a refusal names, or nothing if it is not about a credential that is limited to prefixes."""
+    encoded = error.measured.get("prefixes_base64")
+    return [base64.b64decode(one) for one in encoded] if error.code == "forbidden" and isinstance(encoded, list) else []
 
 
 def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:

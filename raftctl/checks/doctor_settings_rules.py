@@ -21,7 +21,7 @@ from raftctl.cluster import pods
 from raftctl.cluster.models import Client, NodeSettings
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import in_folder
-from raftctl.credentials.tokens import TOKENS_FILE, owner_name
+from raftctl.credentials.tokens import TOKENS_FILE, as_typed, owner_name
 from raftctl.text import listed, node_list, quoted
 
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
@@ -95,7 +95,7 @@ def _nodes_by_missing_clients(facts: DoctorInput, nodes: Iterable[int]) -> dict[
     groups: dict[tuple[str, ...], list[int]] = {}
     for node in nodes:
         accepted_only_elsewhere = all_clients - set(settings[node].clients)
-        missing = tuple(sorted(f"{client.name} ({client.role})" for client in accepted_only_elsewhere))
+        missing = tuple(sorted(f"{client.line.name} ({client.line.rights})" for client in accepted_only_elsewhere))
         if missing:
             groups.setdefault(missing, []).append(node)
     return groups
@@ -125,10 +125,10 @@ def _admitted_by_owner_name(facts: DoctorInput) -> Iterator[Diagnosis]:
     revocation.
     """
     for client in admitted_by_name(facts.now, facts.settings.values()):
-        was_revoked = owner_name(client.name) in map(owner_name, facts.revoked_names)
-        evidence = f"every certificate named {client.certificate} has the role {client.role}, even a revoked one"
+        was_revoked = owner_name(client.line.name) in map(owner_name, facts.revoked_names)
+        evidence = f"every certificate named {client.certificate} has the role {client.line.rights}, even a revoked one"
         if was_revoked:
-            evidence += f"; the audit log shows that {client.name} was revoked before"
+            evidence += f"; the audit log shows that {client.line.name} was revoked before"
         yield Diagnosis(Severity.WARN if was_revoked else Severity.INFO, evidence, _to_replace_line(facts, client))
 
 
@@ -138,7 +138,8 @@ def _to_replace_line(facts: DoctorInput, client: Client) -> Advice:
         # The admin's tokens file does not have this line, so it is enough to copy that file.
         return _to_copy_tokens(facts, _reported_settings(facts))
     owner = str(client.certificate).partition(".")[0].removeprefix("client-")  # the name is `client-OWNER.DOMAIN`
-    renew = in_folder(Command("cert client", owner, renew=True, role=client.role), facts.certificate_folder)
+    issue = Command("cert client", owner, renew=True, role=client.line.role, prefix=as_typed(client.line.prefixes) or None)
+    renew = in_folder(issue, facts.certificate_folder)
     return Advice(renew, f"give {owner} the new certificate and key", _to_copy_tokens(facts))
 
 
@@ -212,7 +213,7 @@ def _accepted_clients(facts: DoctorInput) -> set[Client]:
 
 def _revoked_clients(facts: DoctorInput) -> list[str]:
     """Return the names of the clients that some node accepts, but the admin's tokens file lacks."""
-    return sorted({client.name for client in _accepted_clients(facts) if client not in facts.own_clients})
+    return sorted({client.line.name for client in _accepted_clients(facts) if client not in facts.own_clients})
 
 
 def _nodes_with_tokens(facts: DoctorInput) -> list[int]:

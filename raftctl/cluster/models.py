@@ -15,6 +15,7 @@ from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.deployment import Deployment
 from raft_engine.common.entry_waits import own_position
 from raft_engine.common.run_record import RunSummary
+from raft_engine.common.token_lines import TokenLine, client_of
 from raftctl.cluster.node_hints import Hinted
 from raftctl.cluster.released_hints import split_detail
 from raftctl.cluster.states import Flow, State
@@ -519,11 +520,23 @@ class NewClusterReply(msgspec.Struct, frozen=True):
 
 
 class Client(msgspec.Struct, frozen=True):
-    """A line of a tokens file, without its hash. `certificate` is a certificate's DNS name, or None for a bearer token."""
+    """A line of a tokens file, without its hash. `certificate` is a certificate's DNS name, or None for a bearer token.
+
+    `role` and `name` are the first two words of the line. For a client that is limited to prefixes, see `line`.
+    """
 
     role: str
     name: str
     certificate: str | None = None
+
+    @property
+    def line(self) -> TokenLine:
+        """The client with its real name, role and prefixes."""
+        try:
+            client = client_of(self.role, self.name)
+        except ValueError:  # a node before 0.7 accepts any name
+            client = TokenLine(self.role, self.name)
+        return client._replace(host=self.certificate or "")
 
 
 class NodeSettings(msgspec.Struct, frozen=True):

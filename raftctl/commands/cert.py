@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, utc
-from raft_engine.common.token_lines import TokenLine
+from raft_engine.common.token_lines import LIMITED_ROLES, TokenLine, shown_prefixes
 from raftctl.advice import NAME, Advice, Command, Placeholder
 from raftctl.client.http_types import Tls
 from raftctl.client.tls import inspect
@@ -30,7 +30,7 @@ from raftctl.commands.credential_steps import (
     tell_to_deliver,
     to_apply,
 )
-from raftctl.commands.options import CertDirOption, RenewOption, argument, option
+from raftctl.commands.options import CertDirOption, LimitOption, RenewOption, argument, option
 from raftctl.config.endpoint_url import endpoint_url, machine_host, with_port
 from raftctl.config.node_number import id_in
 from raftctl.config.paths import path_of
@@ -46,7 +46,7 @@ from raftctl.credentials.certificate_folder import (
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine
 from raftctl.credentials.machines import context_of, machines_of
 from raftctl.credentials.renewal import FOLDER
-from raftctl.credentials.tokens import check_role, owner_name
+from raftctl.credentials.tokens import as_typed, check_role, checked_prefixes, owner_name
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, usage
 from raftctl.output.tables import Cell, Column, Table, Tone
@@ -245,27 +245,53 @@ def client(
         bool, option("--new-id", "Make a second certificate; the first stays valid until you revoke it.")
     ] = False,
     directory: CertDirOption = None,
+    prefix: LimitOption = None,
 ) -> None:
     """Create client certificates, signed by the CA.
 
     Nodes look up a client's role in the tokens file. With --role, raftctl updates your local tokens file.
-    Run `cluster apply` to copy it to the nodes.
+    Run `cluster apply` to copy it to the nodes. With --prefix, the client can use no other keys.
     """
     if role is not None:
         check_role(role)
+    elif prefix:
+        raise usage("--prefix limits a role, but --role is missing", "add --role read or --role write")
+    prefixes = checked_prefixes(role or "", prefix or ())
     folder = folder_at(session, directory)
-    wanted = [wanted_client(name, days, role or "")._replace(has_new_id=new_id) for name in names]
+    wanted = [wanted_client(name, days, role or "")._replace(has_new_id=new_id, prefixes=prefixes) for name in names]
     if new_id and role is None:
         # The new certificate overwrites the files of the earlier one, but the tokens file has no line for the new id.
         # Carry the earlier role over, so that the client keeps its access.
-        wanted = [one._replace(role=_role_of(folder, one.stem)) for one in wanted]
+        wanted = [_with_present_rights(folder, one) for one in wanted]
+    for one in wanted:
+        _check_stays_limited(folder, one)
     _issue_and_report(session, folder, wanted, renew=renew or new_id)
 
 
-def _role_of(folder: CertificateFolder, stem: str) -> str:
-    """Return the role of an existing certificate, or "" if it has none."""
-    lines = folder.lines_of(stem) if folder.certificate(stem).exists() else []
-    return lines[0].role if lines else ""
+def _with_present_rights(folder: CertificateFolder, wanted: Wanted) -> Wanted:
+    """Return the request with the role and the prefixes of the existing certificate, if that has a role."""
+    lines = folder.lines_of(wanted.stem) if folder.certificate(wanted.stem).exists() else []
+    return wanted._replace(role=lines[0].role, prefixes=lines[0].prefixes) if lines else wanted
+
+
+def _check_stays_limited(folder: CertificateFolder, wanted: Wanted) -> None:
+    """Refuse to give a limited client all keys, because --prefix is easily forgotten when a role is repeated or lowered."""
+    if wanted.prefixes or wanted.role in {"", "monitor"} or not any(line.prefixes for line in folder.tokens()):
+        return
+    present = _with_present_rights(folder, wanted)
+    if not present.prefixes:
+        return
+    name = wanted.stem.removeprefix("client-")
+    role = wanted.role if wanted.role in LIMITED_ROLES else present.role
+    keep = Command("cert client", name, renew=not wanted.has_new_id, new_id=wanted.has_new_id, role=role)
+    hint = Advice(
+        "to keep the limit",
+        folder.command(keep.with_options(prefix=as_typed(present.prefixes))),
+        "to lift it, first revoke the certificate",
+        folder.command(Command("token revoke", *(line.id for line in folder.lines_of(wanted.stem)))),
+    )
+    message = f"{name} is limited to {shown_prefixes(present.prefixes)}, but --role without --prefix is for all keys"
+    raise CtlError("refused", message, unchanged=True, hint=hint)
 
 
 @timeout_means(None)

@@ -196,7 +196,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
         uses_admins_tokens=_uses_admins_tokens(session, node_settings, tokens),
-        own_clients=[Client(one.role, one.name, one.host or None) for one in tokens or ()],
+        own_clients=[Client(*one.words, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
         revoked_names=_revoked_names(session, now, node_settings),
         leftovers=_leftovers(session, now) if run is None else Leftovers(),

@@ -21,7 +21,7 @@ from raftctl.actions.backup_file import opened
 from raftctl.actions.backup_target import UnfinishedFile, check_part_file
 from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
-from raftctl.actions.key_requests import count_keys, pages, until_decided
+from raftctl.actions.key_requests import allowed_prefixes, count_keys, pages, until_decided
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, finding
@@ -32,7 +32,7 @@ from raftctl.commands.options import argument, option
 from raftctl.config.paths import path_of
 from raftctl.credentials.secret_files import check_absent
 from raftctl.deadline import timeout_means
-from raftctl.errors import ExitCode, usage
+from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.session import Session
 from raftctl.text import counted, for_shell, printable, typed_bytes
 
@@ -258,9 +258,10 @@ def import_keys(
         session.deadline.restart()
         cluster = until_decided(session, session.observe_with_leader).cluster
         session.engine.stay_with_cluster()
-        added, replaced, kept, reserved = _compare_with_cluster(session, rows, changes, only_missing=missing)
+        cluster_keys = _ClusterKeys(session)
+        added, replaced, kept, reserved = _compare_with_cluster(cluster_keys, rows, changes, only_missing=missing)
         session.deadline.restart()
-        replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > count_keys(session, b"")
+        replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > cluster_keys.count()
         if not completeness.keys:
             session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
         remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
@@ -305,16 +306,15 @@ class _Comparison(NamedTuple):
 
 
 def _compare_with_cluster(
-    session: Session, rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
+    cluster_keys: _ClusterKeys, rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
 ) -> _Comparison:
     """Compare sorted keys and values with those of the cluster, and add the necessary writes to `changes`."""
     keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys())
-    cluster_keys = _ClusterKeys(session)
     for key, value in rows:
-        present = cluster_keys.read(key)
         if key.startswith(OWN_PREFIX):
             keys.reserved.add(key)
             continue
+        present = cluster_keys.read(key)
         if present is None:
             keys.added.add(key)
             changes.add(Change(key, value, None))
@@ -340,17 +340,41 @@ def _whole_export(completeness: Completeness) -> Finding:
 
 
 class _ClusterKeys:
-    """Reads the cluster's keys for a caller that asks in ascending order, so that one page at a time is enough."""
+    """Reads the cluster's keys for a caller that asks in ascending order, so that one page at a time is enough.
+
+    A credential that is limited to prefixes cannot list all keys. The node's refusal names the prefixes, and from
+    then on each page is read below one of them.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._prefixes = [b""]
+        self._prefix_of_page = b""
         self._page: KeyPage | None = None
         self._rows_of_page: dict[bytes, tuple[bytes, int]] = {}
 
     def read(self, key: bytes) -> tuple[bytes, int] | None:
         """Return the value and the revision of a key, or None if the cluster does not have it."""
+        try:
+            return self._read_from_page(key)
+        except CtlError as error:
+            if self._prefixes != [b""] or not (allowed := allowed_prefixes(error)):
+                raise
+        self._prefixes = [one for one in set(allowed) if not any(one.startswith(other) for other in set(allowed) - {one})]
+        self._page = None
+        return self._read_from_page(key)
+
+    def count(self) -> int:
+        """Return the number of keys that the caller may read."""
+        return sum(count_keys(self._session, prefix) for prefix in self._prefixes)
+
+    def _read_from_page(self, key: bytes) -> tuple[bytes, int] | None:
+        if self._page is None or not key.startswith(self._prefix_of_page):
+            self._page = None
+            # If no prefix fits, the key stands in for one, so that the node's refusal names it.
+            self._prefix_of_page = next(filter(key.startswith, self._prefixes), key)
         while self._page is None or _ends_before(self._page, key):
-            self._page = _page_near(self._session, key, previous=self._page)
+            self._page = _page_near(self._session, self._prefix_of_page, key, previous=self._page)
             self._rows_of_page = {name: (value, revision) for name, value, revision in self._page.rows}
         return self._rows_of_page.get(key)
 
@@ -361,13 +385,13 @@ def _ends_before(page: KeyPage, key: bytes) -> bool:
     return last_covered_key is not None and last_covered_key < key
 
 
-def _page_near(session: Session, key: bytes, *, previous: KeyPage | None) -> KeyPage:
+def _page_near(session: Session, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
     """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
     # A page excludes the key `after`. To include `user/42`, ask for the keys after `user/4`, which sorts before it.
     after = key[:-1]
     if previous is not None and previous.next is not None:
         after = max(after, previous.next)
-    return next(pages(session, b"", "rows", after=after, page_keys=2000))
+    return next(pages(session, prefix, "rows", after=after, page_keys=2000))
 
 
 def _lines(keys_by_label: dict[str, Keys]) -> list[str]:

@@ -87,6 +87,9 @@ CertDirOption = Annotated[
     Path | None,
     option("--dir DIR", "Certificate directory; default: ./certs, or the context's if -c is given or ./certs is missing."),
 ]
+LimitOption = Annotated[
+    list[str] | None, option("--prefix P", "Limit the role read or write to the keys with this prefix; repeatable.")
+]
 RenewOption = Annotated[bool, option("--renew", "Overwrite the existing files.")]
 
 _COMMON_DECLARATIONS: Final = (

@@ -23,7 +23,7 @@ from typing import Annotated, NamedTuple
 import typer
 
 from raft_engine.common.certificates import utc
-from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, tag_of
+from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, shown_prefixes, tag_of
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
 from raftctl.advice import NAME, Advice, Command
@@ -31,7 +31,7 @@ from raftctl.checks.findings import Finding, finding
 from raftctl.cluster.models import NodeSettings
 from raftctl.commands.completers import typed_option
 from raftctl.commands.credential_steps import folder_at, tell_of_others, tell_of_tokens, to_apply
-from raftctl.commands.options import CertDirOption, argument, option
+from raftctl.commands.options import CertDirOption, LimitOption, argument, option
 from raftctl.config.paths import path_of
 from raftctl.config.reading import read_text
 from raftctl.config.settings import Flags, Settings
@@ -72,15 +72,17 @@ def create(
     name: Annotated[str, argument("NAME", "Owner: a person or a program.")],
     to: Annotated[Path | None, option("--to FILE", "New file for the token, or - for stdout; default: NAME.token.")] = None,
     directory: CertDirOption = None,
+    prefix: LimitOption = None,
 ) -> None:
     """Create a token, and add it to certs/tokens.
 
     The token is written to a file that only you can read. The nodes' tokens file needs only its hash.
     raftctl prints the line for that file, and adds it to your local copy if you have one.
+    With --prefix, the token can use no other keys. Nodes before version 0.7 refuse such a token all keys.
     """
     if name in ROLES and role not in ROLES:
-        raise usage("the role comes first", Command("token create", name, role))
-    created = new_token(role, name)
+        raise usage("the role comes first", Command("token create", name, role, prefix=prefix))
+    created = new_token(role, name, prefix or ())
     path = Path(f"{name}.token") if to is None else path_of(str(to), "--to", code="usage")
     folder = folder_at(session, directory, may_be_absent=True)
     # Without a certificate directory, only the token is written, and the user adds its line on the nodes.
@@ -92,12 +94,13 @@ def create(
     # The token and its line are written together, or not at all. In a dry run, `folder` only makes its checks.
     with folder.together() if updates_tokens_file else nullcontext():
         if not is_piped:
-            again = Command("token create", role, name, to=_free_name(path, name), dir=directory)
+            again = Command("token create", role, name, to=_free_name(path, name), dir=directory, prefix=prefix)
             folder.write([NewFile(path, secret)], hint=Advice("to create a second token and keep the first", again))
         if updates_tokens_file:
+            _warn_if_limit_is_missing(session, folder, created.line)
             folder.change_tokens(add=[created.line])
     if session.flags.dry_run:
-        _show_plan_of_token(session, path, folder.tokens_file if updates_tokens_file else None)
+        _show_plan_of_token(session, created.line, path, folder.tokens_file if updates_tokens_file else None)
         return
     if is_piped:
         session.output.say(Verbatim(f"line for the tokens file: {created.line}"))
@@ -107,11 +110,20 @@ def create(
     _tell_how_to_deliver(session, folder, created.line, is_in_tokens_file=updates_tokens_file)
 
 
-def _show_plan_of_token(session: Session, path: Path, tokens_file: Path | None) -> None:
-    text = f"would write a token to {path}"
+def _warn_if_limit_is_missing(session: Session, folder: CertificateFolder, new: TokenLine) -> None:
+    """Warn if an owner with limited credentials gets one for all keys, as when --prefix is forgotten in a rotation."""
+    earlier = [line for line in folder.tokens() if owner_name(line.name) == new.name]
+    if earlier and all(line.prefixes for line in earlier) and not new.prefixes and new.role != "monitor":
+        limits = shown_prefixes(earlier[-1].prefixes)
+        session.output.warn(f"{new.name} was limited to {limits}, but without --prefix the new token is for all keys")
+
+
+def _show_plan_of_token(session: Session, line: TokenLine, path: Path, tokens_file: Path | None) -> None:
+    limits = f" for the keys that begin with {shown_prefixes(line.prefixes, ' or ')}" if line.prefixes else ""
+    text = f"would write a token{limits} to {path}"
     if tokens_file is not None:
         text += f", and its hash to {tokens_file}"
-    session.output.show("plan", {"file": str(path)}, [text], names=[path])
+    session.output.show("plan", {"file": str(path), "prefixes": _json_prefixes(line.prefixes)}, [text], names=[path])
 
 
 def _tell_how_to_deliver(session: Session, folder: CertificateFolder, line: TokenLine, *, is_in_tokens_file: bool) -> None:
@@ -132,9 +144,18 @@ def _free_name(path: Path, owner: str) -> Path:
 
 def _show_token(session: Session, line: TokenLine, path: Path) -> None:
     data = {"id": line.id, "role": line.role, "name": line.name, "file": str(path), "line": str(line)}
-    session.output.show("token", data, [Verbatim(line)], names=[line])
+    session.output.show("token", {**data, "prefixes": _json_prefixes(line.prefixes)}, [Verbatim(line)], names=[line])
     session.output.note("That is the token's line in the tokens file. It has only the hash of the token.")
     session.output.note(f"The token is in {path}, and its id is {line.id}.")
+    if line.prefixes:
+        session.output.note(
+            f"Its rights are: {line.rights}. The line says monitor, so that nodes before version 0.7 refuse it all keys."
+        )
+
+
+def _json_prefixes(prefixes: Sequence[bytes]) -> list[str] | None:
+    """Return the prefixes of a credential as text, or None if it is not limited."""
+    return [prefix.decode("utf-8", "backslashreplace") for prefix in prefixes] or None
 
 
 class _Credential(NamedTuple):
@@ -149,11 +170,12 @@ class _Credential(NamedTuple):
     name: str
     role: str
     certificate: str | None
+    prefixes: tuple[bytes, ...]
 
 
 def _credential_of(line: TokenLine) -> _Credential:
     is_id_known = bool(line.digest or line.host)
-    return _Credential(line.id if is_id_known else None, line.name, line.role, line.host or None)
+    return _Credential(line.id if is_id_known else None, line.name, line.role, line.host or None, line.prefixes)
 
 
 def list_tokens(session: Session, directory: CertDirOption = None) -> None:
@@ -210,17 +232,22 @@ def _show_tokens(
 ) -> None:
     """Show the credentials, each with the nodes that admit it. `expiries` has the dates by `_Credential.certificate`."""
     columns = [Column("NAME"), Column("ROLE"), Column("ID"), Column("CREDENTIAL")]
+    has_limits = any(one.prefixes for one, _nodes in credentials)
+    if has_limits:
+        columns.insert(2, Column("PREFIXES"))
     if with_nodes:
         columns.append(Column("NODES"))
     items = []
     rows = []
     for one, nodes in credentials:
-        item = {**one._asdict(), "nodes": nodes if with_nodes else None}
+        item = {**one._asdict(), "prefixes": _json_prefixes(one.prefixes), "nodes": nodes if with_nodes else None}
         description = _kind_of(one)
         if expiry := expiries.get(one.certificate):
             item["not_after"] = expiry
             description += f" until {expiry[:10]}"
         row = [one.name, one.role, one.id or "-", description]
+        if has_limits:
+            row.insert(2, shown_prefixes(one.prefixes) or "-")
         if with_nodes:
             row.append(", ".join(map(str, nodes)))
         items.append(item)
@@ -253,7 +280,7 @@ def _ask_nodes_for_lines(session: Session, local_lines: Sequence[TokenLine]) -> 
         elif node in nodes_with_local_lines:
             lines_by_node[node] = local_lines
         else:
-            lines_by_node[node] = [TokenLine(one.role, one.name, host=one.certificate or "") for one in answer.clients]
+            lines_by_node[node] = [one.line for one in answer.clients]
     return lines_by_node
 
 
@@ -314,10 +341,12 @@ def revoke(
 
 
 def _show_revoked(session: Session, folder: CertificateFolder, names: Sequence[str], revoked: Sequence[TokenLine]) -> None:
-    items = [{"id": line.id, "name": line.name, "role": line.role} for line in revoked]
+    items = [
+        {"id": line.id, "name": line.name, "role": line.role, "prefixes": _json_prefixes(line.prefixes)} for line in revoked
+    ]
     cluster = cluster_of(folder, session.settings)
     where = f" from cluster {printable(cluster)}" if cluster else ""
-    view = [f"removed{where}: {printable(line.name)} ({line.role}), id {line.id}" for line in revoked]
+    view = [f"removed{where}: {printable(line.name)} ({line.rights}), id {line.id}" for line in revoked]
     session.output.show("tokens", {"cluster": cluster or None, "items": items}, view, items=items, names=names)
 
 

@@ -50,7 +50,7 @@ from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, machine_i
 from raftctl.credentials.renewal import in_folder, renewing
 from raftctl.credentials.secret_files import PUBLIC, NewFile, check_absent
 from raftctl.credentials.secret_files import write as write_files
-from raftctl.credentials.tokens import TOKENS_FILE, has_id, owner_name, read_lines, with_new_id
+from raftctl.credentials.tokens import TOKENS_FILE, as_typed, has_id, owner_name, read_lines, with_new_id
 from raftctl.errors import CtlError, os_errors_as, usage
 from raftctl.text import for_shell, listed
 
@@ -73,6 +73,8 @@ class Wanted(NamedTuple):
     """The role that a client gets in the tokens file. If the role is empty, the file is not changed."""
     has_new_id: bool = False
     """Whether a client's certificate is a second credential, and not a renewal of the present certificate."""
+    prefixes: tuple[bytes, ...] = ()
+    """If there are any, the role holds only for the keys that begin with one of them."""
 
     @property
     def is_node(self) -> bool:
@@ -322,7 +324,9 @@ class CertificateFolder:
         new_lines: list[TokenLine] = []
         for wanted, about in clients:
             name_with_id = about.hosts[1]
-            new_lines.append(TokenLine(wanted.role, wanted.stem.removeprefix("client-"), host=name_with_id))
+            new_lines.append(
+                TokenLine(wanted.role, wanted.stem.removeprefix("client-"), host=name_with_id, prefixes=wanted.prefixes)
+            )
         dns_names = {name for _wanted, about in clients for name in about.hosts}
         old_lines = [line for line in self.tokens() if line.host in dns_names]
         self.change_tokens(add=new_lines, drop=old_lines)
@@ -358,11 +362,12 @@ class CertificateFolder:
         if wanted.is_node or not wanted.role:
             return Advice("to renew it", self.renewing(wanted.stem))
         again = self.command(Command("cert client", wanted.stem.removeprefix("client-")))
+        prefixes = as_typed(wanted.prefixes) or None
         return Advice(
             "to renew it with this role",
-            again.with_options(renew=True, role=wanted.role),
+            again.with_options(renew=True, role=wanted.role, prefix=prefixes),
             "for a second certificate, so that the first can be revoked",
-            again.with_options(new_id=True, role=wanted.role),
+            again.with_options(new_id=True, role=wanted.role, prefix=prefixes),
         )
 
     # -- the directories of machines ---------------------------------------------------------------

@@ -13,13 +13,14 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.text import UnreadableTextError, read_text
-from raft_engine.common.token_lines import ID_DIGITS, ROLES, TokenLine, owner_of, parse_line
+from raft_engine.common.token_lines import ID_DIGITS, ROLES, TokenLine, check_prefixes, owner_of, parse_line
 from raftctl.errors import CtlError, usage
+from raftctl.text import typed_bytes
 
 TOKENS_FILE: Final = "tokens"
 _BYTES: Final = 32
@@ -41,6 +42,26 @@ def check_role(role: str) -> None:
     """
     if role not in ROLES:
         raise usage(f"there is no role {role!r}", f"roles: {', '.join(ROLES)}, each with the rights of those before it")
+
+
+def checked_prefixes(role: str, typed: Sequence[str]) -> tuple[bytes, ...]:
+    """Return the values of `--prefix`, each once.
+
+    Raises:
+        CtlError: `usage` if the role cannot be limited to them.
+    """
+    prefixes = tuple(dict.fromkeys(map(typed_bytes, typed)))
+    if prefixes:
+        try:
+            check_prefixes(role, prefixes)
+        except ValueError as error:
+            raise usage(f"--prefix: {error}", "use the role read or write, and a prefix such as shop/") from None
+    return prefixes
+
+
+def as_typed(prefixes: Iterable[bytes]) -> list[str]:
+    """Return prefixes as the values of `--prefix` in a command."""
+    return [prefix.decode("utf-8", "surrogateescape") for prefix in prefixes]
 
 
 def owner_name(name: str) -> str:
@@ -89,15 +110,15 @@ def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
     return lines
 
 
-def new_token(role: str, name: str) -> Token:
+def new_token(role: str, name: str, prefixes: Sequence[str] = ()) -> Token:
     """Return a new token.
 
     Raises:
-        CtlError: `usage` if there is no such role, or if the name does not fit into a line.
+        CtlError: `usage` if there is no such role, or if the name or the prefixes do not fit into a line.
     """
     check_role(role)
     if _NAME.fullmatch(name) is None:
         hint = "use letters, digits and . _ @ -, without spaces"
         raise usage(f"the name {name!r} is not allowed in the tokens file", hint)
     secret = secrets.token_urlsafe(_BYTES)
-    return Token(secret, TokenLine(role, owner_name(name), digest_of(secret)))
+    return Token(secret, TokenLine(role, owner_name(name), digest_of(secret), prefixes=checked_prefixes(role, prefixes)))

@@ -98,6 +98,7 @@ REFUSED = [
     f"{CA}; cert renew ann",
     "token create read ann; token create read ann",
     "token create read ann --to file/token",
+    "token create read ann --prefix raft",
     f"{CA}; token revoke ann",
 ]
 ACCEPTED = [

@@ -115,7 +115,7 @@ def test_the_list_has_the_expiry_of_each_certificate_that_is_here(raftctl, here)
 def test_without_a_file_the_nodes_are_asked(cluster, raftctl, here):
     cluster.settings = {node: {"clients": [{"role": "read", "name": "shop"}]} for node in (1, 3)}
     assert raftctl("token list -o json").data["items"] == [
-        {"id": None, "name": "shop", "role": "read", "certificate": None, "nodes": [1, 3]}
+        {"id": None, "name": "shop", "role": "read", "certificate": None, "prefixes": None, "nodes": [1, 3]}
     ]
 
 

@@ -1,0 +1,82 @@
+"""A token that is limited to prefixes, with raftctl and real nodes, also of version 0.6.0."""
+
+from __future__ import annotations
+
+import base64
+import json
+from pathlib import Path
+
+import pytest
+
+from raft_engine.management.access import hash_token
+from tests.acceptance.cluster import Cluster
+from tests.acceptance.conftest import ClusterMaker
+from tests.acceptance.releases import RELEASED, source_of
+
+pytestmark = pytest.mark.full
+
+SHOP = {"authorization": "Bearer shop"}
+
+
+def begin(cluster: Cluster) -> None:
+    """Start nodes that know the tokens `root` and `shop`. The test's clients use the first, and raftctl the second."""
+    lines = f"admin ann {hash_token('root')}\nmonitor shop:prefix-rights:write:shop/,jobs/ {hash_token('shop')}\n"
+    for name, text in (("tokens", lines), ("token", "shop")):
+        (cluster.directory / name).write_text(text)
+        (cluster.directory / name).chmod(0o600)
+    for node in cluster:
+        node.extra = f'\n[security]\ntokens = "{cluster.directory / "tokens"}"\n'
+        cluster.write_config(node)
+        node.client.headers["authorization"] = "Bearer root"
+    cluster.config.write_text(cluster.config.read_text() + 'token-file = "token"\n')
+    cluster.begin()
+
+
+def export_of(path: Path, *keys: str) -> str:
+    value = base64.b64encode(b"imported").decode()
+    path.write_text("".join(json.dumps({"key": key, "value_base64": value}) + "\n" for key in keys))
+    return str(path)
+
+
+def test_the_kv_commands_work_inside_the_prefixes_and_name_them_outside(make_cluster: ClusterMaker, tmp_path: Path):
+    cluster = make_cluster()
+    begin(cluster)
+    cluster.put("bank/a", b"theirs")
+    for line in ("put shop/a 1 --dry-run", "put shop/a 1", "put shop/b 2", "delete shop/b --dry-run", "delete shop/b"):
+        cluster.raftctl("kv", *line.split())
+    assert cluster.raftctl("kv", "get", "shop/a", "-o", "json").data["value"] == "1"
+    inside = export_of(tmp_path / "inside", "jobs/a", "shop/a", "shop/c")
+    assert cluster.raftctl("kv", "import", inside, "--yes", "-o", "json").data["written"] == 3
+    assert cluster.raftctl("kv", "list", "shop/", "--count", "-o", "json").data["count"] == 2
+    assert (
+        cluster.raftctl("kv", "delete", "--prefix", "shop/", "--yes", "--confirm", "demo", "-o", "json").data["deleted"] == 2
+    )
+
+    mixed = export_of(tmp_path / "mixed", "jobs/b", "zoo/a")
+    outside = ("get bank/a", "put bank/a 1", "put bank/a 1 --dry-run", "delete bank/a", "list", "delete --prefix b --yes")
+    for line in (*outside, f"import {mixed} --yes"):
+        assert "shop/ or jobs/" in cluster.raftctl("kv", *line.split(), "-o", "json", code=12).error["message"]
+    assert [cluster.leader().read(key) for key in ("bank/a", "jobs/b")] == [b"theirs", None]
+
+
+def test_nodes_of_0_6_refuse_every_key_but_take_a_write_that_a_newer_node_has_checked(
+    make_cluster: ClusterMaker, tmp_path: Path
+):
+    cluster = make_cluster()
+    for node in (cluster[1], cluster[2]):
+        node.source = source_of(RELEASED["0.6.0"], tmp_path)
+    begin(cluster)
+    cluster.raftctl("transfer-leader", "--to", "1", "--yes", "--token-file", str(root_token(cluster)))
+
+    def statuses(key: str) -> list[int]:
+        return [node.client.put(f"{node.url}/v1/kv/{key}?forward=proxy", headers=SHOP).status_code for node in cluster]
+
+    assert (statuses("shop/a"), statuses("bank/a")) == ([403, 403, 200], [403, 403, 403])
+    assert [node.client.get(f"{node.url}/v1/kv/shop/a", headers=SHOP).status_code for node in cluster] == [403, 403, 200]
+
+
+def root_token(cluster: Cluster) -> Path:
+    path = cluster.directory / "root"
+    path.write_text("root")
+    path.chmod(0o600)
+    return path

@@ -1,0 +1,94 @@
+"""Tokens and client certificates that are limited with --prefix."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft_engine.management.access import Limit, Role, load_tokens
+
+
+@pytest.fixture
+def tokens(raftctl, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    raftctl("cluster new orders 127.0.0.1")
+    return tmp_path / "certs/tokens"
+
+
+pytestmark = pytest.mark.slow
+
+
+def limits(tokens) -> list[Limit | None]:
+    return [one.limit for one in load_tokens(tokens) if one.name == "shop"]
+
+
+@pytest.mark.parametrize("create", ["token create write shop", "cert client shop --role write"])
+def test_a_limited_credential_is_created_listed_and_revoked_by_its_name(raftctl, tokens, create):
+    raftctl(f"{create} --prefix shop/ --prefix läden,/ --prefix shop/ --dry-run")
+    assert limits(tokens) == []
+    raftctl(f"{create} --prefix shop/ --prefix läden,/ --prefix shop/")
+    assert limits(tokens) == [Limit(Role.WRITE, (b"shop/", "läden,/".encode()))]
+    items = raftctl("token list -o json").data["items"]
+    assert [(one["name"], one["role"], one["prefixes"]) for one in items] == [
+        ("admin", "admin", None),
+        ("shop", "write", ["shop/", "läden,/"]),
+    ]
+    assert "shop/, läden,/" in raftctl("token list").out
+    assert raftctl("token revoke shop -o json").data["items"][0]["prefixes"] == ["shop/", "läden,/"]
+    assert limits(tokens) == []
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "token create admin shop --prefix shop/",
+        "token create write shop --prefix raft",
+        "token create write shop --prefix=",
+        "cert client shop --prefix shop/",
+        "cert client shop --role monitor --prefix shop/",
+    ],
+)
+def test_an_impossible_limit_is_a_usage_error(raftctl, tokens, line):
+    assert "--prefix" in raftctl(line, code=2).err
+    assert limits(tokens) == []
+
+
+@pytest.mark.parametrize("create", ["token create read shop", "cert client shop --role read"])
+def test_the_advice_for_an_existing_credential_keeps_the_prefixes(raftctl, tokens, create):
+    raftctl(f"{create} --prefix a/")
+    for command in raftctl(f"{create} --prefix a/ -o json", code=5).error["hint_commands"]:
+        raftctl("", *command[1:])
+    assert limits(tokens) == [Limit(Role.READ, (b"a/",))] * 2
+
+
+def test_a_renewed_or_rotated_certificate_keeps_its_prefixes(raftctl, tokens):
+    raftctl("cert client shop --role read --prefix a/")
+    for line in ("cert renew shop", "cert client shop --renew", "cert client shop --new-id"):
+        raftctl(line)
+    assert limits(tokens) == [Limit(Role.READ, (b"a/",))] * 2
+
+
+@pytest.mark.parametrize("how", ["--renew", "--new-id"])
+def test_a_certificate_does_not_lose_its_limit_by_a_forgotten_option(raftctl, tokens, how):
+    raftctl("cert client shop --role write --prefix a/")
+    keep, revoke = raftctl(f"cert client shop --role read {how} -o json", code=5).error["hint_commands"]
+    raftctl("", *keep[1:])
+    assert limits(tokens)[-1] == Limit(Role.READ, (b"a/",))
+    raftctl("token revoke shop" if how == "--new-id" else " ".join(revoke[1:]))
+    raftctl("cert client shop --role read")
+    assert limits(tokens) == [None]
+
+
+def test_a_second_token_without_the_prefixes_causes_a_warning(raftctl, tokens):
+    raftctl("token create write shop --prefix a/")
+    assert "was limited to a/" in raftctl("token create write shop --to second").err
+
+
+def test_the_list_of_the_nodes_has_the_real_roles(cluster, raftctl, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    names = ["shop:prefix-rights:read:a/", "odd:prefix-rights:admin"]  # a node before 0.7 accepts the second
+    cluster.settings = {1: {"clients": [{"role": "monitor", "name": name} for name in names]}}
+    items = raftctl("token list -o json").data["items"]
+    assert [(one["name"], one["role"], one["prefixes"]) for one in items] == [
+        ("shop", "read", ["a/"]),
+        (names[1], "monitor", None),
+    ]
