@@ -126,6 +126,13 @@ class Gap:
     """Requests that took longer than a second."""
     sent: int
     acknowledged: list[float] = field(default_factory=list, repr=False)
+    in_time: int = 0
+    """Requests that succeeded within a second."""
+
+    @property
+    def lost(self) -> int:
+        """Requests that failed or got no answer within a second. A request that failed late counts once."""
+        return self.sent - self.in_time
 
 
 def longest_gap_ms(acknowledged: Sequence[float], acted_at: float, end: float) -> float:
@@ -301,6 +308,7 @@ class _Probe:
                 status, location = await self._ask(self._ports[location])
             if status == 200:
                 self.gap.acknowledged.append(time.perf_counter())
+                self.gap.in_time += time.perf_counter() - begun <= HANGS_S
             else:
                 self.gap.failed += 1
         except (OSError, EOFError, ValueError):

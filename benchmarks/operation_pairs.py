@@ -42,7 +42,6 @@ def _delete_and_refill(session: Session) -> None:
 
 STEPS: Final[dict[str, Callable[[Session], None]]] = {
     "idle": _at_rest_and_restore,
-    "rejoin": Session.rejoin_by_snapshot,
     "writer": lambda session: session.beside_writer(3),
     "puts": lambda session: session.puts(21),
     "delete": _delete_and_refill,

@@ -3,13 +3,11 @@
 One system runs at a time, once. Each time is that of the operator's command, including its start.
 The figures of each system and size are kept as they are measured, so the other system can be
 measured later; a step that fails loses only its own rows. With `--beside`, the nodes and the
-raftctl of that commit are a further system, which is measured whenever ours is.
+raftctl of that commit are a further system, which is measured whenever ours is. `rejoin_rows.py` times the rebuild
+of a node.
 
 The rows compare these commands of ours with those of etcdctl:
 
-    rejoin, until a voter   `rejoin-node` until the node votes and answers a read; `member remove`,
-                            `member add` and a start, until the member answers a read
-    rejoin, until compared  until `rejoin-node` exits; also `endpoint hashkv` on the member and the leader
     backup, verify          `backup save` and `backup verify`; `snapshot save` and `snapshot status`
     restore                 `new-cluster --from`; `snapshot restore`; each with a start, until a read succeeds
     digest                  `verify digest` (SHA-256); `endpoint hashkv` (CRC-32C); each on all nodes
@@ -93,8 +91,6 @@ PUTS: Final = "puts to random keys"
 WORST_SECOND: Final = "the worst second of those puts"
 MEAN: Final = "our mean"
 ROWS: Final = {
-    "rejoin, until a voter": Wanted("ms", {ETCD: 0.5}, {ETCD: 0.7}, COPY),
-    "rejoin, until compared": Wanted("ms", {ETCD: 0.45}, {ETCD: 1}, COPY),
     "backup": Wanted("ms", {ETCD: 0.9}, {ETCD: 0.5}, COPY),
     "verify a backup": Wanted("ms", {ETCD: 0.75}, {HASH: 2.5}, HASH),
     "restore, until it serves": Wanted("ms", {ETCD: 0.4}, {ETCD: 0.6}, COPY),
@@ -165,17 +161,6 @@ class Session:
                 cluster.kill(number)
             self.restore()
 
-    def measure_rejoin(self) -> None:
-        """Start the cluster, fill it and measure nothing but a rejoin."""
-        with self._step("the cluster"), self._cluster:
-            self.fill()
-            self.rejoin_by_snapshot()
-
-    def rejoin_by_snapshot(self) -> None:
-        """Measure the rebuild of a follower after the log has been shortened."""
-        self._cluster.shorten_log()
-        self.rejoin()
-
     def fill(self, digits: Container[int] = range(10)) -> None:
         """Write the keys whose numbers end in `digits`: in random order, in large batches over four connections."""
         cluster, (keys, value_bytes), begun = self._cluster, self._size, time.perf_counter()
@@ -220,15 +205,6 @@ class Session:
             self._timed("verify a backup", partial(cluster.verify, self._file))
         with self._step("memory"):
             self._note("most memory of a node", peak_mib(cluster.processes))
-        self.rejoin()
-
-    def rejoin(self) -> None:
-        """Measure the rebuild of a follower."""
-        with self._step("rejoin"):
-            self._prepare()
-            begun = time.perf_counter()
-            self._note("rejoin, until a voter", 1000 * (self._cluster.rejoin() - begun))
-            self._note("rejoin, until compared", 1000 * (time.perf_counter() - begun))
 
     def restore(self) -> None:
         """Measure a restore from the backup that `at_rest` has saved."""
@@ -246,7 +222,7 @@ class Session:
             "a digest": cluster.digest,
             "a list": self._list,
             "a backup": partial(cluster.backup, self._file.with_name("second")),
-            "a rejoin": cluster.rejoin,
+            "a rejoin": lambda: cluster.rejoin(cluster.follower()),
         }
         for name, operation in operations.items():
             self._beside(name, operation, least_s)
@@ -388,7 +364,7 @@ def _keep(path: Path, when: str, figures: dict[str, float]) -> None:
 
 
 def operations(options: Options) -> Iterator[Row]:
-    """Rejoin, backup, restore, digest, snapshot, list, puts and deletion with a million keys and with 1 GiB."""
+    """Backup, restore, digest, snapshot, list, puts and deletion with a million keys and with 1 GiB."""
     binaries = newest_etcd()  # each one takes a quarter of an hour
     trees = trees_of(options)
     when = "{date}, {commit}".format_map(about())
@@ -405,11 +381,8 @@ def operations(options: Options) -> Iterator[Row]:
             if cluster is not None:
                 print(f" {name}", flush=True)
                 session = Session(cluster, size, partial(_keep, _kept_at(size, name), when))
-                if options.rejoin_only:
-                    session.measure_rejoin()
-                else:
-                    repeats = size.value_bytes < LARGE_FROM_BYTES or len(options.sizes) == 1
-                    session.measure(round(7 * options.seconds), repeats=repeats)
+                repeats = size.value_bytes < LARGE_FROM_BYTES or len(options.sizes) == 1
+                session.measure(round(7 * options.seconds), repeats=repeats)
                 figures[name] = session.figures
                 failures += session.failures
             elif _kept_at(size, name).exists():

@@ -7,16 +7,17 @@ Both have their default settings, except that etcd has a quota of 8 GiB, allows 
 from __future__ import annotations
 
 import base64
+import http.client
 import json
 import shutil
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Self
 
 from load import proto_field
 from systems import CLUSTER, BenchError, Etcd, Ours, System, call, free_ports
@@ -27,6 +28,14 @@ ETCD_CALM_S: Final = 5.5
 """etcd refuses to change its members for five seconds after one has connected."""
 
 Items = Sequence[tuple[bytes, bytes]]
+
+
+class Progress(NamedTuple):
+    """Two log indexes, as the leader knows them."""
+
+    committed: int
+    stored: int
+    """Every follower has stored the log up to here."""
 
 
 def until(what: str, holds: Callable[[], object], within_s: float = WITHIN_S) -> None:
@@ -42,6 +51,45 @@ def until(what: str, holds: Callable[[], object], within_s: float = WITHIN_S) ->
 
 class Operated(System):
     """What the operations of both systems have in common."""
+
+    @cached_property
+    def _connections(self) -> list[http.client.HTTPConnection]:
+        return [http.client.HTTPConnection(url.removeprefix("http://"), timeout=5) for url in self.urls]
+
+    def __exit__(self, *details: object) -> None:
+        for connection in self._connections:
+            connection.close()
+        super().__exit__(*details)
+
+    def poll(self, number: int, path: str) -> Any:
+        """GET JSON over a connection that stays open, which costs both sides little CPU time. May raise OSError."""
+        connection = self._connections[number]
+        try:
+            connection.request("GET", path)
+            reply = connection.getresponse()
+            body = reply.read()
+        except (OSError, http.client.HTTPException) as error:
+            connection.close()
+            raise OSError(f"GET {path}: {error!r}") from error
+        if reply.status != 200:
+            raise OSError(f"GET {path}: status {reply.status}")
+        return json.loads(body)
+
+    _last_leader = 0
+
+    def progress(self) -> Progress:
+        """Ask the leader how far the log is committed and stored. May raise OSError."""
+        for step in range(len(self.urls)):
+            number = (self._last_leader + step) % len(self.urls)
+            with suppress(OSError):
+                if (found := self._progress_at(number)) is not None:
+                    self._last_leader = number
+                    return found
+        raise OSError(f"{self.name} has no leader")
+
+    def _progress_at(self, number: int) -> Progress | None:
+        """Return None unless the node leads."""
+        raise BenchError(f"{self.name} does not say what the followers of node {number} store")
 
     def run(self, *words: object, also_good: int = 0) -> bytes:
         """Run a command that must succeed, or end with the code `also_good`, and return its output."""
@@ -67,6 +115,9 @@ class Operated(System):
         """Wait until every node has applied what the leader has."""
         goal = self.applied(self.leader())
         until("node that has caught up", lambda: all(self.applied(number) >= goal for number in range(len(self.urls))), 120)
+
+    def await_calm(self) -> None:
+        """Wait until the cluster accepts a change of its members, so that this wait is no part of a rebuild."""
 
     def start_alone(self, command: Sequence[object], serves: Callable[[], object]) -> None:
         """Start a further process, which ends with the cluster, and wait until it serves."""
@@ -105,14 +156,16 @@ class OperatedOurs(Operated, Ours):
         self.control(*words, "--yes", "--confirm", CLUSTER)
 
     def applied(self, number: int) -> int:
-        status: Any = self.status(number)
-        return int((status["applied"] or {"index": 0})["index"])
+        return _index(self.status(number)["applied"])
 
     def term(self) -> int:
         return int(str(self.status(self.leader())["term"]))
 
     def data_directory(self, number: int) -> Path:
         return self.directory / f"n{number + 1}"
+
+    def databases(self) -> list[Path]:
+        return list(self.directory.glob("n?/**/*.db"))
 
     def write(self, leader: int, items: Items) -> None:
         puts = [{"op": "put", "key": key.decode(), "value_base64": base64.b64encode(value).decode()} for key, value in items]
@@ -141,21 +194,25 @@ class OperatedOurs(Operated, Ours):
     def verify(self, file: Path) -> None:
         self.run(sys.executable, "-m", "raftctl", "backup", "verify", file)
 
-    def rejoin(self) -> float:
-        """Rebuild a follower and compare its data. Return when it became a voter that serves."""
-        number = self.follower()
-        starts = self.status(number)["engine_starts"]
+    def rejoin(self, number: int) -> None:
+        """Rebuild a follower and compare its data."""
+        self.change("rejoin-node", number + 1)
 
-        def votes() -> bool:
-            status = self.status(number)
-            return status["engine_starts"] != starts and not status["recovering"] and _serves_ours(self.urls[number])
+    def voting_run(self, number: int) -> int | None:
+        """Return a number that changes with each start of the node's engine, or None unless the node is a full voter."""
+        status = self.poll(number, "/v1/status")
+        is_voter = status["state"] in {"follower", "leader"} and not status["recovering"]
+        return int(status["engine_starts"]) if is_voter else None
 
-        with ThreadPoolExecutor(1) as thread:
-            command = thread.submit(self.change, "rejoin-node", number + 1)
-            until("voter", lambda: command.done() or votes())
-            votes_at = time.perf_counter()
-            command.result()
-        return votes_at
+    def _progress_at(self, number: int) -> Progress | None:
+        status = self.poll(number, "/v1/status")
+        if status["state"] != "leader":
+            return None
+        followers = [seen for node, seen in status["replication"].items() if int(node) != number + 1]
+        return Progress(_index(status["committed"]), min(_index(seen["matching"]) for seen in followers))
+
+    def serves(self, number: int) -> bool:
+        return _serves_ours(self.urls[number])
 
     def clean_up(self) -> None:
         for retired in self.directory.glob("n*/retired-*"):
@@ -174,10 +231,16 @@ class OperatedOurs(Operated, Ours):
 class OperatedEtcd(Operated, Etcd):
     """Through the etcdctl and etcdutl beside the server. Keys are loaded through gRPC."""
 
-    _joined_at = 0.0
+    _connected_at = 0.0
+    _rebuilt: int | None = None
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self._connected_at = time.monotonic()
+        return self
 
     def command(self, number: int) -> list[str]:
-        state = "existing" if self._joined_at else "new"
+        state = "new" if self._rebuilt is None else "existing"
         limits = [f"--quota-backend-bytes={8 << 30}", "--max-txn-ops=1000", "--snapshot-count=10000"]
         return [*super().command(number), *limits, f"--initial-cluster-state={state}"]
 
@@ -200,6 +263,9 @@ class OperatedEtcd(Operated, Etcd):
     def data_directory(self, number: int) -> Path:
         return self.directory / f"n{number}"
 
+    def databases(self) -> list[Path]:
+        return list(self.directory.glob("n?/member/snap/db"))
+
     def write(self, leader: int, items: Items) -> None:
         import grpc
 
@@ -213,9 +279,8 @@ class OperatedEtcd(Operated, Etcd):
             except grpc.RpcError as error:
                 raise OSError(str(error)) from error
 
-    def settle(self) -> None:
-        super().settle()
-        time.sleep(max(0.0, self._joined_at + ETCD_CALM_S - time.monotonic()))
+    def await_calm(self) -> None:
+        time.sleep(max(0.0, self._connected_at + ETCD_CALM_S - time.monotonic()))
 
     def shorten_log(self) -> None:
         """Do nothing: etcd has no command for it."""
@@ -239,21 +304,36 @@ class OperatedEtcd(Operated, Etcd):
     def verify(self, file: Path) -> None:
         self.run(self._tool("etcdutl", "etcdctl"), "snapshot", "status", file)
 
-    def rejoin(self) -> float:
-        """Replace a follower by an empty member and compare its data. Return when it served."""
-        leader, number = self.leader(), self.follower()
-        self.who_leads()
+    def rejoin(self, number: int) -> None:
+        """Replace a follower by an empty member and compare its data."""
+        leader = self.leader()
         status: Any = self.status(number)
+        self._rebuilt = number
         self.kill(number)
         self.data_directory(number).rename(self.directory / "retired")
         self._change_members(leader, "remove", f"{int(status['header']['member_id']):x}")
         self._change_members(leader, "add", f"n{number}", "--peer-urls", self._peers[number])
-        self._joined_at = time.monotonic()
         self.restart(number)
-        until("new member that serves", lambda: _serves_etcd(self.urls[number]))
-        serves_at, self._joined_at = time.perf_counter(), time.monotonic()
+        until("new member that serves", lambda: self.serves(number))
+        self._connected_at = time.monotonic()
         self.digest([leader, number])
-        return serves_at
+
+    def voting_run(self, number: int) -> int | None:
+        """Return the id of the member's process, or None if it has ended. A member is added as a voter before it starts."""
+        process = self.processes[number]
+        return process.pid if process.poll() is None else None
+
+    def _progress_at(self, number: int) -> Progress | None:
+        if number == self._rebuilt:  # a new member accepts connections long before it answers
+            return None
+        status = self.poll(number, "/debug/vars")["raft.status"]
+        if status["raftState"] != "StateLeader":
+            return None
+        followers = [seen for member, seen in status["progress"].items() if member != status["id"]]
+        return Progress(status["commit"], min(seen["match"] for seen in followers))
+
+    def serves(self, number: int) -> bool:
+        return _serves_etcd(self.urls[number])
 
     def _change_members(self, leader: int, *words: str) -> None:
         def is_done() -> bool:
@@ -282,6 +362,10 @@ class OperatedEtcd(Operated, Etcd):
         self.run(self._tool("etcdutl", "etcdctl"), "snapshot", "restore", file, *member)
         urls = [f"--listen-peer-urls={peer}", f"--listen-client-urls={client}", f"--advertise-client-urls={client}"]
         self.start_alone([self.binary, *member, *urls, f"--quota-backend-bytes={8 << 30}"], lambda: _serves_etcd(client))
+
+
+def _index(log_id: Any) -> int:
+    return int(log_id["index"]) if log_id else 0
 
 
 def _serves_ours(url: str) -> bool:

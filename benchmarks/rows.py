@@ -40,6 +40,9 @@ GRPC = "best etcd gRPC"
 SETTLES_WITHIN_S = 30
 MEMORY_GOAL = "80 MiB"
 STALL_GOAL = "50 ms"
+TRANSFER = "planned transfer of leadership"
+ABOVE_IDLE_MS = 10
+ONE_PUT = "one put"
 
 
 @dataclass
@@ -52,8 +55,7 @@ class Options:
     """A commit of ours that is measured as a further peer."""
     sizes: Sequence[str] = ("keys", "bytes")
     systems: Sequence[str] = ("ours", "etcd")
-    rejoin_only: bool = False
-    """What the group `operations` measures."""
+    """What the groups `operations` and `rejoin` measure."""
 
 
 Group = Callable[[Options], Iterator["Row"]]
@@ -73,6 +75,8 @@ class Row:
     notes: list[str] = field(default_factory=list)
     enough: float = 0.0
     """A figure of ours below this meets every goal."""
+    is_count: bool = False
+    """Whether zero is a good result. Such a row has a ratio only to the constant in its goal."""
 
     def add(self, name: str, value: float) -> None:
         self.samples.setdefault(name, []).append(value)
@@ -81,6 +85,9 @@ class Row:
         self.add(name, seen.per_s * per_request)
         if seen.bad:
             self.notes.append(f"{name}: {seen.bad} answers were no success")
+
+    def has_ratio(self, name: str) -> bool:
+        return name != "ours" and name in (self.goals if self.is_count else self.samples)
 
     def ratios(self, peer: str) -> list[float]:
         pairs = zip(self.samples["ours"], self.samples[peer], strict=False)
@@ -291,61 +298,82 @@ def failover(options: Options) -> Iterator[Row]:
     """kill -9 of the leader: how long no write succeeds, seen by an open loop at the two other
     nodes.
     """
-
-    def act(system: System, leader: int) -> tuple[Callable[[], None], list[int]]:
-        return (lambda: system.kill(leader)), [n for n in range(3) if n != leader]
-
-    yield from _gaps("kill -9 of the leader", options, act, 0.8, restart=True)
+    gaps: dict[str, list[Gap]] = {}
+    with _warm_peers(options) as systems:
+        for name in turns(list(systems), options.repetitions):
+            system = systems[name]
+            leader = system.leader()
+            alive = [number for number in range(3) if number != leader]
+            gaps.setdefault(name, []).append(open_loop(system, partial(system.kill, leader), seconds=2.5, alive=alive))
+            system.restart(leader)
+            wait_for_all(system)
+    yield from _gap_rows("kill -9 of the leader", gaps, {"best etcd": 0.8})
 
 
 def transfer(options: Options) -> Iterator[Row]:
-    """Leadership handed over on request, seen by an open loop at all nodes."""
-
-    def act(system: System, leader: int) -> tuple[Callable[[], None], list[int]]:
-        return (lambda: system.transfer((leader + 1) % 3)), [0, 1, 2]
-
-    yield from _gaps("planned transfer of leadership", options, act, 1.0, restart=False)
-
-
-def _gaps(
-    what: str,
-    options: Options,
-    act: Callable[[System, int], tuple[Callable[[], None], list[int]]],
-    goal: float,
-    *,
-    restart: bool,
-) -> Iterator[Row]:
-    row = Row(f"{what}: time without a successful write (median)", "ms", {"best etcd": goal}, below=True)
-    worst = Row(f"{what}: the same, 99th percentile", "ms", {}, below=True)
+    """Leadership handed over on request, seen by an open loop at all nodes: the pause, and the lost puts."""
     gaps: dict[str, list[Gap]] = {}
+    idle: dict[str, list[Gap]] = {}
+    with _warm_peers(options) as systems:
+        for name in turns(list(systems), options.repetitions):
+            system = systems[name]
+            # Long after a transfer, the longest gap would be a pause of the machine.
+            observe = partial(open_loop, system, seconds=1, alive=[0, 1, 2])
+            idle.setdefault(name, []).append(observe(lambda: None))
+            gaps.setdefault(name, []).append(observe(partial(system.transfer, (system.leader() + 1) % 3)))
+    yield from transfer_rows(gaps, idle)
+
+
+def transfer_rows(gaps: dict[str, list[Gap]], idle: dict[str, list[Gap]]) -> Iterator[Row]:
+    """Yield the rows for what each system's open loop saw with a transfer (`gaps`), and without one (`idle`)."""
+    goal = f"{ABOVE_IDLE_MS} ms above ours without a transfer"
+    pause, worst = _gap_rows(TRANSFER, gaps, {goal: 1.0})
+    quiet = Row(f"{TRANSFER}: the same without a transfer (median)", "ms", {}, below=True)
+    lost = Row(f"{TRANSFER}: puts that failed or got no answer", "puts", {ONE_PUT: 0.0}, below=True, is_count=True)
+    for name, seen in gaps.items():
+        quiet.samples[name] = [gap.gap_ms for gap in idle[name]]
+        lost.add(name, sum(gap.lost for gap in seen))
+        lost.notes.append(
+            f"{name}: of {sum(gap.sent for gap in seen)} puts in {len(seen)} transfers;"
+            f" {sum(gap.lost for gap in idle[name])} without a transfer"
+        )
+    _add_best_median(quiet)
+    _add_best_median(lost)
+    pause.samples[goal] = [statistics.median(quiet.samples["ours"]) + ABOVE_IDLE_MS] * len(gaps["ours"])
+    lost.add(ONE_PUT, 1)
+    yield from (pause, worst, quiet, lost)
+
+
+@contextmanager
+def _warm_peers(options: Options) -> Iterator[dict[str, System]]:
+    """Run all systems with the same timeouts."""
     with ExitStack() as stack:
         systems = _peers(stack, trees_of(options), TIMEOUTS)
         for system in systems.values():  # the first round would measure the start of the others
             open_loop(system, lambda: None, seconds=1, alive=[0, 1, 2])
-        for name in turns(list(systems), options.repetitions):
-            system = systems[name]
-            leader = system.leader()
-            action, alive = act(system, leader)
-            # Long after a transfer, the longest gap would be a pause of the machine.
-            seen = open_loop(system, action, seconds=2.5 if restart else 1, alive=alive)
-            gaps.setdefault(name, []).append(seen)
-            row.add(name, seen.gap_ms)
-            if restart:
-                system.restart(leader)
-                wait_for_all(system)
-        # Gaps are drawn by chance: the smaller of two draws would belong to neither, so the better
-        # etcd is the one with the better median.
-        etcds = [name for name in systems if name.startswith("etcd")]
-        row.samples["best etcd"] = list(min((row.samples[name] for name in etcds), key=statistics.median))
+        yield systems
+
+
+def _gap_rows(what: str, gaps: dict[str, list[Gap]], goals: dict[str, float]) -> tuple[Row, Row]:
+    """Return the rows for the median and for the 99th percentile."""
+    row = Row(f"{what}: time without a successful write (median)", "ms", goals, below=True)
+    worst = Row(f"{what}: the same, 99th percentile", "ms", {}, below=True)
     for name, seen_by in gaps.items():
-        times = sorted(gap.gap_ms for gap in seen_by)
+        row.samples[name] = [gap.gap_ms for gap in seen_by]
+        times = sorted(row.samples[name])
         worst.add(name, times[min(len(times) - 1, int(0.99 * len(times)))])
         refused, hung = sum(gap.failed for gap in seen_by), sum(gap.hung for gap in seen_by)
         sent = sum(gap.sent for gap in seen_by)
         row.notes.append(f"{name}: of {sent} requests {refused} were refused or broken, {hung} took over 1 s")
+    _add_best_median(row)
     row.notes.append(f"timeouts of both sides: heartbeat {TIMEOUTS[0]} ms, election {TIMEOUTS[1]} ms")
-    yield row
-    yield worst
+    return row, worst
+
+
+def _add_best_median(row: Row) -> None:
+    """Add the etcd with the lowest median. Gaps are drawn by chance, so the smaller of two draws would belong to neither."""
+    etcds = [samples for name, samples in row.samples.items() if name.startswith("etcd")]
+    row.samples["best etcd"] = list(min(etcds, key=statistics.median))
 
 
 def wait_for_all(system: System) -> None:

@@ -7,6 +7,7 @@ table at the end.
     python benchmarks/run.py --tls all            what TLS costs, beside etcd with TLS
     python benchmarks/run.py --beside COMMIT      has any row become worse than in that commit?
     python benchmarks/run.py operations --sizes keys --systems ours
+    python benchmarks/run.py rejoin --beside COMMIT --rounds 2 --publish
     python benchmarks/run.py --list
 
 Results are kept in benchmarks/results/: one JSON file a run, with date, commit and machine, the
@@ -37,6 +38,7 @@ from command_line import COMMAND_GROUPS
 from connect_rows import CONNECT_GROUPS
 from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
+from rejoin_rows import rejoin
 from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
 from slow_rows import SLOW_GROUPS
@@ -52,6 +54,7 @@ GROUPS = (
     | {"results": results}
     | COMMAND_GROUPS
     | OPERATION_GROUPS
+    | {"rejoin": rejoin}
 )
 PUBLISHED = "published.json"
 ROUNDS_MIN = 3
@@ -91,11 +94,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="COMMIT",
         help="also measure this commit, with the same build; no row may be 5 %% worse",
     )
-    parser.add_argument("--sizes", default="", help='of operations: "keys bytes" (default), or keys x bytes like 50000x100')
     parser.add_argument(
-        "--systems", default="", help='of operations: "ours etcd" (default); one takes the other from its last run'
+        "--sizes", default="", help='of operations and rejoin: "keys bytes" (default), or keys x bytes like 50000x100'
     )
-    parser.add_argument("--rejoin-only", action="store_true", help="of operations: leave out all but the rejoin")
+    parser.add_argument(
+        "--systems",
+        default="",
+        help='of operations: "ours etcd" (default); one takes the other from its last run. rejoin: "ours" leaves out etcd',
+    )
     parser.add_argument("--publish", action="store_true", help="replace the measured rows in the manual's results")
     parser.add_argument("--list", action="store_true", help="name the groups and what they measure")
     parser.add_argument("--name", default=None, help="of the files in benchmarks/results (default: date and commit)")
@@ -136,7 +142,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
         else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)
     )
     how.sizes, how.systems = sizes, systems or how.systems
-    how.rejoin_only = options.rejoin_only
     rows, trouble, is_interrupted = _measured(chosen, how)
     if rows and (problem := write(rows, how, stem, load_before)):
         trouble.append(problem)
@@ -179,8 +184,8 @@ def _measured(groups: Mapping[str, Group], how: Options) -> tuple[list[Row], lis
         print(f"-- {name} ({position + 1} of {len(groups)}): {_first_line(group)}", flush=True)
         try:
             for row in group(how):
-                if how.beside in row.samples:
-                    row.goals[how.beside] = 1 + WORSE_MAX if row.below else 1 - WORSE_MAX
+                if how.beside in row.samples and not row.is_count:
+                    row.goals.setdefault(how.beside, 1 + WORSE_MAX if row.below else 1 - WORSE_MAX)
                 print(as_text(row), flush=True)
                 rows.append(row)
         except BenchError as error:
@@ -206,7 +211,7 @@ def as_text(row: Row) -> str:
     for name, values in row.samples.items():
         middle = statistics.median(values)
         line = f"  {name:28} {middle:12,.1f} {row.unit:5} ({min(values):,.1f} to {max(values):,.1f}, {len(values)} rounds)"
-        if name != "ours":
+        if row.has_ratio(name):
             line += f"  median of the ratios: {row.ratio(name):.2f}"
         if name in row.goals:
             line += f", wanted {'≤' if row.below else '≥'} {row.goals[name]:g}: {'met' if row.is_met(name) else 'MISSED'}"
@@ -240,7 +245,7 @@ def as_markdown(rows: list[Row], title: str) -> str:
         ours = f"{_with_spread(row.samples['ours'])} {row.unit}"
         for peer in [name for name in row.samples if name != "ours"] or [""]:
             theirs = _with_spread(row.samples[peer]) if peer else ""
-            ratio = f"{row.ratio(peer):.2f}" if peer else ""
+            ratio = f"{row.ratio(peer):.2f}" if row.has_ratio(peer) else ""
             wanted = ""
             if peer in row.goals:
                 met = "" if row.is_met(peer) else " (missed)"
@@ -274,7 +279,7 @@ def write(rows: list[Row], how: Options, stem: Path, load_before: float) -> str:
                 "name": row.name,
                 "unit": row.unit,
                 "samples": {name: [round(value, 3) for value in values] for name, values in row.samples.items()},
-                "ratios": {peer: round(row.ratio(peer), 3) for peer in row.samples if peer != "ours"},
+                "ratios": {peer: round(row.ratio(peer), 3) for peer in row.samples if row.has_ratio(peer)},
                 "goals": row.goals,
                 "goal_is_at_most": row.below,
                 "notes": row.notes,
@@ -298,13 +303,13 @@ def write(rows: list[Row], how: Options, stem: Path, load_before: float) -> str:
 
 
 def plot(rows: list[Row], stem: Path, title: str) -> None:
-    """Draw, for every row with a goal, the ratio round by round beside the goal."""
+    """Draw, for every row with a goal, the ratio round by round beside the goal. The logarithmic scale suits no count."""
     import matplotlib as mpl
 
     mpl.use("Agg")
     from matplotlib import pyplot as plt
 
-    shown = [(row, peer) for row in rows for peer in row.goals if peer in row.samples]
+    shown = [(row, peer) for row in rows for peer in row.goals if peer in row.samples and not row.is_count]
     if not shown:
         return
     figure, axes = plt.subplots(figsize=(11, 0.5 * len(shown) + 1.6))

@@ -28,6 +28,15 @@ _GRPC: Final = "best etcd gRPC"
 _GATEWAY_NOTE: Final = 'In rows with "gateway", only the JSON gateway of etcd was measured, which is slower than gRPC.'
 _KEYS: Final = "1,000,000 keys of 100 bytes: "
 _BYTES: Final = "262,144 keys of 4,096 bytes: "
+_SIZES: Final = {"a million small keys": _KEYS, "1 GiB of large values": _BYTES}
+_REJOIN: Final = "rejoin, "
+_TRANSFER: Final = "planned transfer of leadership: "
+_PAUSE: Final = f"{_TRANSFER}time without a successful write (median)"
+_BESIDE_PAUSE: Final = {
+    f"{_TRANSFER}the same without a transfer (median)": "the same figure without a transfer",
+    f"{_TRANSFER}puts that failed or got no answer": "puts that failed or got no answer within 1 s, in {} transfers",
+}
+"""The rows that follow the pause of a transfer, if they are published."""
 _RATES: Final = {
     "PUT/s over HTTP, 1 connection": "PUT, 1 connection",
     "PUT/s over HTTP, 16 connections": "PUT, 16 connections",
@@ -41,7 +50,7 @@ _RATES: Final = {
     "linearizable GET/s, 64 connections, on a follower": "linearizable GET on a follower",
     "linearizable GET/s, 64 connections, spread over all nodes": "linearizable GET on all nodes",
     "kill -9 of the leader: time without a successful write (median)": "write outage after kill -9 of the leader",
-    "planned transfer of leadership: time without a successful write (median)": "write outage in a planned transfer",
+    _PAUSE: "write outage in a planned transfer",
     "frozen disk of the leader: time without a successful write (median)": "write outage under a frozen disk",
     "memory of a node after these loads (largest of three)": "memory of a node after the puts",
     "processor time of the leader outside the kernel for a lone PUT": "user CPU time of the leader for a single PUT",
@@ -75,6 +84,8 @@ class Row:
         if unit == "ms" and value >= 1000:
             value, unit = value / 1000, "s"
         number = f"{value:,.0f}" if value >= 20 or value == int(value) else f"{value:.1f}"
+        if unit == "puts":
+            return number + self.footnote
         if unit == "times":
             return f"{value:.2f}{self.footnote}"
         return (f"{number}/s" if unit == "1/s" else f"{number} {unit}") + self.footnote
@@ -99,6 +110,12 @@ class Row:
         """The same as `peer`, or etcd through gRPC, or ZooKeeper's leader, whichever was best."""
         peers = (peer for peer in (self.peer, _GRPC, _AT_LEADER) if peer in self.data["ratios"])
         return min(peers, key=self.advantage, default=None)
+
+    @property
+    def earlier(self) -> dict[str, str]:
+        """The commit of ours that was measured in the same run, by its version. It is empty if there was none."""
+        notes = (note.partition(": version ") for note in self.data.get("notes", ()))
+        return {version: commit for commit, _, version in notes if version}
 
     @property
     def interface(self) -> str:
@@ -138,6 +155,7 @@ def pages() -> dict[Path, str]:
         "operations": table(
             ("operation", "a million keys: ours", "etcd", "÷ etcd", "1 GiB: ours", "etcd", "÷ etcd"), _operations(rows)
         ),
+        "rejoin": _rejoin(rows),
         "command-line": _with_peers(rows, "raftctl "),
         "library": _with_peers(rows, "library writes|longest stall|a result of"),
     }
@@ -174,11 +192,25 @@ def _below(rows: dict[str, Row], prefix: str) -> dict[str, Row]:
 def _rates(rows: dict[str, Row]) -> Iterator[list[str]]:
     for name, title in _RATES.items():
         yield [title, *rows[name].cells(), rows[name].interface, rows[name].ratio("upper bound")]
+        if name == _PAUSE:
+            transfers = len(rows[name].data["samples"]["ours"])
+            for beside, caption in _BESIDE_PAUSE.items():
+                if beside in rows:
+                    yield [caption.format(transfers), *rows[beside].cells("best etcd"), rows[name].interface, ""]
+
+
+def _rejoin(rows: dict[str, Row]) -> str:
+    shown = [(size, name, row) for size, prefix in _SIZES.items() for name, row in _below(rows, prefix + _REJOIN).items()]
+    versions = sorted({version for *_, row in shown for version in row.earlier})
+    return table(
+        ("data", "time", "ours", "etcd", "÷ etcd", *(title for version in versions for title in (version, f"÷ {version}"))),
+        ([size, name, *row.cells(row.best_peer, *map(row.earlier.get, versions))] for size, name, row in shown),
+    )
 
 
 def _operations(rows: dict[str, Row]) -> Iterator[list[str]]:
     for name, row in _below(rows, _KEYS).items():
-        if "terms" not in name:
+        if "terms" not in name and not name.startswith(_REJOIN):
             title = name.replace("beside nothing", "alone").replace("beside", "during")
             yield [title, *row.cells(), *(rows[_BYTES + name].cells() if _BYTES + name in rows else [""] * 3)]
     for name, limit in _MACHINE_LIMITS.items():
@@ -198,7 +230,7 @@ def _with_peers(rows: dict[str, Row], pattern: str) -> str:
 
 def _headline(rows: dict[str, Row], version: str) -> str:
     shown = {_RATES[name]: rows[name] for name in _HEADLINE}
-    for title, size in (("a million small keys", _KEYS), ("1 GiB of large values", _BYTES)):
+    for title, size in _SIZES.items():
         shown[f"rebuild a node with {title}"] = rows[f"{size}rejoin, until a voter"]
     shown |= {f"writes through `connect`, {callers}": rows[_CONNECT + name] for name, callers in _CONNECT_HEADLINE.items()}
     cells = []
@@ -220,7 +252,7 @@ def _plot(all_rows: dict[str, Row], version: str) -> str:
         ("A million small keys, compared with etcd", _KEYS),
         ("1 GiB of large values, compared with etcd", _BYTES),
     ):
-        left_out = "percentile|terms|compared|memory|digest|worst|task"
+        left_out = "percentile|terms|compared|memory|digest|worst|task|puts/s"
         groups.append(
             (title, {name: row for name, row in _below(all_rows, prefix).items() if not re.search(left_out, name)})
         )

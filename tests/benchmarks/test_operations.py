@@ -62,9 +62,7 @@ def test_a_failed_step_loses_only_its_rows(tmp_path, monkeypatch):
     cluster = MagicMock(directory=tmp_path, processes=[], urls=[])
     cluster.__exit__.return_value = False
     cluster.data_directory.return_value = tmp_path
-    cluster.applied.return_value = cluster.list_keys.return_value = cluster.term.return_value = (
-        cluster.rejoin.return_value
-    ) = 1
+    cluster.applied.return_value = cluster.list_keys.return_value = cluster.term.return_value = 1
     cluster.backup.side_effect = Path.touch
     cluster.digest.side_effect = BenchError("no hash")
     session = Session(cluster, Size(1, 1))

@@ -12,7 +12,8 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
 
-from rows import Options, Row
+from load import Gap
+from rows import Options, Row, transfer_rows
 from systems import BenchError
 
 from benchmarks import run
@@ -58,6 +59,34 @@ def test_a_row_that_is_worse_than_in_the_commit_beside_it_misses_a_goal(results,
     measuring(monkeypatch, worse)
     run.main(["--beside", "v1"])
     assert f"missed: appends: {wanted}" in capsys.readouterr().out
+
+
+def test_a_row_keeps_its_own_goal_for_the_commit_beside_it(results, monkeypatch, capsys):
+    def equal(how: Options) -> Iterator[Row]:
+        """No better."""
+        yield Row("rejoin", "ms", {how.beside: 0.65}, below=True, samples={"ours": [100.0], how.beside: [100.0]})
+
+    measuring(monkeypatch, equal)
+    run.main(["--beside", "v1"])
+    assert "missed: rejoin: 1.00 times v1, wanted at most 0.65" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("lost", [0, 2])
+def test_lost_puts_are_kept_although_a_peer_lost_none(results, monkeypatch, capsys, lost):
+    def transfers(how: Options) -> Iterator[Row]:
+        """Two transfers."""
+        quiet = {name: [Gap(8.0, 0, 0, 250, in_time=250)] * 2 for name in ("ours", how.beside, "etcd 3.5")}
+        yield from transfer_rows(quiet | {"ours": [Gap(14.0, 0, 0, 250, in_time=250 - lost)] * 2}, quiet)
+
+    measuring(monkeypatch, transfers)
+    assert run.main(["--beside", "v1", "--name", "kept"]) == 0
+    *_, idle, counted = json.loads((results / "kept.json").read_text("utf-8"))["rows"]
+    assert (idle["samples"]["ours"], counted["samples"]["ours"], counted["samples"]["best etcd"]) == (
+        [8, 8],
+        [2 * lost],
+        [0],
+    )
+    assert (f"missed: {counted['name']}" in capsys.readouterr().out) == bool(lost)
 
 
 def test_nothing_is_measured_whose_results_could_not_be_kept(results, monkeypatch, capsys):
@@ -183,4 +212,5 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "command-line",
         "command-line-tls",
         "operations",
+        "rejoin",
     ] == listed

@@ -1,0 +1,66 @@
+"""The rows of a rejoin: which time counts as without failure tolerance, and the goals."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
+
+import rejoin_watch
+from operations import ETCD, SIZES
+from operators import Progress
+from rejoin_rows import BASELINE, COMPARED, goals_of
+from systems import BenchError
+
+OLD, NEW = 1, 2
+
+
+def polls_without_tolerance(monkeypatch, runs, progress):
+    """Return the figure for a member that is seen in `runs`, on a clock that advances by one for each poll."""
+    now = [0]
+    clock = SimpleNamespace(perf_counter=lambda: now[0], sleep=lambda _: now.insert(0, now[0] + 1))
+    monkeypatch.setattr(rejoin_watch, "time", clock)
+    cluster = MagicMock()
+    cluster.voting_run.side_effect = [OLD, *runs]
+    cluster.progress.side_effect = [Progress(*indexes) for indexes in progress]
+    return rejoin_watch.watch_rejoin(cluster).without_tolerance_ms / 1000
+
+
+@pytest.mark.parametrize(
+    ("runs", "progress", "polls"),
+    [
+        pytest.param([OLD, OLD, OLD, None, NEW], [(9, 9)], 2, id="work before the stop does not count"),
+        pytest.param([OLD, OSError, OLD, OSError, NEW], [(9, 9)], 2, id="one missing answer is no stop"),
+        pytest.param([OLD, NEW], [(9, 9)], 1, id="a restart between two polls counts"),
+        pytest.param([OLD, NEW, NEW, NEW], [(9, 0), (9, 8), (9, 9)], 3, id="a voter without the entries does not count"),
+        pytest.param([OLD, NEW, NEW, NEW], [(20, 5), (40, 19), (60, 58)], 3, id="a voter keeps up with a writer"),
+    ],
+)
+def test_the_time_without_tolerance(monkeypatch, runs, progress, polls):
+    assert polls_without_tolerance(monkeypatch, runs, progress) == polls
+
+
+def test_a_refused_command_ends_the_watch():
+    cluster = MagicMock()
+    cluster.voting_run.return_value = OLD
+    cluster.rejoin.side_effect = BenchError("refused")
+    with pytest.raises(BenchError, match="refused"):
+        rejoin_watch.watch_rejoin(cluster)
+
+
+@pytest.mark.parametrize(
+    ("size", "version", "has_sha", "goals"),
+    [
+        ("bytes", BASELINE, True, {"etcd 3.5": 1, "abc": 0.65}),
+        ("bytes", BASELINE, False, {"abc": 0.65}),
+        ("bytes", "0.7.0", True, {"etcd 3.5": 1}),
+        ("keys", BASELINE, False, {"etcd 3.5": 0.45, "abc": 1}),
+    ],
+)
+def test_the_goals_depend_on_the_size_the_version_and_the_processor(size, version, has_sha, goals):
+    assert goals_of(SIZES[size], COMPARED, {"etcd 3.5": ETCD, "abc": version}, has_sha=has_sha) == goals
