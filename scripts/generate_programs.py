@@ -35,7 +35,7 @@ _WHAT_TO_DO: Final = {
     ExitCode.CONFIG: "Correct the file or variable that the message names.",
     ExitCode.UNREACHABLE: "Check the addresses (`raftctl context show`), the processes, the firewall and the CA.",
     ExitCode.REFUSED: "Look up the [rule](rules.md). The error says what is missing.",
-    ExitCode.CONFLICT: "Retry.",
+    ExitCode.CONFLICT: "Retry. If the condition of a key failed, read the key first.",
     ExitCode.NOT_OBSERVED: "Check `raftctl status` before you repeat the command.",
     ExitCode.UNDONE: "Remove the cause that the message names, and start again.",
     ExitCode.ATTENTION: "Run `raftctl runs show RUN`, which says what is left to do.",

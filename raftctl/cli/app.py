@@ -158,7 +158,7 @@ def _typer(**settings: Any) -> typer.Typer:
 
 
 def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None:
-    """Operate a Raft cluster."""
+    """Operate Raft clusters safely: check first, act, and verify the effect."""
     invocation: Invocation = typer_context.find_root().obj
     invocation.begin(flags)
     if version:

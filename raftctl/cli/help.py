@@ -139,9 +139,9 @@ class Group(TyperGroup):
         return super().get_short_help_str(limit)
 
     def format_help_text(self, ctx: Any, formatter: Any) -> None:
-        if not _path(ctx):
-            return  # the program's own help has no description, because it needs every line of the screen
-        if text := _description_on_etcd(ctx):
+        if not _path(ctx):  # the program's own help needs every line of the screen, so it has no empty lines here
+            formatter.write_text(self.help or "")
+        elif text := _description_on_etcd(ctx):
             _write_description(formatter, text)
         else:
             super().format_help_text(ctx, formatter)
@@ -150,6 +150,8 @@ class Group(TyperGroup):
         return _offered_completions(self, ctx, incomplete, super().shell_complete(ctx, incomplete))
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
+        if _path(ctx):
+            formatter.write_paragraph()
         _write_commands(self, ctx, formatter, summarises_all=False)
         if _path(ctx):
             _write_parameters(self, ctx, formatter)
@@ -172,7 +174,6 @@ def _write_commands(group: Any, ctx: Any, formatter: Any, *, summarises_all: boo
     with_summary = _commands_of_kinds(ctx, kinds_with_summary)
     names_only = [] if summarises_all else list(_commands_of_kinds(ctx, {Listed.BY_NAME}))
     name_width = max(map(len, with_summary), default=0)
-    formatter.write_paragraph()
     # Only top-level commands have a panel, and their name is also their path. None stands for all other commands.
     for panel in (*PANELS, None):
         rows = [

@@ -37,19 +37,15 @@ def rejoin_node(
         ),
     ] = None,
     backup: Annotated[str | None, option("--backup FILE", "On etcd: file for the snapshot that is saved first.")] = None,
-    blank: Annotated[
-        bool, option("--blank", "Only admit a node that lost its data directory; never wipe a node that has its data.")
-    ] = False,
+    blank: Annotated[bool, option("--blank", "Refuse unless the node has lost its data directory.")] = False,
     discards: Annotated[
-        bool, option("--discard-old-data", "Delete the node's old data to make room. This cannot be rolled back.")
+        bool, option("--discard-old-data", "Delete the old data to make room. This is irreversible.")
     ] = False,
 ) -> None:
     """Wipe a node's data and rebuild it from the other nodes.
 
-    raftctl first compares the leader's data with another voter's, and verifies the rebuilt node at the end.
-    The wipe preserves the node's Raft term and vote. If its directory was lost or replaced by an old copy,
-    the node joins as a new member. The command is safe to repeat: if it was killed, run it again to resume.
-    It needs the admin role.
+    It also brings back a node that lost its data, and compares the result with the leader. Repeat the command
+    to resume it. It needs the admin role.
     """
     with reporting(session):
         if session.settings.engine is Engine.ETCD:

@@ -142,6 +142,7 @@ def purge_log(
             "--upto INDEX|snapshot",
             "Index of the last entry to delete, or the word snapshot for all entries that the snapshot covers.",
             parser=_upto,
+            autocompletion=lambda: ["snapshot"],
         ),
     ] = None,
     node: NodeOption = None,

@@ -41,7 +41,7 @@ from raftctl.runbook import runner
 from raftctl.runbook.builtin.rejoin import Rejoin, RejoinParams, RejoinState
 from raftctl.runbook.builtin.rejoin_blank import RejoinBlank
 from raftctl.runbook.drivers.interface import START_STOP_S, Driver, status_if_answering
-from raftctl.runbook.drivers.selection import driver_of
+from raftctl.runbook.drivers.selection import driver_of, how_by
 from raftctl.runbook.framework import Plan, Run
 from raftctl.runbook.journal import has_journal
 from raftctl.runbook.lock import visible_lock
@@ -288,8 +288,8 @@ class _StartFirst(Rejoin):
             # A person types the cluster's name for the rebuild. A script that lacks it must fail before the start.
             tier=Tier.MODERATE if is_interactive(session.settings) else Tier.SEVERE,
             steps=[
-                f"start the process of node {node} ({self.params.driver}), and leave it running whatever follows",
-                "plan the rebuild: wipe the node if it has its vote, or else admit it with a new incarnation",
+                f"start node {node} {how_by(self.params.driver)}, and leave it running whatever follows",
+                "see what its data directory holds, and then show the plan of the rebuild",
             ],
         )
 

@@ -53,7 +53,7 @@ from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.drivers.interface import Driver, WipeOrder, is_up, status_if_answering
-from raftctl.runbook.drivers.selection import check_driver, driver_of, undoes_wipes, with_driver
+from raftctl.runbook.drivers.selection import check_driver, driver_of, how_by, undoes_wipes, with_driver
 from raftctl.runbook.framework import Detail, Plan, Run, Runbook, Step
 from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
@@ -290,19 +290,19 @@ class Rejoin(Rebuild):
         meanwhile = "writes stop" if tolerance < 0 else f"the cluster {tolerates(tolerance)}"
         return [
             *transfer,
-            f"stop the engine of node {node} ({self.params.driver}); until it is back, {meanwhile}",
-            f"make sure that the other voters have every write, then allow node {node} to come back empty",
-            f"move the log, snapshots and state machine of node {node} aside, and keep its vote",
+            f"stop node {node} {how_by(self.params.driver)}; meanwhile, {meanwhile}",
+            f"check that the other voters have every write, and let node {node} return empty",
+            f"move the data of node {node} aside; it keeps only its identity and last vote",
             *self._discarding,
-            "start the node, wait until it has caught up, and compare its data with the leader",
+            "start it, let it catch up, and compare its data with the leader's",
             *self._draining(observed),
         ]
 
     def _procedure_note(self, status: NodeStatus | None) -> str:
-        data = "its data"
+        data = "its data directory"
         if status is not None and (status.is_damaged or status.cannot_start):
             data = f"{status.data_fault} data"
-        note = f"node {self._target} has {data}, so it is wiped and keeps its vote"
+        note = f"node {self._target} has {data}, and stays a voter while it is rebuilt"
         if self.doubt:
             note += f"; the earlier run does not count, because {self.doubt}"
         return note
@@ -329,7 +329,7 @@ class Rejoin(Rebuild):
             preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._check_source),
             Step(
                 name="stop",
-                title=f"Stop the engine of node {node} ({driver})",
+                title=f"Stop node {node} {how_by(driver)}",
                 driver=driver,
                 stops=True,
                 try_tools=lambda run: self._driver(run).check(),
@@ -349,7 +349,7 @@ class Rejoin(Rebuild):
             ),
             Step(
                 name="wipe",
-                title=f"Wipe node {node}, keeping its vote",
+                title=f"Move the data of node {node} aside",
                 driver=driver,
                 precheck=self._check_source,
                 rules=self._rules_to_wipe,
@@ -725,8 +725,11 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
     ]
 
 
-def _barrier_lines(data: Mapping[str, Any]) -> list[str]:
+def _barrier_lines(data: Mapping[str, Any]) -> list[Part]:
     barrier = msgspec.convert(data["barrier"], BarrierReply)
+    held = Detail(f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}")
+    if data.get("discarded"):
+        return [held, "  old data:  deleted"]
     where = data["retired_to"] or "in its data directory, under an unknown name"
-    old_data = "deleted" if data.get("discarded") else f"{where} (kept on the node until you remove it)"
-    return [Detail(f"  barrier:   {barrier.log_id}, held by {node_list(barrier.acked_by)}"), f"  old data:  {old_data}"]
+    removal = Advice("To delete the old data", Command("retired remove", node=data["node"]))
+    return [held, f"  old data:  {where}", removal]

@@ -41,6 +41,7 @@ from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
 from raftctl.runbook.builtin.rejoin import Rebuild, proof_lines, rollback_note, with_own_driver
 from raftctl.runbook.drivers.interface import status_if_answering
+from raftctl.runbook.drivers.selection import how_by
 from raftctl.runbook.framework import Detail, Plan, Run, Step
 from raftctl.runbook.state import Facts, facts_of, state_of
 from raftctl.runbook.steps.catch_up import LAG_SMALL, CatchUp, Watch, progress_text
@@ -116,13 +117,13 @@ class RejoinBlank(Rebuild):
         notes: list[Hint] = []
         if has_lost_vote(observed, node):
             directory = "an older copy of its directory" if retires else "an empty directory"
-            notes.append(f"node {node} has {directory}, so it is admitted as a new server")
+            notes.append(f"node {node} has {directory}, so it rejoins as a new server with the same id")
         notes.append(rollback_note("the node is admitted"))
         rules = blank_rules(
             observed, node, lock_holder, starts=starts, is_asked=self._is_asked, discards=self.params.discards
         )
         return Plan(
-            what=f"rejoin node {node} of cluster {observed.cluster} with a new incarnation",
+            what=f"rejoin node {node} of cluster {observed.cluster} as a new server",
             findings=[*rules, SOURCE_AGREES, *comparable(observed, node)],
             tier=Tier.SEVERE,
             steps=self._sentences(observed, starts=starts, retires=retires),
@@ -141,7 +142,7 @@ class RejoinBlank(Rebuild):
     def _sentences(self, observed: Observation, *, starts: bool, retires: bool) -> list[str]:
         """Return the steps as the plan lists them."""
         node = self._target
-        preparations = [f"start the process of node {node} ({self.params.driver})"] if starts else []
+        preparations = [f"start node {node} {how_by(self.params.driver)}"] if starts else []
         if retires:
             restart = "and restart the node empty (a rollback does not reverse this)"
             if starts:
@@ -163,7 +164,7 @@ class RejoinBlank(Rebuild):
         driver = self.params.driver
         start = Step(
             name="start",
-            title=f"Start node {node} ({driver})",
+            title=f"Start node {node} {how_by(driver)}",
             driver=driver,
             try_tools=lambda run: self._driver(run).check(),
             do=self._start,

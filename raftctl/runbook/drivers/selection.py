@@ -8,6 +8,7 @@ import pwd
 import shlex
 from collections.abc import Iterable
 from stat import S_IWGRP, S_IWOTH
+from typing import Final
 
 from raftctl.advice import Command
 from raftctl.config.file import DRIVERS
@@ -22,6 +23,14 @@ from raftctl.runbook.drivers.ssh import SshDriver
 from raftctl.runbook.framework import Run
 from raftctl.runbook.shell_syntax import check_program
 from raftctl.session import Session
+
+_HOW: Final = {
+    "http": "through its API",
+    "ssh": "over ssh",
+    "local": "on this machine",
+    "command": "with the configured command",
+    "manual": "by hand",
+}
 
 
 def check_commands_are_ours() -> None:
@@ -78,6 +87,11 @@ def process_driver(session: Session, node: int) -> str:
     name = session.settings.node(node).driver
     sandbox = sandbox_of(session.settings.context_if_readable)
     return "local" if name == "http" and sandbox is not None else name
+
+
+def how_by(name: str) -> str:
+    """Return how a driver reaches a node, in words for a plan: "stop node 3 over ssh"."""
+    return _HOW.get(name, f"with the driver {name}")
 
 
 def with_driver(command: Command, names: Iterable[str]) -> Command:

@@ -19,12 +19,16 @@ def test_summaries_are_those_of_the_docstrings():
         assert COMMANDS[path].summary == command(path).get_short_help_str(), path
 
 
-@pytest.mark.parametrize("engine", ["raft", "etcd"])
-def test_help_and_the_next_prompt_fit_on_a_screen(raftctl, monkeypatch, engine):
+@pytest.mark.parametrize("line", ["", "--engine etcd", "trigger elect", "purge-log", "rejoin-node"])
+def test_help_and_the_next_prompt_fit_on_a_screen(raftctl, monkeypatch, line):
     monkeypatch.setenv("COLUMNS", "80")
-    lines = raftctl(f"--engine {engine} --help").out.splitlines()
+    lines = raftctl(f"{line} --help").out.splitlines()
     assert len(lines) <= 23
     assert max(map(len, lines)) <= 80
+
+
+def test_help_says_what_the_program_is(raftctl):
+    assert "Raft clusters" in raftctl("--help").out.splitlines()[1]
 
 
 def test_help_begins_with_the_main_commands_and_omits_duplicates(raftctl):

@@ -59,7 +59,7 @@ def test_the_repeated_command_is_confirmed_and_rehearsed_like_the_first(cluster,
     killer.again()
     sent = len(cluster.mutations)
     plan = raftctl("rejoin-node 3 --dry-run -o json").data
-    assert (plan["run"], plan["steps"][:2]) == (the_run().run_id, ["wipe node 3, keeping its vote", "start node 3"])
+    assert (plan["run"], plan["steps"][:2]) == (the_run().run_id, ["move the data of node 3 aside", "start node 3"])
     raftctl("rejoin-node 3 --yes", code=2)
     assert len(cluster.mutations) == sent
 

@@ -75,7 +75,7 @@ def test_the_same_command_finishes_a_run_that_died_at_any_point(raftctl, killer,
 def test_status_and_doctor_name_a_run_in_place_of_its_steps(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
     cluster.rewrite_lock(operator="alice", host="ci")
-    said = "rejoin-node of node 3 is running (alice@ci, step 4 of 8: Wipe node 3, keeping its vote)"
+    said = "rejoin-node of node 3 is running (alice@ci, step 4 of 8: Move the data of node 3 aside)"
     assert said in " ".join(raftctl("status").out.split())
     assert raftctl("status -o json").data["run"]["step"] == 4
     (finding,) = raftctl("doctor -o json").data["findings"]
@@ -151,7 +151,7 @@ def test_a_lock_that_has_not_expired_says_what_to_type(cluster, raftctl, killer)
 def test_the_plan_names_the_remaining_steps_and_the_wipe_is_not_repeated(cluster, raftctl, killer):
     dies(killer, REJOIN, "after node/wipe")
     expire(cluster)
-    assert raftctl("rejoin-node 3 --dry-run -o json").data["steps"][:2] == ["wipe node 3, keeping its vote", "start node 3"]
+    assert raftctl("rejoin-node 3 --dry-run -o json").data["steps"][:2] == ["move the data of node 3 aside", "start node 3"]
     assert raftctl(f"{REJOIN} -o json").data["retired_to"]
     assert cluster.wipes == 1
 

@@ -208,7 +208,7 @@ def test_an_undo_that_fails_asks_for_attention_and_can_be_repeated(cluster, raft
     broken = problem(500, "start_failed", "no such directory")
     cluster.answers("/v1/node/start-raft", broken, broken)
     error = raftctl(f"{LINE} -o json", code=9).error
-    assert mentions(error["message"], "rollback", "'Stop the engine of node 3")
+    assert mentions(error["message"], "rollback", "'Stop node 3")
     assert mentions(error["hint"], "rollback", "raftctl runs resume")
     (run,) = read_runs()
     assert run.outcome == "needs_attention"
