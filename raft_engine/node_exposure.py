@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raft_engine.common.hosts import is_loopback
-from raft_engine.common.lookups import is_ip_address
+from raft_engine.common.hosts import is_ip_address, is_loopback
 from raft_engine.management.access import host_name
 from raft_engine.transport.tls_settings import TlsSettings
 

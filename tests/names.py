@@ -7,7 +7,7 @@ import socket
 import threading
 from collections.abc import Iterator
 
-from raft_engine.common import lookups
+from raft_engine.common.hosts import is_ip_address
 from tests.polling import DEADLINE_S
 
 NO_NAME_SERVER = socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
@@ -33,7 +33,7 @@ class Resolver:
         self._is_answering.set()
 
     def getaddrinfo(self, host, *args, **kwargs):
-        if lookups.is_ip_address(host):
+        if is_ip_address(host):
             return self._system(host, *args, **kwargs)
         self.asked.append(host)
         self._is_answering.wait(DEADLINE_S)

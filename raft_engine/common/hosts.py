@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 import unicodedata
+from functools import lru_cache
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -16,6 +17,16 @@ _NAME_CHARACTERS_MAX: Final = 220
 def is_domain(text: str) -> bool:
     """Return whether `text` can be the domain of nodes."""
     return len(text) <= _NAME_CHARACTERS_MAX and all(_LABEL.fullmatch(label) for label in text.lower().split("."))
+
+
+@lru_cache(maxsize=64)
+def is_ip_address(host: str) -> bool:
+    """Return whether `host` is an IP address. The host has no brackets and no port."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
 
 
 def is_loopback(host: str) -> bool:

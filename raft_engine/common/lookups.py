@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import ipaddress
 import itertools
 import math
 import socket
@@ -24,6 +23,7 @@ from concurrent.futures import Future
 from typing import Final
 
 from raft_engine.common.forks import PerProcess
+from raft_engine.common.hosts import is_ip_address
 
 FRESH_S = 0.1
 """How long a look-up may take before the last answer is used in its place."""
@@ -189,14 +189,6 @@ def why_unresolved(host: str) -> OSError | None:
     name = _names.get().get(host)
     outcome = None if name is None else name.outcome()
     return outcome if isinstance(outcome, OSError) else None
-
-
-def is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _name(host: str) -> _Name:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import enum
 import hashlib
 import hmac
-import ipaddress
 import os
 import stat
 import time
@@ -25,6 +24,7 @@ from shlex import quote
 import msgspec
 
 from raft_engine.common.certificates import Certificate, utc
+from raft_engine.common.hosts import is_ip_address
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import node_ids, why_exposed
 from raft_engine.common.token_lines import DIGEST_PREFIX, TokenLine, parse_line
@@ -146,7 +146,7 @@ class Security(msgspec.Struct, frozen=True):
         not know, and a web page cannot forge an address.
         """
         host = host_name(host_header)
-        return host in self.hosts or is_address(host)
+        return host in self.hosts or is_ip_address(host)
 
 
 def _rank(token: Token) -> tuple[Role, Role]:
@@ -178,16 +178,6 @@ def allowed_hosts(listen: str, advertised: str, extra: Iterable[str] = ()) -> fr
     hosts = {host_name(listen), host_name(advertised_authority), *map(host_name, extra)}
     hosts.update(_LOOPBACK_NAMES)
     return frozenset(hosts - {"", "0.0.0.0", "::"})  # noqa: S104 (taken out: no host has this name)
-
-
-@lru_cache(maxsize=64)
-def is_address(host: str) -> bool:
-    """Return whether `host` is an IP address."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def hash_token(token: str) -> str:

@@ -10,19 +10,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from typing import Final
 from urllib.parse import urlsplit
 
-from raft_engine.common.hosts import is_loopback
-from raft_engine.common.lookups import awaited_addresses_of, is_ip_address
+from raft_engine.common.hosts import is_ip_address, is_loopback
+from raft_engine.common.lookups import FIRST_LOOKUP_S, awaited_addresses_of
 from raft_engine.management.access import host_name
 from raft_engine.node_config import NodeConfig
 from raft_engine.transport.dual_stack import ANY_IPV4, Ipv4, is_any_ipv6
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
-
-_LOOKUP_S: Final = 12.0
-"""Enough for the resolver to give up two silent name servers."""
 
 
 async def address_warnings(config: NodeConfig, members: Mapping[NodeId, NodeAddress], *, has_file: bool) -> list[str]:
@@ -94,6 +90,6 @@ async def _loopback_address(host: str) -> str:
 async def _addresses(host: str) -> list[str]:
     """Return the addresses of a host, or none if its name has no answer."""
     try:
-        return await awaited_addresses_of(host, _LOOKUP_S)
+        return await awaited_addresses_of(host, FIRST_LOOKUP_S)
     except OSError:
         return []

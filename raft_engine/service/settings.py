@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from raft_engine.common.lookups import is_ip_address
+from raft_engine.common.hosts import is_ip_address
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
 from raft_engine.management.access import host_name

@@ -18,8 +18,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificate
 from raft_engine.common.file_stamp import Stamp, stamp_of
-from raft_engine.common.hosts import is_loopback
-from raft_engine.common.lookups import is_ip_address
+from raft_engine.common.hosts import is_ip_address, is_loopback
 from raft_engine.common.tls import Explanation, TlsFileError, client_context, explain, read_credentials
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.http_types import NO_TLS_FILES, Tls

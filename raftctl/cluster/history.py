@@ -160,13 +160,17 @@ class ClockConflict(NamedTuple):
 
 def merged(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[Event]:
     """Return the events in the audit logs of several nodes, oldest first, each once."""
-    lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
+    lines = _lines_by_time(logs)
     requests = _requests_in(lines)
     in_raft_order = _agreed_events(lines, requests)
     others = [*map(_action, _by_command(requests)), *_local_events(lines), *_changes_of_access(lines)]
     others.sort(key=lambda event: event.at)
     # Unlike a sort by time, the merge keeps the order of the Raft log even where a wrong clock contradicts it.
     return list(heapq.merge(others, in_raft_order, key=lambda event: event.at))
+
+
+def _lines_by_time(logs: Iterable[Iterable[Mapping[str, object]]]) -> list[_Line]:
+    return sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
 
 
 def _requests_in(lines: Sequence[_Line]) -> list[_Request]:
@@ -299,7 +303,7 @@ class Departures(NamedTuple):
 
 def departures(logs: Iterable[Iterable[Mapping[str, object]]]) -> Departures:
     """Return the nodes that have left the cluster, according to the audit logs of several nodes."""
-    lines = sorted((line for log in logs for line in _readable(log)), key=lambda line: line.at)
+    lines = _lines_by_time(logs)
     requests = _succeeded(_requests_in(lines))
     member_requests = [(begin, end) for begin, end in requests if _may_change_members(begin.path)]
     is_removed: dict[int, bool] = {}

@@ -27,12 +27,12 @@ from __future__ import annotations
 
 import enum
 import functools
-import ipaddress
 from collections.abc import Container, Mapping
 from typing import Final
 
 import msgspec
 
+from raft_engine.common.hosts import is_ip_address
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus, Replication, SetAside, index_of
@@ -652,12 +652,4 @@ def _certainly_differ(one: str, other: str) -> bool:
         return False
     host, _, port = one.rpartition(":")
     other_host, _, other_port = other.rpartition(":")
-    return port != other_port or (_is_ip_address(host) and _is_ip_address(other_host))
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host.strip("[]"))
-    except ValueError:
-        return False
-    return True
+    return port != other_port or (is_ip_address(host.strip("[]")) and is_ip_address(other_host.strip("[]")))
