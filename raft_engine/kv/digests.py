@@ -70,6 +70,8 @@ class Digest:
         """The digest of each attribute of a replicated class, which the view has filled in once `value` is set.
         A view of the key-value store has no parts.
         """
+        self.is_by_file_hash = False
+        """Whether `value` is the leader's, for a file in which this node has read the same bytes as the leader."""
         self.has_started = False
         """Whether the thread has begun the computation."""
         self.is_requested = False

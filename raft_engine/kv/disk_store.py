@@ -61,7 +61,7 @@ from raft_engine.kv.listing import Span, changes_from, counts_after, open_span
 from raft_engine.kv.open_views import OpenViews
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ITEM_BYTES, NOT_CACHED, NotCached
-from raft_engine.kv.reserved_file import ReservedFile
+from raft_engine.kv.reserved_file import OfferedFile, ReservedFile
 from raft_engine.kv.salvage import salvage
 from raft_engine.kv.state_files import BUILDING_NAME, StateFiles, numbered_files
 from raft_engine.kv.store import MANY_OPERATIONS, REMEMBERED_MAX, KeyValueStore, Row
@@ -109,6 +109,7 @@ class _CheckedFile(NamedTuple):
 
     last_log_id: LogId
     digest: str | None
+    is_by_file_hash: bool = False
 
 
 class _Counts(NamedTuple):
@@ -360,13 +361,29 @@ class DiskStore(KeyValueStore, SendsFile):
         self._views.add_transfer_file(held)
         return held
 
-    def reserve_file_at_next_mark(self) -> None:
+    def reserve_file_at_next_mark(self, *, for_early_copy: bool = False) -> None:
         """Keep the state at the next mark for `take_reserved_file`. This is for the source of a rebuild."""
+        self._reserved_file.is_for_early_copy = for_early_copy
         self._reserved_file.is_wanted = True
 
     def take_reserved_file(self, at_least: LogId) -> HeldDatabase | None:
         """Return the reserved file for a transfer, if it is verified and includes the entry `at_least`."""
         return None if self.damage else self._reserved_file.take(self._writer.now.database, at_least)
+
+    def lend_reserved_file(self, index: int) -> HeldDatabase:
+        """Return the file that is reserved at a mark, for an early copy. `return_reserved_file` must follow.
+
+        Raises:
+            SnapshotDeferred: There is no such file.
+        """
+        return self._reserved_file.lend(index)
+
+    def return_reserved_file(self, held: HeldDatabase) -> None:
+        self._reserved_file.give_back(held)
+
+    def offer_reserved_file(self, at_least: LogId, copy_at: int) -> OfferedFile | None:
+        """Do the same as `take_reserved_file`, for a target that has an early copy up to the entry `copy_at`."""
+        return None if self.damage else self._reserved_file.offer(self._writer.now.database, at_least, copy_at)
 
     def postpone_next_digest(self) -> None:
         """Put off the digest of the next mark, in case nobody asks for it. This is for the target of a rebuild."""
@@ -381,6 +398,11 @@ class DiskStore(KeyValueStore, SendsFile):
         check_identity(path, last_log_id, self._cluster_id())
         self._checked = _CheckedFile(last_log_id, digest=None)
 
+    def accept_early_copy(self, path: Path, last_log_id: LogId, digest: str) -> None:
+        """Take the place of `check_file` for a file that has the same hash as a checked file with this digest."""
+        check_identity(path, last_log_id, self._cluster_id())
+        self._checked = _CheckedFile(last_log_id, digest, is_by_file_hash=True)
+
     def restore_file(self, path: Path, last_log_id: LogId) -> None:
         """Install a received file. If this store has checked the file, add a mark for its state, so that
         the state can be compared with the sender's.
@@ -389,16 +411,16 @@ class DiskStore(KeyValueStore, SendsFile):
         checked = self._checked
         # There is no such check if, for example, the file was received before a restart.
         if checked is not None and checked.last_log_id == last_log_id:
-            self._mark_installed_state(last_log_id, checked.digest)
+            self._mark_installed_state(checked)
 
-    def _mark_installed_state(self, last_log_id: LogId, known_digest: str | None) -> None:
+    def _mark_installed_state(self, checked: _CheckedFile) -> None:
         """Add a mark for a file that was just installed. The data is read only if its digest is unknown."""
         with self._gate:
-            if known_digest:
-                unread_view = DiskView(last_log_id, self.known_damage)  # only tells the mark its entry
-                self._digests.mark(unread_view, known_digest)
+            if checked.digest:
+                unread_view = DiskView(checked.last_log_id, self.known_damage)  # only tells the mark its entry
+                self._digests.mark(unread_view, checked.digest).is_by_file_hash = checked.is_by_file_hash
             else:
-                self._digests.mark(self._view(last_log_id))
+                self._digests.mark(self._view(checked.last_log_id))
 
     # --- scrubbing --------------------------------------------------------------------------------
 

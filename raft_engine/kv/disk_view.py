@@ -7,7 +7,7 @@ moment.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 
@@ -30,6 +30,8 @@ class DiskView:
     def __init__(self, last_applied: LogId, damage: KnownDamage, *, checks_structure: bool = False) -> None:
         self.damage = damage
         self.checks_structure = checks_structure
+        self.before_rows: Callable[[DiskView], None] | None = None
+        """Further work of the view's reader, which `blocks` does before it reads the first row."""
         self.last_applied = last_applied
         self._pinned: Future[Pinned] = Future()
         """The read transaction. The future is pending until `open` or `fail`, and is cancelled if the view is
@@ -64,6 +66,8 @@ class DiskView:
         return self._finalizer.alive
 
     def blocks(self) -> Iterator[Block]:
+        if self.before_rows is not None:
+            self.before_rows(self)
         with self.damage.recording():
             yield from self.pinned.blocks()
             if self.checks_structure:

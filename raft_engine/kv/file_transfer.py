@@ -157,6 +157,11 @@ class HeldDatabase:
                 self.begin_digest()
             return self._read_copy_or_live_file(offset, ready_bytes)
 
+    def read_unchecked(self, offset: int, count: int) -> bytes:
+        """Return a part of the file without regard to the sender's check. This is for an early copy."""
+        with self._lock:
+            return self._read_copy_or_live_file(offset, count)
+
     def _read_copy_or_live_file(self, offset: int, count: int) -> bytes:
         """Return a part of the copy if there is one, and otherwise of the database file. The lock must be held."""
         try:
@@ -213,6 +218,11 @@ class HeldDatabase:
         value = self._digest.value
         has_succeeded = value.done() and not value.cancelled() and value.exception() is None
         return has_succeeded and self.for_digest.checks_structure
+
+    @property
+    def checked_digest(self) -> str:
+        """The digest of the file's state if `is_checked` holds, and otherwise ""."""
+        return self._digest.value.result() if self._digest is not None and self.is_checked else ""
 
     def _wait_before_last_part(self, offset: int, count: int) -> int:
         """Give the sender's check time to end, if that pays. Return how many of the `count` bytes may be sent now.

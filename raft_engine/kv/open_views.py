@@ -99,7 +99,7 @@ class OpenViews:
 
     def _switch_transfers_to_copies(self) -> None:
         """Give up the reserved file, and let each transfer switch to a copy of its file."""
-        self._reserved_file.release()
+        self._reserved_file.let_file_change()
         transfer_files = [reference() for reference in self._transfer_files]
         for transfer_file in transfer_files:
             if transfer_file is not None:

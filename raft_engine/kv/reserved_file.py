@@ -6,6 +6,10 @@ would have to verify and hash that state too. So it sends the state at the mark,
 from its log. One read then serves to compare the leader's data with the other voter's, verifies the
 file, and gives the digest that the rebuilt node must have.
 
+The node may also fetch the file before its wipe, as an *early copy* (`lifecycle/early_copy.py`). The leader then
+hashes the file's bytes, in a read of its own. That read precedes the read of the rows, so any damage that the hash
+covers is found by the check. Once the node has its copy, the hash and the digest suffice, and the file may change.
+
 A reservation only saves work. Whenever it is missing or does not fit, the present state is sent.
 """
 
@@ -13,14 +17,61 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import Final
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Final, NamedTuple
 
+from raft_engine.errors import RaftError, SnapshotDeferred, StorageError
 from raft_engine.kv.database import Database
+from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.file_transfer import HeldDatabase
+from raft_engine.storage.file_hash import file_hash
 from raft_engine.types.log_id import LogId
+from raft_engine.types.messages import FileProof
 
 UNUSED_S: Final = 60.0
 """How long the file waits for a transfer after it was read. Meanwhile, commits stay in the write-ahead log."""
+
+
+class _FileHash:
+    """The hash and the size of a held file. `value` is "" until the file was read, or if it could not be read."""
+
+    def __init__(self, database: Database, is_in_file: Future[bool]) -> None:
+        self._database = database
+        self._is_in_file = is_in_file
+        self.value = ""
+        self.size_bytes = 0
+
+    def compute(self, view: DiskView) -> None:
+        """Read the file, which `view` keeps unchanged."""
+
+        def read(offset: int, count: int) -> bytes:
+            data = self._database.read_file(offset, count)
+            if not view.is_open:  # ask after the read, because another thread may revoke the view
+                raise StorageError("the view was cancelled", path=str(self._database.path))
+            return data
+
+        with suppress(RaftError, OSError):  # the read of the rows follows, and reports any damage
+            if self._is_in_file.result():
+                self.size_bytes = self._database.file_size()
+                self.value = file_hash(read, self.size_bytes)
+
+
+class OfferedFile(NamedTuple):
+    """A `HeldState` for a target that has an early copy of the file, so that only `proof` is sent."""
+
+    held: HeldDatabase
+    size_bytes: int
+    proof: FileProof
+
+    def size(self) -> int:
+        return self.size_bytes
+
+    def read(self, offset: int, count: int) -> bytes:
+        return self.held.read_unchecked(offset, count)
+
+    def close(self) -> None:
+        self.held.close()
 
 
 class ReservedFile:
@@ -28,12 +79,18 @@ class ReservedFile:
 
     Attributes:
         is_wanted: Whether the file should be reserved at the next mark.
+        is_for_early_copy: Whether that file should also be hashed.
     """
 
     def __init__(self) -> None:
         self.is_wanted = False
+        self.is_for_early_copy = False
         self._lock = threading.RLock()
         self._held: HeldDatabase | None = None
+        self._hash: _FileHash | None = None
+        """The hash of `_held`, if that file is for an early copy."""
+        self._borrowers = 0
+        """How many early copies of `_held` are being sent."""
         self._unused_since = 0.0
 
     def keep(self, held: HeldDatabase) -> None:
@@ -43,16 +100,56 @@ class ReservedFile:
             self.is_wanted = False
             self._held = held
             self._unused_since = time.monotonic()
+            self._borrowers = 0
+            self._hash = _FileHash(held.database, held.is_in_file) if self.is_for_early_copy else None
+            if self._hash is not None:
+                held.for_digest.before_rows = self._hash.compute
             held.begin_digest()
+
+    def lend(self, index: int) -> HeldDatabase:
+        """Return the file for an early copy, and keep it reserved. `give_back` must follow.
+
+        Raises:
+            SnapshotDeferred: No such file is reserved at the entry `index`.
+        """
+        with self._lock:
+            held = self._held
+            if held is None or self._hash is None or held.view.last_applied.index != index or not held.view.is_open:
+                raise SnapshotDeferred(f"it keeps no file of entry {index}")
+            self._borrowers += 1
+            return held
+
+    def give_back(self, held: HeldDatabase) -> None:
+        """End the loan of a file. If the transfer had to continue from a temporary copy, delete that copy. Blocks."""
+        with self._lock:
+            if held is not self._held:
+                return
+            self._borrowers -= 1
+            self._unused_since = time.monotonic()
+            is_needless = not self._borrowers and not held.view.is_open
+        if is_needless:
+            held.close()
+
+    def offer(self, database: Database, at_least: LogId, copy_at: int) -> OfferedFile | None:
+        """Do the same as `take`, for a target that has an early copy of the state after the entry `copy_at`."""
+        with self._lock:
+            held = self._suitable(database, at_least)
+            if held is None or held.view.last_applied.index != copy_at:
+                return None
+            if self._hash is None or not self._hash.value or not held.checked_digest:
+                return None
+            self._held = None
+            return OfferedFile(held, self._hash.size_bytes, FileProof(self._hash.value, held.checked_digest))
+
+    def _suitable(self, database: Database, at_least: LogId) -> HeldDatabase | None:
+        held = self._held
+        return held if held is not None and held.database is database and held.view.last_applied >= at_least else None
 
     def take(self, database: Database, at_least: LogId) -> HeldDatabase | None:
         """Hand over the file, if it is a verified state of `database` that includes the entry `at_least`."""
         with self._lock:
-            held = self._held
+            held = self._suitable(database, at_least)
             if held is None:
-                return None
-            is_suitable = held.database is database and held.view.last_applied >= at_least
-            if not is_suitable:
                 return None
             is_ready = held.is_checked and held.view.is_open and held.is_in_file.result()
             if not is_ready:
@@ -63,10 +160,18 @@ class ReservedFile:
     def expire(self) -> None:
         """Release a file that has waited too long. Call this regularly."""
         with self._lock:
-            if self._held is not None and self._held.is_checking:
+            if self._held is not None and (self._held.is_checking or self._borrowers):
                 self._unused_since = time.monotonic()
             elif time.monotonic() - self._unused_since >= UNUSED_S:
                 self.release()
+
+    def let_file_change(self) -> None:
+        """Stop holding commits back. What an early copy needs is kept, and a file that is being sent stays open."""
+        with self._lock:
+            if self._hash is None:
+                self.release()
+            elif self._held is not None and not self._borrowers:
+                self._held.close()
 
     def release(self) -> None:
         """End the reservation. The digest of its mark is not affected."""

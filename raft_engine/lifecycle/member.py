@@ -67,6 +67,7 @@ from raft_engine.storage.interface import StateMachine
 from raft_engine.storage.recovery_hints import for_stopped_engine, name_node, with_hint
 from raft_engine.transport.bootstrap import ClosedError, bootstrap_call
 from raft_engine.transport.codec import WIRE_VERSION
+from raft_engine.transport.copy_stream import CopySource
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit
@@ -118,6 +119,7 @@ class Member:
         started: Called with each engine that has started.
         status: Returns the status of this node for other members. With None, requests for the
             status are refused.
+        copies: Sends an early copy to a member that will be rebuilt. With None, such requests are refused.
         release_state_machine: Called in a thread when an engine has ended or could not start.
     """
 
@@ -133,6 +135,7 @@ class Member:
     forwarded: Submit | None = None
     tls: NodeTls = field(default_factory=NodeTls)
     status: StatusSource | None = None
+    copies: CopySource | None = None
     dual_stack: DualStack = field(default_factory=DualStack)
 
     def __post_init__(self) -> None:
@@ -571,6 +574,7 @@ class Member:
             succession=self._replaced.succession,
             forwarded=self.forwarded,
             status=self.status,
+            copies=self.copies,
             tls=self.tls,
             dual_stack=self.dual_stack,
             moved=self._moved,
@@ -890,6 +894,10 @@ class Member:
         reply = await bootstrap_call(address, self.identity.cluster, request, ASK_TIMEOUT_S, self.tls)
         return msgspec.structs.replace(reply, error=reply.error or self.kind.why_refused(reply.machine_kind))
 
+    def raft_address_of(self, node_id: NodeId, address: NodeAddress) -> str:
+        """Return where a member listens. That may differ from its `address` in the configuration."""
+        return self._moved.get(node_id, address.raft)
+
     async def ask_status(self, node_id: NodeId, address: NodeAddress, digest_at: int | None = None) -> bytes:
         """Return the status of another member as JSON or, with `digest_at`, its digest at that index.
 
@@ -897,7 +905,7 @@ class Member:
             TransportError: The member does not answer in time.
             OlderMemberError: The member runs an earlier version.
         """
-        raft_address = self._moved.get(node_id, address.raft)
+        raft_address = self.raft_address_of(node_id, address)
         hello = StatusHello(
             version=WIRE_VERSION,
             cluster=self.identity.cluster,

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from raft_engine.api.raft import Raft
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.lifecycle.early_copy import EarlyCopy
 from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.access import Security
@@ -69,6 +70,8 @@ class NodeControl(Protocol):
     """The version of the program."""
     member: Member
     """Forms the cluster, wipes and restores the node's data, and asks the other members."""
+    early_copy: EarlyCopy
+    """Fetches the leader's database before a wipe."""
     security: Security
     tls: NodeTls
     """The TLS settings in use, and what handshakes have shown."""

@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.deployment import here
+from raft_engine.lifecycle.early_copy import CopyProgress
 from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
 from raft_engine.management.store_reads import Counts
@@ -89,6 +90,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
     """Return the body of `/v1/status`."""
     alarms = (*node.alarms, *metrics.alarms)
     fatal = node.fatal or metrics.fatal
+    early_copy = node.early_copy.progress
     return schema.Status(
         cluster=node.cluster,
         cluster_id=node.cluster_id,
@@ -118,6 +120,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         membership=_membership_body(metrics),
         building_snapshot=metrics.building_snapshot,
         restoring=_restoring_body(metrics),
+        early_copy=UNSET if early_copy is None else early_copy_body(early_copy),
         transfer_to=metrics.transfer_to,
         last_quorum_acked_ms_ago=_rounded(metrics.last_quorum_acked_ms_ago),
         election_timeout_max_ms=node.election_timeout_max_ms,
@@ -139,6 +142,10 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         sync_ms=_median_sync_ms(node),
         replication=_replication_bodies(metrics),
     )
+
+
+def early_copy_body(copy: CopyProgress) -> schema.EarlyCopyBody:
+    return schema.EarlyCopyBody(copy.index, copy.state, copy.stored_bytes, copy.size_bytes, copy.error)
 
 
 def _median_sync_ms(node: NodeControl) -> float | UnsetType:

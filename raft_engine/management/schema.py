@@ -306,9 +306,34 @@ class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
     not check that state again.
 
     The `target` will be rebuilt. It postpones its digest until the digest is requested, or for 30 s.
+
+    With `early_copy`, the source also hashes its database file, so that the target can copy that file before its wipe.
     """
 
     side: Literal["source", "target"]
+    early_copy: bool = False
+
+
+class EarlyCopyRequest(Mutation, frozen=True, kw_only=True):
+    """A request to copy the database file that the leader has kept at the barrier `index`."""
+
+    index: FirstIndex
+
+
+class EarlyCopyBody(msgspec.Struct, frozen=True):
+    """A copy of the leader's database that a node fetches before its wipe.
+
+    Attributes:
+        index: The last entry that the copy includes.
+        size_bytes: The size of the whole copy, or 0 until the leader has answered.
+        error: Why the copy has failed, or an empty string.
+    """
+
+    index: int
+    state: Literal["fetching", "ready", "failed"]
+    stored_bytes: int
+    size_bytes: int
+    error: str
 
 
 class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -445,6 +470,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
             service also lists itself.
         sync_ms: The median time in which the log has written and synced its last 15 batches. The field is
             omitted until the engine has synced five.
+        early_copy: The copy of the leader's database that a rebuild has asked for. Otherwise the field is omitted.
     """
 
     cluster: str
@@ -494,6 +520,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     waiting_ms: dict[int, int] | UnsetType = UNSET
     stalled_members: tuple[int, ...] | UnsetType = UNSET
     sync_ms: float | UnsetType = UNSET
+    early_copy: EarlyCopyBody | UnsetType = UNSET
 
 
 class ClientBody(msgspec.Struct, frozen=True):
@@ -617,7 +644,8 @@ class NewClusterReply(msgspec.Struct, frozen=True):
 class DigestReply(msgspec.Struct, frozen=True):
     """SHA-256 of the replicated state after applying `index`. `program` identifies the state machine's code.
     Digests of different programs are not comparable. For a replicated class, `parts` has the digest of each
-    attribute.
+    attribute. With `by_file_hash`, the node has taken the digest from the leader, because its own hash of its whole
+    database file equals the leader's.
     """
 
     index: int
@@ -625,6 +653,7 @@ class DigestReply(msgspec.Struct, frozen=True):
     algorithm: str = "sha256"
     program: str = ""
     parts: dict[str, str] | UnsetType = UNSET
+    by_file_hash: bool | UnsetType = UNSET
 
 
 class PrepareDigestReply(msgspec.Struct, frozen=True):

@@ -497,12 +497,12 @@ class ApplyWorker:
         applied, membership, chunks = self.view()
         return self._snapshots.build_held(applied, membership, chunks)
 
-    def hold_file(self) -> tuple[SnapshotMeta, HeldSnapshot]:
-        """Return the state machine's file, described as a point. Blocks."""
+    def hold_file(self, copy_at: int = 0) -> tuple[SnapshotMeta, HeldSnapshot]:
+        """Return the state machine's file, described as a point. `Points.hold_file` explains `copy_at`. Blocks."""
         assert isinstance(self._snapshots, SnapshotFiles), "only this store has points"
         with self._state_lock:
             membership = self._membership
-            applied, held = self.points.hold_file(self._applied, membership)
+            applied, held = self.points.hold_file(self._applied, membership, copy_at)
         return self._snapshots.new_point(applied, membership, held.size()), held
 
 

@@ -31,6 +31,7 @@ Source: Dragonboat `IOnDiskStateMachine.Sync`; etcd `snap.SaveDBFrom`; docs/inte
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -43,7 +44,7 @@ from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.log_id import LogId
 from raft_engine.types.membership import StoredMembership
-from raft_engine.types.messages import SnapshotChunk, SnapshotChunkResponse
+from raft_engine.types.messages import FileProof, SnapshotChunk, SnapshotChunkResponse
 from raft_engine.types.metrics import Alarm
 from raft_engine.types.snapshot import SnapshotMeta
 
@@ -83,7 +84,7 @@ class Points:
         size_bytes = self._state_machine.make_durable()
         return self._snapshots.save_point(applied, membership, max(0, int(size_bytes)))
 
-    def hold_file(self, applied: LogId, membership: StoredMembership) -> tuple[LogId, HeldState]:
+    def hold_file(self, applied: LogId, membership: StoredMembership, copy_at: int = 0) -> tuple[LogId, HeldState]:
         """Return a file to send, and its last entry. No entry after `applied` may be applied during the call.
 
         Normally that is the present file. But before another node is rebuilt, the store may have *reserved* a
@@ -91,12 +92,17 @@ class Points:
 
         - The last entry of the newest snapshot. The target continues with the log, which may be purged up to there.
         - The entry of `membership`, because the file is sent together with that membership.
+
+        If the target has an early copy of that file, whose last entry is `copy_at`, the result is an `OfferedFile`.
         """
         machine = self._state_machine
         newest = self._snapshots.newest()
         assert isinstance(machine, SendsFile), "it has a file format"
         if isinstance(machine, DiskStore) and newest is not None:
             oldest_usable = max(newest.last_log_id, membership.log_id)
+            offered = machine.offer_reserved_file(oldest_usable, copy_at)
+            if offered is not None:
+                return offered.held.view.last_applied, offered
             reserved = machine.take_reserved_file(oldest_usable)
             if reserved is not None:
                 return reserved.view.last_applied, reserved
@@ -115,6 +121,8 @@ class Points:
         machine = self._state_machine
         if not meta.is_point:
             return self._snapshots.receive(meta, chunk.offset, chunk.data, done=chunk.done)
+        if chunk.proof is not None:
+            return self._receive_early_copy(meta, chunk.proof)
         if not chunk.data or not self.file_format:
             # There is nothing to store: the chunk only asks for this node's file format, or this node takes no files.
             return 0, False
@@ -133,13 +141,27 @@ class Points:
             meta, chunk.offset, chunk.data, done=chunk.done, check_file=check_file, on_data=on_data
         )
 
+    def _receive_early_copy(self, meta: SnapshotMeta, proof: FileProof) -> tuple[int, bool]:
+        machine = self._state_machine
+        if not isinstance(machine, DiskStore) or not isinstance(self._snapshots, SnapshotFiles) or not self._is_empty:
+            return 0, False
+        accept = partial(machine.accept_early_copy, digest=proof.digest)
+        return self._snapshots.receive_early_copy(meta, proof.file_hash, accept)
+
+    @property
+    def _is_empty(self) -> bool:
+        """Whether the store has no data, as after a wipe. Only then may an early copy become its data."""
+        return isinstance(self._state_machine, DiskStore) and self._state_machine.last_applied.index == 0
+
     def complete(self, response: SnapshotChunkResponse) -> SnapshotChunkResponse:
-        """Add two things to the response to a chunk: the file format that this node accepts, and
+        """Add three things to the response to a chunk: the file format that this node accepts, its early copy, and
         the reason why the node has rejected that snapshot. This method does not block.
 
         After a damaged file, the node accepts only a full snapshot, whose rows the leader verifies
         as it reads them.
         """
+        if self._is_empty and isinstance(self._snapshots, SnapshotFiles):
+            response = msgspec.structs.replace(response, copy_at=self._snapshots.early_copy.index)
         rejection = self._rejection
         if rejection is None:
             return msgspec.structs.replace(response, takes=self.file_format)

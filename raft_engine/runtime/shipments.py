@@ -23,6 +23,10 @@ of the answer decides what the shipment holds:
 - If it is empty or names another format, the leader builds a full snapshot and sends that. A version
   that does not know the field leaves it empty.
 
+The answer may also name an *early copy* of the leader's reserved file (`lifecycle/early_copy.py`). The shipment is then
+a single chunk without data, which has the hash and the digest of that file. If the copy has another hash, the target
+deletes it and reports 0 stored bytes. The leader then asks for the format again.
+
 If a target rejects a damaged file, the leader verifies its own data. The target leaves `takes` empty
 until another snapshot is installed, so it then gets the data row by row, as a full snapshot. After a
 second rejection, the target gets only empty chunks for a while.
@@ -42,6 +46,7 @@ from raft_engine.core.commands import SendSnapshotChunk
 from raft_engine.core.events import Event, SnapshotOpened, SnapshotSendFailed
 from raft_engine.errors import SnapshotDeferred, StorageError, StorageFailed
 from raft_engine.kv.file_transfer import HeldDatabase
+from raft_engine.kv.reserved_file import OfferedFile
 from raft_engine.runtime.apply_worker import ApplyWorker
 from raft_engine.runtime.io_threads import IoThreads
 from raft_engine.runtime.snapshot_pacing import Pace
@@ -50,7 +55,7 @@ from raft_engine.storage.snapshot_files import DAMAGED
 from raft_engine.transport.interface import Transport
 from raft_engine.types.counters import Counters
 from raft_engine.types.ids import Millis, PeerId
-from raft_engine.types.messages import SnapshotChunk, SnapshotChunkResponse
+from raft_engine.types.messages import FileProof, SnapshotChunk, SnapshotChunkResponse
 from raft_engine.types.snapshot import SnapshotMeta
 
 UNUSED_TIMEOUTS: Final = 15
@@ -160,6 +165,9 @@ class Shipments:
             shipment.sent_bytes = max(0, command.offset)
         shipment.command = command
         shipment.used_at = self.clock()
+        if isinstance(shipment.held, OfferedFile):
+            self._send_chunk(command, None, 0, b"", proof=shipment.held.proof)
+            return
         if command.first_byte_only:
             if not shipment.is_reading:
                 self._send_first_byte(command, shipment.held.read)
@@ -235,7 +243,14 @@ class Shipments:
         self.post(SnapshotSendFailed(command.target, command.session, str(error)))
 
     def _send_chunk(
-        self, command: SendSnapshotChunk, pace: Pace | None, offset: int, data: bytes, *, is_checked: bool = False
+        self,
+        command: SendSnapshotChunk,
+        pace: Pace | None,
+        offset: int,
+        data: bytes,
+        *,
+        is_checked: bool = False,
+        proof: FileProof | None = None,
     ) -> None:
         """Send one chunk when `pace` allows it, or at once without a pace."""
         self.counters.messages[SnapshotChunk] += 1
@@ -249,6 +264,7 @@ class Shipments:
             data=data,
             done=offset + len(data) >= command.meta.size_bytes,
             is_checked=is_checked,
+            proof=proof,
         )
         if pace is None:
             self.transport.send(command.target, chunk)
@@ -266,7 +282,7 @@ class Shipments:
         answers_format_question = self._asked_in_session.get(target) == response.session
         if answers_format_question:
             del self._asked_in_session[target]
-            self._begin_preparing(target, response.takes)
+            self._begin_preparing(target, response.takes, response.copy_at)
         elif target in self._shipments:
             self._on_shipment_answer(target, response)
         else:
@@ -291,16 +307,16 @@ class Shipments:
         if response.rejected and not self._is_paused(target):
             self._note_rejection(target, response.rejected)
 
-    def _begin_preparing(self, target: PeerId, takes: str) -> None:
+    def _begin_preparing(self, target: PeerId, takes: str, copy_at: int) -> None:
         """Release the target's shipment, if it has one, and prepare a new one in a thread."""
         self._release(target)
         self._preparing.add(target)
-        self.threads.run(partial(self._prepare, target, takes), partial(self._on_prepared, target))
+        self.threads.run(partial(self._prepare, target, takes, copy_at), partial(self._on_prepared, target))
 
-    def _prepare(self, target: PeerId, takes: str) -> _Shipment | None:
+    def _prepare(self, target: PeerId, takes: str, copy_at: int) -> _Shipment | None:
         """Return the present state in a form that the target accepts. This method runs in a thread."""
         try:
-            meta, held = self._hold_file_or_rows(takes)
+            meta, held = self._hold_file_or_rows(takes, copy_at)
         except (StorageError, StorageFailed, SnapshotDeferred) as error:
             # The node's own data is not affected. For example, there may be no space for the copy.
             logger.warning("there is no snapshot for %s yet: %s", target, error)
@@ -308,11 +324,11 @@ class Shipments:
         self._held.add(held)
         return _Shipment(meta, held)
 
-    def _hold_file_or_rows(self, takes: str) -> tuple[SnapshotMeta, HeldSnapshot]:
+    def _hold_file_or_rows(self, takes: str, copy_at: int) -> tuple[SnapshotMeta, HeldSnapshot]:
         worker = self.apply_worker
         if takes and takes == worker.points.file_format:
             with suppress(SnapshotDeferred):  # there is no space for its copy
-                return worker.hold_file()
+                return worker.hold_file(copy_at)
         return worker.hold_snapshot()
 
     def _on_prepared(self, target: PeerId, shipment: _Shipment | None) -> None:

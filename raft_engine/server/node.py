@@ -24,6 +24,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.common.threads import in_daemon_thread, in_thread, release_threads
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.lifecycle.early_copy import EarlyCopy, send_copy
 from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
@@ -207,9 +208,11 @@ class Node:
             on_failure=self._engine_failed,
             forwarded=host.forwarded,
             status=self._answer_member,
+            copies=lambda hello, stream: send_copy(self.member, self.store, hello, stream),
             tls=self.tls,
             dual_stack=DualStack(config.raft_ipv4),
         )
+        self.early_copy = EarlyCopy(self.member)
         self._upload = UploadedBackup(self.member, lambda: self.advertised, lambda: host.state_kind)
 
     @classmethod
@@ -259,6 +262,7 @@ class Node:
             stays_on_full_disk=stays_on_full_disk,
         )
         try:
+            await node.early_copy.open()
             if not starts_engine:
                 await node.member.stay_stopped()
             elif stays_on_damage or stays_on_full_disk:  # the endpoint stays, even if the engine cannot start
@@ -307,6 +311,7 @@ class Node:
         await self.member.stop_raft()
         if self._server is not None:
             await self._server.stop()
+        await self.early_copy.close()
         await self._host.close()
         await self.audit.close()
         await self.member.close()
@@ -386,6 +391,7 @@ class Node:
 
     def _engine_started(self, raft: Raft) -> None:
         self._audit_events_of(raft)
+        self.early_copy.engine_started(raft)
         if self.member.engine_starts == 1:
             self.audit.note("started", version=self.version)
         self._scrub = Scrub(

@@ -34,6 +34,7 @@ from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.disk_calls import RecordedFiles
+from raft_engine.storage.early_copy_file import EarlyCopyFile
 from raft_engine.storage.files import Files, disk_errors, make_directory, open_file
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
@@ -157,12 +158,15 @@ class SnapshotFiles:
     by `receive`, and then installed by `adopt`. Both ways end in `_publish`.
     """
 
-    def __init__(self, directory: Path, *, files: Files | None = None, keep: int = 1) -> None:
+    def __init__(
+        self, directory: Path, *, files: Files | None = None, keep: int = 1, early_copy: EarlyCopyFile | None = None
+    ) -> None:
         """Find the newest snapshot and remove the remains of a crash.
 
         Args:
             keep: How many snapshots stay on disk, at least 1. With a higher number the snapshots
                 serve as copies of the data, so no snapshot is a point.
+            early_copy: The leader's file, if the node has fetched it before a wipe.
 
         Raises:
             Damaged: A header or end is damaged.
@@ -171,6 +175,7 @@ class SnapshotFiles:
         """
         assert keep >= 1, "the newest snapshot always stays"
         self._keep = keep
+        self.early_copy = early_copy or EarlyCopyFile(directory, files or Files())
         self.keeps_points = keep == 1
         self.directory = directory / SNAPSHOT_DIRECTORY
         self._files = cast("Files", RecordedFiles(files or Files(), self.directory))
@@ -333,6 +338,7 @@ class SnapshotFiles:
                 receiving = self._resume_or_begin_transfer(meta)
                 begins_file = offset == 0 and receiving.received_bytes == 0
                 if data and begins_file:
+                    self.early_copy.discard()  # the leader sends other data, which may need the copy's space
                     require_space(self._files, self.directory, meta.size_bytes)  # once, for the whole snapshot
                 self._append(receiving, offset, data, on_data)
                 is_complete = done and receiving.received_bytes == meta.size_bytes
@@ -344,6 +350,28 @@ class SnapshotFiles:
             except OSError:
                 self._abandon_transfer()
                 raise
+            return receiving.received_bytes, receiving.is_verified
+
+    @_writing
+    def receive_early_copy(self, meta: SnapshotMeta, file_hash: str, check_file: CheckFile) -> tuple[int, bool]:
+        """Let the early copy count as the received file of a point, if it has the hash of the leader's file.
+
+        Returns:
+            The same as `receive`.
+        """
+        path = self.directory / _RECEIVING_NAME
+        with self._receiving_lock:
+            receiving = self._receiving
+            is_repeated = receiving is not None and receiving.meta == meta and receiving.is_verified
+            if is_repeated or meta == self.newest():
+                return meta.size_bytes, True
+            self._check_id(meta.snapshot_id)
+            self._abandon_transfer()
+            if not self.early_copy.move_if_equal(file_hash, path):
+                return 0, False
+            self._receiving = receiving = _Receiving(meta, self._files.open(path))
+            receiving.received_bytes = meta.size_bytes
+            self._verify_or_rewind(receiving, check_file)
             return receiving.received_bytes, receiving.is_verified
 
     @_writing

@@ -117,6 +117,17 @@ class StatusHello(msgspec.Struct, frozen=True, tag="status", omit_defaults=True)
     digest_at: int | None = None
 
 
+class CopyHello(msgspec.Struct, frozen=True, tag="copy"):
+    """A member wants the file that the acceptor has reserved at the entry `index`: transport/copy_stream.py."""
+
+    version: int
+    cluster: str
+    cluster_id: str
+    node_id: NodeId
+    incarnation: Incarnation
+    index: int
+
+
 class Welcome(msgspec.Struct, frozen=True, tag="welcome"):
     """The identity of the acceptor, which accepts messages from the dialer. `PeerHello` describes
     the fields.
@@ -145,6 +156,12 @@ class StatusReply(msgspec.Struct, frozen=True, tag="report"):
     status: msgspec.Raw
 
 
+class CopyReply(msgspec.Struct, frozen=True, tag="file"):
+    """The answer to a CopyHello."""
+
+    size_bytes: int
+
+
 class Refused(msgspec.Struct, frozen=True, tag="refused"):
     """The acceptor refuses the dialer.
 
@@ -167,8 +184,8 @@ class Refused(msgspec.Struct, frozen=True, tag="refused"):
     is_rival: bool = False
 
 
-Hello = PeerHello | BootstrapHello | ForwardHello | StatusHello
-Reply = Welcome | Answer | StatusReply | Refused
+Hello = PeerHello | BootstrapHello | ForwardHello | StatusHello | CopyHello
+Reply = Welcome | Answer | StatusReply | CopyReply | Refused
 
 _encoder: Final = msgspec.json.Encoder()
 _hello_decoder: Final = msgspec.json.Decoder(Hello)

@@ -29,6 +29,7 @@ from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.bootstrap import identify_peer
 from raft_engine.transport.codec import FRAME_BYTES_MAX, WIRE_VERSION, FrameReader, FrameWriter
 from raft_engine.transport.connection import Connection, split_address
+from raft_engine.transport.copy_stream import CopySource, CopyStream
 from raft_engine.transport.dialing import HELLO_TIMEOUT_S, RETIRES_WITHIN_S
 from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit, serve_writes
@@ -36,6 +37,7 @@ from raft_engine.transport.handshake import (
     HELLO_BYTES_MAX,
     Answer,
     BootstrapHello,
+    CopyHello,
     ForwardHello,
     Identity,
     PeerHello,
@@ -83,6 +85,7 @@ class Listener:
         status: Answers status requests, or is None if they are refused.
         status_only: Whether the engine is stopped, so that only status requests are served.
         dual_stack: Whether `[::]` also accepts IPv4.
+        copies: Answers requests for an early copy, or is None if they are refused.
     """
 
     identity: Identity
@@ -98,6 +101,7 @@ class Listener:
     status: StatusSource | None
     status_only: bool
     dual_stack: DualStack | None = None
+    copies: CopySource | None = None
 
     def __post_init__(self) -> None:
         self._port = TlsPort(self.identity.tls.of_peers, self._accept, _refusal_of_plaintext, self._on_failed_tls_handshake)
@@ -221,7 +225,7 @@ class Listener:
         if connection.tls_context is not None and not self.identity.tls.trusts(connection.tls_context):
             connection.abort("a CA was removed during the handshake")
             return
-        node_id = hello.node_id if isinstance(hello, PeerHello | StatusHello) else None
+        node_id = hello.node_id if isinstance(hello, PeerHello | StatusHello | CopyHello) else None
         if why := self.identity.tls.why_no_peer(connection.certificate, node_id):
             claimed = "a process" if node_id is None else f"node {node_id}"
             self.warnings.warn("a peer is refused because of its certificate", f"{claimed}: {why}")
@@ -235,6 +239,8 @@ class Listener:
             self._on_forward(connection, hello)
         elif isinstance(hello, StatusHello):
             self._on_status(connection, hello)
+        elif isinstance(hello, CopyHello):
+            self._on_copy(connection, hello)
         else:
             self._on_peer(connection, hello)
 
@@ -384,7 +390,15 @@ class Listener:
             connection.frames_from_now_on(_refuse_frame_before_reply, HELLO_BYTES_MAX)
             self._answer_tasks.start(self._answer_status(connection, self.status, hello.digest_at))
 
-    def _why_outsider(self, hello: ForwardHello | StatusHello) -> str:
+    def _on_copy(self, connection: Connection, hello: CopyHello) -> None:
+        if self.copies is None:
+            self._reply_and_end(connection, Refused("this node does not send early copies"))
+        elif why := self._why_outsider(hello):
+            self._reply_and_end(connection, Refused(why))
+        else:
+            self._answer_tasks.start(self.copies(hello, CopyStream.accepted(connection)))
+
+    def _why_outsider(self, hello: ForwardHello | StatusHello | CopyHello) -> str:
         identity = self.identity
         if (hello.version, hello.cluster, hello.cluster_id) == (WIRE_VERSION, identity.cluster, identity.cluster_id()):
             return ""

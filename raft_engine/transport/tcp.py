@@ -22,6 +22,7 @@ from raft_engine.errors import TransportError
 from raft_engine.transport.bootstrap import introduce
 from raft_engine.transport.codec import FrameReader, FrameWriter
 from raft_engine.transport.connection import Connection
+from raft_engine.transport.copy_stream import CopySource
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.dialing import Backoff, Link
 from raft_engine.transport.dual_stack import DualStack
@@ -55,6 +56,7 @@ class TcpTransport:
         succession: The clusters that were replaced.
         forwarded: Carries out writes that other nodes forward. With None, such writes are refused.
         status: Returns the status of this node for other members.
+        copies: Sends an early copy to a member that will be rebuilt. With None, such requests are refused.
         moved: The addresses of nodes that are not where the configuration says.
         kind: Refuses peers that run another kind of state machine.
         status_only: Close all connections but those that ask for the status.
@@ -76,6 +78,7 @@ class TcpTransport:
         succession: Succession | None = None,
         forwarded: Submit | None = None,
         status: StatusSource | None = None,
+        copies: CopySource | None = None,
         moved: Mapping[NodeId, str] | None = None,
         tls: NodeTls | None = None,
         kind: KindCheck | None = None,
@@ -113,6 +116,7 @@ class TcpTransport:
             succession=self._succession,
             forwarded=forwarded,
             status=status,
+            copies=copies,
             status_only=status_only,
             dual_stack=dual_stack,
         )

@@ -106,6 +106,13 @@ class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     fitness: int = 0
 
 
+class FileProof(msgspec.Struct, frozen=True):
+    """What the leader has found in its file: the hash of the bytes (`storage/file_hash.py`), and the digest of the state."""
+
+    file_hash: str
+    digest: str
+
+
 class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
     """A part of a snapshot of `meta.size_bytes` bytes, from `offset`.
 
@@ -117,6 +124,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
         done: Whether this is the last chunk.
         is_checked: In the last chunk of a file, whether the sender has verified the file's rows and
             structure.
+        proof: Takes the place of all data, for a receiver that has an early copy of the file.
     """
 
     vote: Vote
@@ -127,6 +135,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, omit_defaults=True):
     data: bytes
     done: bool
     is_checked: bool = False
+    proof: FileProof | None = None
 
 
 class SnapshotChunkResponse(msgspec.Struct, frozen=True):
@@ -138,6 +147,7 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
         takes: The format of the files that the receiver's state machine accepts in place of a full
             snapshot.
         rejected: Why the receiver has discarded this snapshot, if it has.
+        copy_at: The last entry of an early copy that the receiver could install, or 0.
     """
 
     vote: Vote
@@ -149,6 +159,7 @@ class SnapshotChunkResponse(msgspec.Struct, frozen=True):
     last_log_id: LogId
     takes: str = ""
     rejected: str = ""
+    copy_at: int = 0
 
 
 class TransferRequest(msgspec.Struct, frozen=True):

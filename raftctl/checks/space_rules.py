@@ -88,7 +88,8 @@ def _judge_target(target: NodeStatus | None, needed: int, *, old_bytes: int, dis
     """Check that the target has `needed` bytes free. Its old database takes `old_bytes`, which count only with `discards`."""
     if target is None or target.free_bytes is None:
         return _space(False, "free space is unknown", needed)
-    free = target.free_bytes
+    # An early copy either becomes the new data, or is deleted before that data arrives.
+    free = target.free_bytes + (target.early_copy.stored_bytes if target.early_copy is not None else 0)
     measured = f"{human_bytes(free)} free"
     if old_bytes and discards:
         free += old_bytes

@@ -67,6 +67,8 @@ _READ_THAT_NEEDS: Final = {
     "admin": "/v1/settings/compare",
 }
 """For each role, a request that changes nothing and is refused to every lower role."""
+_DISCARD_WAIT_S: Final = 10.0
+"""How long to wait until an early copy is deleted. The node goes on deleting it afterwards."""
 _DISK_WAIT_S: Final = 5.0
 """The additional time for a wipe, which waits until several directories are synced to disk."""
 
@@ -254,9 +256,17 @@ class HttpClusterClient:
     def mark_for_digests(self, *, wait_s: float) -> int:
         return self.barrier([], digest=True, expect=None, wait_s=wait_s).log_id.index
 
-    def prepare_digest(self, node: int, side: str) -> None:
+    def prepare_digest(self, node: int, side: str, *, early_copy: bool = False) -> None:
         """Tell the `source` or the `target` of a rebuild that the next marker entry begins that rebuild."""
-        self._call(node, "POST", "/v1/digest/prepare", bytes, {"side": side})
+        body = {"side": side, "early_copy": True} if early_copy else {"side": side}  # nodes before 0.7 refuse the field
+        self._call(node, "POST", "/v1/digest/prepare", bytes, body)
+
+    def early_copy(self, node: int, index: int) -> None:
+        """Have a node copy the state that the leader has kept at a marker entry, or keep that copy for longer."""
+        self._call(node, "POST", "/v1/node/early-copy", bytes, {"index": index})
+
+    def discard_early_copy(self, node: int) -> None:
+        self._call(node, "POST", "/v1/node/discard-early-copy", bytes, {}, wait_s=_DISCARD_WAIT_S)
 
     def stop_raft(self, node: int) -> models.ActionReply:
         return self._act(node, "/v1/node/stop-raft", {}, None, 0.0)

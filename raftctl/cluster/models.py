@@ -228,6 +228,16 @@ class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
     downgrade_to: str | None = None
 
 
+class EarlyCopyStatus(msgspec.Struct, frozen=True):
+    """The copy of the leader's database that a node fetches before its wipe. `state` is `fetching`, `ready` or `failed`."""
+
+    index: int
+    state: str
+    stored_bytes: int = 0
+    size_bytes: int = 0
+    error: str = ""
+
+
 class SetAside(msgspec.Struct, frozen=True):
     """The attributes of a replicated class whose changes are discarded during a deploy."""
 
@@ -282,6 +292,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     fatal: str | None = None
     fatal_code: str | None = None
     free_bytes: int | None = None
+    early_copy: EarlyCopyStatus | None = None
     log_bytes: int | None = None
     kv: KeyValueCounts | None = None
     snapshot_is_point: bool = False
@@ -410,6 +421,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     @property
     def coordinates(self) -> bool:
         """Whether the node's version has watches and expiring keys, on which locks are built."""
+        return not self._is_before("0.7")
+
+    @property
+    def knows_early_copies(self) -> bool:
+        """Whether the node's version can send or fetch the leader's database before a wipe."""
         return not self._is_before("0.7")
 
     @property
@@ -554,6 +570,8 @@ class DigestReply(msgspec.Struct, frozen=True):
     algorithm: str = "sha256"
     program: str = ""
     parts: dict[str, str] = {}
+    by_file_hash: bool = False
+    """Whether the node has taken the digest from the leader, after both have found the same hash of their whole files."""
 
     def is_comparable(self, other: DigestReply) -> bool:
         """Return whether different digests would mean different data, and not merely different programs."""

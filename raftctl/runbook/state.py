@@ -43,6 +43,7 @@ class State(msgspec.Struct, kw_only=True):
         repairs: Whether the run rebuilds its node because the node is faulty. The runner sets this field.
         is_attempt: Whether such a repair has begun to change something, so that it counts however it ends.
         source_check: The latest comparison of a run that copies the leader's data.
+        evidence: What the rebuilt node has computed for the latest proof: `digest` or `file_hash`.
     """
 
     cluster: str = ""
@@ -50,6 +51,7 @@ class State(msgspec.Struct, kw_only=True):
     repairs: bool = False
     is_attempt: bool = False
     source_check: SourceCheck | None = None
+    evidence: str | None = None
 
 
 S = TypeVar("S", bound=State)

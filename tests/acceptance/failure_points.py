@@ -345,6 +345,33 @@ class Rejoin(Subject):
         return any(self.target.data.glob("retired-*/log")) and self.engine_run(self.target) is not None
 
 
+class RejoinWithCopy(Rejoin):
+    """With enough data, and a purged log, so that the node copies the leader's data before it is stopped."""
+
+    def begin(self):
+        super().begin()
+        for number in range(5):
+            self.cluster.put(f"large/{number}", bytes(900_000))
+
+    def prepare(self):
+        self.succeeds("snapshot", "--all")
+        self.succeeds("purge-log", "--all", "--upto", 10**15)
+        return super().prepare()
+
+    def places(self):
+        self.succeeds(*self.prepare())
+        assert self.cluster.ran[-1].data["evidence"] == "file_hash", self.cluster.ran[-1].transcript()
+        return super().places()
+
+    def check_healed(self):
+        """A copy may be left only if its node knows of it, and so deletes it when its lease ends."""
+        super().check_healed()
+        for node in self.cluster:
+            wait_until(
+                lambda node=node: "early_copy" in node.status() or not any(node.data.glob("early-copy*")), "no copy is lost"
+            )
+
+
 class RejoinBlank(Subject):
     """Of a node on an older copy of its directory. The driver `command` must start it, too."""
 
@@ -528,6 +555,8 @@ steps = [
 SUBJECTS = {
     "rejoin-http": (Rejoin, "http"),
     "rejoin-command": (Rejoin, "command"),
+    "copy-http": (RejoinWithCopy, "http"),
+    "copy-command": (RejoinWithCopy, "command"),
     "blank-http": (RejoinBlank, "http"),
     "blank-command": (RejoinBlank, "command"),
     "restart-http": (Restart, "http"),

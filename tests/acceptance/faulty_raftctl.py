@@ -1,6 +1,6 @@
 """Plants one fault at one place of a run, in the process of raftctl.
 
-A place is `STEP/CALL`: each call of a driver, and the first request of each step. All places that
+A place is `STEP/CALL`: each call of a driver, the request for an early copy, and the first request of each step. All places that
 the run passes are written to a log, so a run without a fault lists them, also those of a new step.
 """
 
@@ -29,8 +29,9 @@ PRETENDED = {
     "stop_raft": ActionReply(action="stop_raft", node=0, changed=True, observed=True),
     "start_raft": ActionReply(action="start_raft", node=0, changed=True, observed=True),
     "wipe": WipeReply("retired-20260101T000000Z"),
+    "early_copy": None,
 }
-"""The calls of the driver http, with the reply of one that does nothing and reports success."""
+"""The calls of the driver http and the request for an early copy, with the reply of one that does nothing and reports success."""
 CALLS = {
     HttpClusterClient: (
         *PRETENDED,

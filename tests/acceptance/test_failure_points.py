@@ -13,13 +13,14 @@ from tests.acceptance.failure_points import SUBJECTS, Apply, Case, cases, try_ca
 pytestmark = pytest.mark.full
 ALWAYS = {
     "rejoin-http": [Case("protect/barrier", "killed before", "a colleague finishes", "runs resume")],
+    "copy-http": [Case("preflight/early_copy", "killed after", "nothing", "runs resume")],
     "rejoin-command": [
         Case("stop/$stop", "killed before", "another voter dies", "runs resume"),
         Case("wipe/$wipe", "killed before", "node started by hand", "the same command"),
         Case("wipe/$wipe", "pretends", "nothing", "the same command"),
     ],
 }
-"""Cases that have failed once."""
+"""Cases that have failed once, or that only one subject has."""
 
 
 @pytest.mark.parametrize("name", SUBJECTS)

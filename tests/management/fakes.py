@@ -15,6 +15,7 @@ from raft_engine.errors import Stopped, TransportError
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
+from raft_engine.lifecycle.early_copy import CopyProgress
 from raft_engine.lifecycle.uploaded_backup import Received
 from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
@@ -231,6 +232,16 @@ async def _unreachable(node_id: NodeId) -> bytes:
     raise TransportError(f"node {node_id} cannot be reached")
 
 
+class NoEarlyCopy:
+    progress = None
+
+    def request(self, index, _store):
+        return CopyProgress(index, "fetching", 0, 0, "")
+
+    async def discard(self):
+        pass
+
+
 class FakeNode:
     """A started node that leads, with everything settable."""
 
@@ -255,6 +266,7 @@ class FakeNode:
 
     def __init__(self) -> None:
         self.member = self
+        self.early_copy = NoEarlyCopy()
         self.bootstrap_state = BootstrapState.STARTED
         self.advertised = address(1)
         self.security = Security(hosts=frozenset({"127.0.0.1", "localhost", "testserver"}))

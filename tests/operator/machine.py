@@ -15,6 +15,7 @@ from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node
 from raft_engine.server.settings_file import SettingsFile
 from raft_engine.service.served_class import ServedHost
+from raft_engine.storage import early_copy_file
 from raft_engine.storage.directory.data_dir import DataDir
 from tests.operator.kernel import Loop, Process, kernel, wait_for, wake_all
 from tests.operator.network import network
@@ -223,4 +224,5 @@ def install():
     DataDir.__init__.__kwdefaults__["segment_bytes"] = 16 * 1024
     version = Node.version
     Node.version = property(lambda node: "0.2.0" if kernel.current.process.machine.is_old else version)
+    early_copy_file.RESERVE_BYTES = 0
     DataDir.free_bytes = lambda _directory: 10**11

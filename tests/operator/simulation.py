@@ -11,6 +11,7 @@ import random
 import traceback
 from dataclasses import dataclass, field
 
+from raft_engine.lifecycle.early_copy import LEASE_S
 from tests.operator import drawing, events, procedures
 from tests.operator.advice import Operator
 from tests.operator.events import name_of
@@ -108,7 +109,20 @@ class Simulation:
         if self.only is None or "end" in self.only:
             self.labels.append("end")
             Operator(world, rng).heal()
+            self._check_copies_are_deleted()
             raise_violations(world)
+
+    def _check_copies_are_deleted(self):
+        """No running node may keep an early copy beyond its lease."""
+        world = self.world
+
+        def left():
+            return [one.id for one in world.machines.values() if one.node is not None and any(one.data.glob("early-copy*"))]
+
+        if left():
+            sleep(LEASE_S + 1)
+        if left():
+            world.fail("copy left behind", f"the nodes {left()} keep an early copy")
 
     def _takes(self, label):
         if self.only is not None and label not in self.only:

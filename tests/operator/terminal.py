@@ -15,6 +15,7 @@ from raftctl import signals
 from raftctl.cli import program
 from raftctl.cli.app import whole_tree
 from raftctl.runbook import lock
+from raftctl.runbook.steps import source_check
 from tests.operator.kernel import Killed, Process, kernel, sleep
 
 KILLED = -9
@@ -164,6 +165,7 @@ TREE = whole_tree()
 def install():
     signals.signal = _Signals()
     program.root = lambda: TREE
+    source_check.PREPARED_FROM_BYTES = 0  # so that a rebuild copies first, although there is little data
     lock.os = SimpleNamespace(getpid=lambda: 4242)  # its digits would change the size of an entry
     for name in [name for name in os.environ if name.startswith("RAFTCTL_") or name.lower().endswith("_proxy")]:
         del os.environ[name]

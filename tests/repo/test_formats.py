@@ -20,6 +20,8 @@ from raft_engine.transport.codec import _KINDS
 from raft_engine.transport.handshake import (
     Answer,
     BootstrapHello,
+    CopyHello,
+    CopyReply,
     ForwardHello,
     PeerHello,
     Refused,
@@ -95,7 +97,7 @@ def test_every_message_has_its_number():
 
 @pytest.mark.parametrize(
     "kind",
-    [PeerHello, BootstrapHello, ForwardHello, StatusHello, Welcome, Answer, StatusReply, Refused],
+    [PeerHello, BootstrapHello, ForwardHello, StatusHello, CopyHello, CopyReply, Welcome, Answer, StatusReply, Refused],
     ids=lambda kind: kind.__name__,
 )
 def test_every_field_of_a_handshake_is_named(kind):

@@ -85,7 +85,11 @@ async def digest(call: Call) -> Reply:
         # gets no mark, so let this digest count as one.
         store.report_as_mark(state_digest)
     reply = schema.DigestReply(
-        state_digest.log_id.index, value.result(), program=context.node.program, parts=state_digest.parts or UNSET
+        state_digest.log_id.index,
+        value.result(),
+        program=context.node.program,
+        parts=state_digest.parts or UNSET,
+        by_file_hash=state_digest.is_by_file_hash or UNSET,
     )
     return json_reply(reply)
 
@@ -121,7 +125,7 @@ async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply
     if not isinstance(store, DiskStore):
         return json_reply(schema.PrepareDigestReply(prepared=False))
     if body.side == "source":
-        store.reserve_file_at_next_mark()
+        store.reserve_file_at_next_mark(for_early_copy=body.early_copy)
     else:
         store.postpone_next_digest()
     return json_reply(schema.PrepareDigestReply(prepared=True))

@@ -6,6 +6,7 @@
     log/             its entries (segment_log)
     snapshots/       the newest snapshot (snapshot_files)
     sm/              the files of its state machine
+    early-copy*.tmp  the leader's database, shortly before and after a wipe (early_copy_file)
     retired-<time>/  log, snapshots and sm before a wipe (wipe), or all files before a new cluster
                      (replacement)
 
@@ -50,6 +51,7 @@ from raft_engine.storage.directory.replacement import finish_replacement, is_rep
 from raft_engine.storage.directory.spare_point import read_spare_point, write_spare_point
 from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, wipe
 from raft_engine.storage.directory.wipe import restore as undo_wipe
+from raft_engine.storage.early_copy_file import EarlyCopyFile
 from raft_engine.storage.files import NO_SPACE, Files, disk_errors
 from raft_engine.storage.generations import claim_log
 from raft_engine.storage.hard_state import FILE_NAME as HARD_STATE_NAME
@@ -150,6 +152,7 @@ class DataDir:
         """
         self.path = path
         self._files = files or Files()
+        self.early_copy = EarlyCopyFile(path, self._files)
         self._segment_bytes = segment_bytes
         self._prepare_ahead = prepare_ahead
         self.snapshots_to_keep = snapshots_to_keep
@@ -353,7 +356,7 @@ class DataDir:
                 before_first_segment=self._note_first_segment,
             )
             undo.callback(log.close)
-            snapshots = SnapshotFiles(self.path, files=self._files, keep=self.snapshots_to_keep)
+            snapshots = SnapshotFiles(self.path, files=self._files, keep=self.snapshots_to_keep, early_copy=self.early_copy)
             undo.callback(snapshots.close)
             self._ensure_snapshot_of_purged(log, snapshots)
             if log.state().last.index > 0:

@@ -7,7 +7,7 @@ the node, where it is called *retired* data. Each start of the node's engine beg
 
 The steps are:
 
-1. Compare the leader with another voter.
+1. Compare the leader with another voter. Meanwhile the node copies the leader's data (`runbook/steps/early_copy.py`).
 2. Stop the node.
 3. Make the leader append a barrier that enough other voters hold. The barrier is written after the stop, so
    everything that the node acknowledged is at or below it.
@@ -59,6 +59,7 @@ from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
 from raftctl.runbook.steps.digest_proof import no_proof, prove_equal
+from raftctl.runbook.steps.early_copy import EarlyCopy
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
     barrier_without,
@@ -70,7 +71,7 @@ from raftctl.runbook.steps.leadership import (
     leader_without,
 )
 from raftctl.runbook.steps.node_outage import preflight, why_gone
-from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source
+from raftctl.runbook.steps.source_check import SOURCE_AGREES, check_source, expects_early_copy
 from raftctl.session import Session
 from raftctl.text import human_bytes, human_seconds, node_list
 
@@ -290,6 +291,7 @@ class Rejoin(Rebuild):
         meanwhile = "writes stop" if tolerance < 0 else f"the cluster {tolerates(tolerance)}"
         return [
             *transfer,
+            *self._copying(observed),
             f"stop node {node} {how_by(self.params.driver)}; meanwhile, {meanwhile}",
             f"check that the other voters have every write, and let node {node} return empty",
             f"move the data of node {node} aside; it keeps only its identity and last vote",
@@ -297,6 +299,16 @@ class Rejoin(Rebuild):
             "start it, let it catch up, and compare its data with the leader's",
             *self._draining(observed),
         ]
+
+    @property
+    def _may_copy_early(self) -> bool:
+        """Whether an early copy can help. It needs space beside the old data, and expires sooner than a person acts."""
+        return not self.params.discards and self.params.driver != "manual"
+
+    def _copying(self, observed: Observation) -> list[str]:
+        """Return the line of the plan for an early copy."""
+        is_expected = self._may_copy_early and expects_early_copy(observed, self._target)
+        return [f"copy the leader's data to node {self._target}, which keeps running meanwhile"] if is_expected else []
 
     def _procedure_note(self, status: NodeStatus | None) -> str:
         data = "its data directory"
@@ -326,7 +338,7 @@ class Rejoin(Rebuild):
         )
         return [
             *([transfer] if state.transfers else []),
-            preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._check_source),
+            preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._compare_and_copy),
             Step(
                 name="stop",
                 title=f"Stop node {node} {how_by(driver)}",
@@ -424,6 +436,15 @@ class Rejoin(Rebuild):
         return [quorum_stays(observed, self._target, planned=self.state.stops_writes)]
 
     # -- before the wipe ---------------------------------------------------------------------------
+
+    def _compare_and_copy(self, run: Run) -> str:
+        """Check the source, and let the node copy its data meanwhile."""
+        if not self._may_copy_early:
+            return self._check_source(run)
+        copy = EarlyCopy(run, self._target, self.params)
+        with copy.discarded_on_failure():
+            summaries = [check_source(run, self._target, copy), copy.finish()]
+        return "; ".join(filter(None, summaries))
 
     def _before_stop(self, run: Run) -> None:
         self._check_incarnation(status_if_answering(run.client, self._target))
@@ -663,7 +684,17 @@ class Rejoin(Rebuild):
     # -- the receipt -------------------------------------------------------------------------------
 
     def receipt(self, run: Run) -> Facts:
-        kept = ("incarnation", "driver", "source_check", "barrier", "retired_to", "discarded", "catch_up", "proof")
+        kept = (
+            "incarnation",
+            "driver",
+            "source_check",
+            "barrier",
+            "retired_to",
+            "discarded",
+            "catch_up",
+            "proof",
+            "evidence",
+        )
         return {name: facts_of(run.state)[name] for name in kept}
 
     def receipt_lines(self, data: Mapping[str, Any]) -> list[Part]:
@@ -721,8 +752,15 @@ def proof_lines(data: Mapping[str, Any]) -> list[Part]:
         f"Node {node} of cluster {data['cluster']} has rejoined, and its data equals {whose}.",
         Detail(f"  proof:     the same {proof['algorithm']} at entry {proof['index']} on node {node} and on {compared}"),
         Detail(f"             {proof['digest']}"),
+        *_evidence_lines(data),
         Detail(f"  catch-up:  to entry {catch_up['matching']} in {human_seconds(catch_up['seconds'])}{snapshot}"),
     ]
+
+
+def _evidence_lines(data: Mapping[str, Any]) -> list[str]:
+    if data.get("evidence") != "file_hash":
+        return []
+    return [Detail(f"             node {data['node']} has read its whole file, and found the hash of the leader's file")]
 
 
 def _barrier_lines(data: Mapping[str, Any]) -> list[Part]:

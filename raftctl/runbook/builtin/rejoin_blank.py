@@ -360,7 +360,7 @@ class RejoinBlank(Rebuild):
 
     def receipt(self, run: Run) -> Facts:
         # `old_lives` is the name under which `old_incarnations` is stored. The receipt has both names.
-        kept = ("incarnation", "old_lives", "driver", "source_check", "allowed_again", "catch_up", "proof")
+        kept = ("incarnation", "old_lives", "driver", "source_check", "allowed_again", "catch_up", "proof", "evidence")
         facts = facts_of(run.state)
         return {name: facts[name] for name in kept} | {"old_incarnations": self.state.old_incarnations, "blank": True}
 

@@ -5,6 +5,9 @@ of that database is tried first. Its digests cost nothing, because the node hash
 and the leader has hashed it for the source check or during the transfer. Otherwise the leader appends a *marker
 entry*, at which each node computes a digest.
 
+A node that has installed an early copy (`early_copy.py`) has hashed the bytes of the whole file instead. It reports the
+leader's digest, and only if that hash equals the leader's.
+
 Source: docs/rejoin.md.
 """
 
@@ -136,6 +139,7 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
         if error.code == "lock_lost":
             raise
         return None
+    run.state.evidence = _evidence(digests[target])
     return _compare_digests(digests, target, other=leader.node_id, leader=leader.node_id)
 
 
@@ -152,7 +156,12 @@ def _compare_at_marker(run: Run, target: int) -> Proof | None:
             raise
         run.note(f"cannot compare the data yet, after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
+    run.state.evidence = _evidence(digests[target])
     return _compare_digests(digests, target, other, leader)
+
+
+def _evidence(of_target: DigestReply) -> str:
+    return "file_hash" if of_target.by_file_hash else "digest"
 
 
 def _compare_digests(digests: dict[int, DigestReply], target: int, other: int, leader: int) -> Proof:
@@ -186,10 +195,12 @@ def _furthest_voter(observed: Observation, target: int) -> int:
     return max(voters, key=lambda status: index_of(status.applied)).node_id
 
 
-def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, DigestReply]:
+def digests_at(
+    run: Run, nodes: list[int], index: int | None, meanwhile: Callable[[], None] = lambda: None
+) -> dict[int, DigestReply]:
     """Return the digest of each node at the log entry `index`. The nodes compute in parallel.
 
-    On etcd, `index` is None, and the client finds a common revision.
+    On etcd, `index` is None, and the client finds a common revision. `meanwhile` is called before each request.
 
     Raises:
         CtlError: A node has no digest at that entry, or does not return the digest in time.
@@ -197,6 +208,7 @@ def digests_at(run: Run, nodes: list[int], index: int | None) -> dict[int, Diges
     digests: dict[int, DigestReply] = {}
     again = run.poll(PROOF_S, every_s=0.2)
     while True:
+        meanwhile()
         missing = [node for node in nodes if node not in digests]
         replies = _ask_for_digests(run, missing, index)
         digests |= replies.digests

@@ -13,6 +13,7 @@ Source: docs/rejoin.md.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -29,6 +30,7 @@ from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 from raftctl.runbook.state import SourceCheck
 from raftctl.runbook.steps.digest_proof import digests_at
+from raftctl.runbook.steps.early_copy import EarlyCopy, can_copy_early
 from raftctl.runbook.steps.goal import LEADER_CHANGED, leader_of, retry_on_leader_change
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
 from raftctl.text import node_list
@@ -61,9 +63,12 @@ class Agreement(NamedTuple):
     agreeing: list[int]
 
 
-def check_source(run: Run, target: int) -> str:
+def check_source(run: Run, target: int, copy: EarlyCopy | None = None) -> str:
     """Check the rule `source-agrees`, and return a summary. Call it before each step that gives up data
     of `target`, or lets the leader send data to it.
+
+    Args:
+        copy: Is begun during the comparison, if the target can use an early copy. The caller finishes or discards it.
 
     Raises:
         CtlError: `refused` if the leader's data differs, or a witness could not be compared.
@@ -74,7 +79,7 @@ def check_source(run: Run, target: int) -> str:
         assert run.state.source_check is not None  # it is set below, together with `run.sources`
         return run.state.source_check.measured
 
-    agreement = _compare_with_retries(run, target)
+    agreement = _compare_with_retries(run, target, copy)
     (result,) = run.overridden([agreement.finding])
     enforce([result], f"copy unconfirmed data to node {target}")
     if result.verdict is not Verdict.OK and str(result) not in run.output.warnings:
@@ -125,22 +130,24 @@ def _no_witness() -> Finding:
     return replace(SOURCE_AGREES, verdict=Verdict.WARN, measured="no other undamaged voter can be compared with the leader")
 
 
-def _compare_with_retries(run: Run, target: int) -> Agreement:
+def _compare_with_retries(run: Run, target: int, copy: EarlyCopy | None) -> Agreement:
     """Return the result of `_compare`, or an unknown verdict without any nodes if the comparison fails.
 
     Raises:
         CtlError: The run has lost its lock, or the retries have found no steady leader.
     """
     try:
-        return retry_on_leader_change(run, lambda: _compare(run, target), passing={"digest_not_available"})
+        return retry_on_leader_change(run, lambda: _compare(run, target, copy), passing={"digest_not_available"})
     except CtlError as error:
         if error.code in {"lock_lost", *LEADER_CHANGED}:
             raise
         return Agreement(replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), [])
 
 
-def _compare(run: Run, target: int) -> Agreement:
+def _compare(run: Run, target: int, copy: EarlyCopy | None) -> Agreement:
     """Compare the leader with the undamaged voters, once."""
+    if copy is not None:
+        copy.discard()  # a copy belongs to the marker entry of one comparison
     observed = run.client.observe(full_timeout_for=ALL_NODES)
     up = [node for node in observed.membership.voters if observed.is_up(node)]
     intact = [node for node in up if (status := observed.status(node)) is not None and not status.is_damaged]
@@ -148,10 +155,13 @@ def _compare(run: Run, target: int) -> Agreement:
         return Agreement(_no_witness(), [])
     source = leader_of(observed).node_id
     witnesses = sorted({*intact} - {source})
-    for node, side in _sides_to_prepare(observed, intact, target).items():
+    sides = _sides_to_prepare(observed, intact, target)
+    if source not in sides or not can_copy_early(observed, target):
+        copy = None
+    for node, side in sides.items():
         with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
-            run.session.engine.prepare_digest(node, side)
-    return source_agrees(source, _digests(run, observed, source, witnesses, target))
+            run.session.engine.prepare_digest(node, side, early_copy=node == source and copy is not None)
+    return source_agrees(source, _digests(run, observed, source, witnesses, target, copy))
 
 
 def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
@@ -170,6 +180,14 @@ def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> 
     if _is_spare_witness(observed, intact, target):
         sides[target] = "target"
     return sides
+
+
+def expects_early_copy(observed: Observation, target: int) -> bool:
+    """Return whether the target would copy the leader's data during the comparison. This is for a plan."""
+    if not can_copy_early(observed, target):
+        return False
+    is_large = (leader_of(observed).data_bytes or 0) >= PREPARED_FROM_BYTES
+    return is_large and _can_send_compared_state(observed, target)
 
 
 def _can_send_compared_state(observed: Observation, target: int) -> bool:
@@ -191,7 +209,9 @@ def _is_spare_witness(observed: Observation, intact: list[int], target: int) -> 
     return target in intact and len(others) >= majority(len(observed.membership.voters))
 
 
-def _digests(run: Run, observed: Observation, source: int, witnesses: list[int], target: int) -> dict[int, DigestReply]:
+def _digests(
+    run: Run, observed: Observation, source: int, witnesses: list[int], target: int, copy: EarlyCopy | None
+) -> dict[int, DigestReply]:
     """Return digests of the leader and of witnesses, all at the same position.
 
     - raft_engine appends a marker entry, at which each node computes its digest. The digests are fetched one by one.
@@ -202,15 +222,21 @@ def _digests(run: Run, observed: Observation, source: int, witnesses: list[int],
     if index is None:  # etcd
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
     target_last = sorted(witnesses, key=lambda node: node == target)  # a majority may agree without it
-    return _digests_until_majority(run, index, source, target_last, needed=majority(len(observed.membership.voters)))
+    needed = majority(len(observed.membership.voters))
+    if copy is None:
+        return _digests_until_majority(run, index, source, target_last, needed)
+    copy.begin(index)
+    return _digests_until_majority(run, index, source, target_last, needed, meanwhile=copy.renew)
 
 
-def _digests_until_majority(run: Run, index: int, source: int, witnesses: list[int], needed: int) -> dict[int, DigestReply]:
+def _digests_until_majority(
+    run: Run, index: int, source: int, witnesses: list[int], needed: int, meanwhile: Callable[[], None] = lambda: None
+) -> dict[int, DigestReply]:
     """Fetch the digests at an entry, the leader's first, until `needed` of them equal it. The nodes compute in parallel."""
     digests: dict[int, DigestReply] = {}
     for node in (source, *witnesses):
         try:
-            digests |= digests_at(run, [node], index)
+            digests |= digests_at(run, [node], index, meanwhile)
         except CtlError as error:
             if error.code not in _CANNOT_READ:
                 raise

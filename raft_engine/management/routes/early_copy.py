@@ -1,0 +1,45 @@
+"""Routes with which a rebuild has this node copy the leader's data before it is stopped (`lifecycle/early_copy.py`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raft_engine.management import schema
+from raft_engine.management.access import Role
+from raft_engine.management.convert import early_copy_body
+from raft_engine.management.endpoint import Call, Routes, acted
+from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.types.outcomes import TriggerOutcome
+
+routes: Final = Routes()
+
+
+@routes.add(
+    "POST /v1/node/early-copy",
+    Role.ADMIN,
+    "Begin to copy the leader's database ahead of a wipe. The status shows the progress. The node deletes the copy unless "
+    "you repeat the request every two minutes.",
+    replies={200: schema.EarlyCopyBody},
+    codes=("precondition_failed", "raft_stopped"),
+)
+async def early_copy(call: Call, body: schema.EarlyCopyRequest) -> Reply:
+    call.context.raft()  # raises if the engine is stopped
+    call.context.check_expectation(body.expect)
+    node = call.context.node
+    return json_reply(early_copy_body(node.early_copy.request(body.index, node.store)))
+
+
+@routes.add(
+    "POST /v1/node/discard-early-copy",
+    Role.ADMIN,
+    "Stop copying the leader's database, and delete the copy.",
+    replies={200: schema.ActionReply},
+    codes=("precondition_failed",),
+)
+async def discard_early_copy(call: Call) -> Reply:
+    call.context.check_expectation(call.body.expect)
+    copy = call.context.node.early_copy
+    had_copy = copy.progress is not None
+    await copy.discard()
+    detail = "the early copy is deleted" if had_copy else "there is no early copy"
+    return acted(call, "discard_early_copy", {}, TriggerOutcome(changed=had_copy, observed=True, detail=detail))
