@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.config import Config
-from raft_engine.kv import commands, store
+from raft_engine.kv import commands, recent, store
 from raft_engine.management import admission, authentication, events, request_response
 from raft_engine.management.http import connection, parser
-from raft_engine.management.routes import kv, kv_replies
+from raft_engine.management.routes import changes, kv, kv_replies
 from raft_engine.recipes.client import batches, endpoints
 from raft_engine.recipes.stored import state
 from raft_engine.runtime import waiting_writes
@@ -68,6 +68,25 @@ LIMITS: Final = {
                 f"The node closes a connection that sent nothing in its first second, or that has been idle for {admission.IDLE_S:g} s. "
                 "If no such connection exists, the new connection gets status 503."
             ),
+        ),
+        (
+            "polls that wait for a change of keys",
+            (
+                f"{admission.POLLS_MAX:,}, in addition to the connections above. That needs an open-file limit of "
+                f"{admission.POLLS_MAX + admission.CONNECTIONS_MAX + admission.RESERVED_DESCRIPTORS:,}; "
+                f"a limit of 1,024 allows {admission.polls_max(1024)}."
+            ),
+            _REFUSED,
+        ),
+        (
+            "one reply of `/v1/changes`",
+            f"{changes.CHANGES_MAX:,} changes or {size(changes.CHANGES_BYTES_MAX)}, and the rest of the last batch",
+            "The next request gets the rest.",
+        ),
+        (
+            "changes that a node keeps",
+            f"The latest {size(recent.WINDOW_BYTES)} of writes, each counted with about 110 bytes more than its keys and values",
+            "A client that is further behind gets status 410, and starts over.",
         ),
         ("unused connection", f"{connection.KEEP_ALIVE_S} s", "The node closes the connection."),
         (

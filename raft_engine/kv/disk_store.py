@@ -298,6 +298,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 self._writer.continue_from(replacement)
                 self._adopt_meta_of(replacement)
                 self.known_damage.clear()
+                self._forget_changes()
             if was_writer_stopped:
                 self._writer.restart()
             self._state_files.discard(old_database)

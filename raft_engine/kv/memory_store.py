@@ -55,6 +55,7 @@ class MemoryStore(KeyValueStore):
             self.last_applied = last_log_id
             value_bytes = sum(len(value) for value, _revision in filter(None, state.items.values()))
             self._data_bytes = sum(map(len, state.keys)) + value_bytes
+            self._forget_changes()
 
     def close(self) -> None:
         """Stop the threads that compute digests."""

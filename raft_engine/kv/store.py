@@ -45,6 +45,7 @@ from raft_engine.kv.digests import MARK_DATA, Digest, Digests
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, fingerprint_of
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.plain_puts import collect_puts
+from raft_engine.kv.recent import ChangeWindow, Other
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.kv.views import Item, Remembered, View
 from raft_engine.storage.backup_format import LeftOut
@@ -88,6 +89,9 @@ class KeyValueStore(ABC):
 
     backup_kind: ClassVar[str] = STATE_MACHINE
 
+    _change_window: ChangeWindow | None = None
+    """The latest changes. Only a node that serves them to clients gives its store a window."""
+
     def __init__(self) -> None:
         self._gate = Lock()
         self.known_damage = KnownDamage()
@@ -111,6 +115,8 @@ class KeyValueStore(ABC):
         entry.
         """
         results: list[Result | None] = []
+        all_puts: list[dict[bytes, Item | None]] = []
+        others: list[Other] = []
         with self._gate:
             try:
                 # Each pass applies a series of plain puts together, and then the one entry that ends the series.
@@ -122,10 +128,13 @@ class KeyValueStore(ABC):
                     next_command = collect_puts(entries, results, puts)
                     if puts:
                         self._change(puts)
+                        all_puts.append(puts)
                     next_position = len(results)
                     if next_position == len(entries):
                         break  # the series reached the end of the batch
-                    results.append(self._apply_other(entries[next_position], next_command))
+                    result = self._apply_other(entries[next_position], next_command)
+                    results.append(result)
+                    others.append((next_position, next_command, result))
             except BaseException as error:
                 if results:
                     self.last_applied = entries[len(results) - 1].log_id
@@ -137,6 +146,8 @@ class KeyValueStore(ABC):
             if entries:
                 last = entries[-1]
                 self.last_applied = LogId(last.term, last.node_id, last.index)
+                if self._change_window is not None:
+                    self._change_window.add(entries, all_puts, others)
         return results
 
     def yield_to_writers(self, within_s: float, *, are_active: bool) -> None:  # noqa: B027 (nothing waits in memory)
@@ -318,6 +329,11 @@ class KeyValueStore(ABC):
         """Store a result, and drop the oldest if there are more than `REMEMBERED_MAX`."""
 
     # --- applying ---------------------------------------------------------------------------------
+
+    def _forget_changes(self) -> None:
+        """Empty the window of changes, after the state was replaced."""
+        if self._change_window is not None:
+            self._change_window.reset(self.last_applied.index)
 
     def _fail_batch(self, error: BaseException) -> None:  # noqa: B027 (nothing outlasts a store in memory)
         """Make sure that the state which an interrupted `apply` leaves is never stored."""

@@ -3,6 +3,9 @@
 The log, snapshots, the state machine and peers need file descriptors at any time, and an engine
 that gets none stops. So the number of connections depends on the process's limit of open files, and
 a part of that limit is reserved for the node.
+
+Polls for changes hold their connections for minutes. They have a limit of their own, and their connections are allowed
+in addition to the others, so that they cannot keep other clients out.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import os
 import resource
 import time
 from collections import Counter, deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sized
 from heapq import nsmallest
 from typing import Final, Protocol
 
@@ -22,6 +25,8 @@ from raft_engine.management.request_response import Message, Receive
 from raft_engine.types.outcomes import RefusalCode
 
 CONNECTIONS_MAX: Final = 4096
+POLLS_MAX: Final = 12_000
+"""The most polls that wait for a change of keys."""
 RESERVED_DESCRIPTORS: Final = 384
 """The file descriptors that are reserved for the node: 256 for connections of peers
 (`transport.listener`), 64 for files, and 64 for clients that are being refused.
@@ -80,8 +85,37 @@ class Client(Protocol):
         """Close the connection, and discard what was not sent."""
 
 
+class Presence:
+    """Tells a poll that its client has closed the connection, or its half of it. The requests of a connection share it.
+
+    Attributes:
+        on_leave: Set by the request that is waiting.
+    """
+
+    __slots__ = ("_group", "has_left", "on_leave")
+
+    def __init__(self) -> None:
+        self.has_left = False
+        self.on_leave: Callable[[], None] | None = None
+        self._group: set[Presence] | None = None
+
+    def join(self, group: set[Presence]) -> None:
+        """Be in `group` until the client leaves."""
+        if not self.has_left:
+            self._group = group
+            group.add(self)
+
+    def leave(self) -> None:
+        self.has_left = True
+        if self._group is not None:
+            self._group.discard(self)
+        if self.on_leave is not None:
+            self.on_leave()
+
+
 class Admission:
     """Decides which clients may connect and stay. `clients` are the open connections, which the server maintains.
+    `polling` are those among them that have carried a poll, which still count as such between two polls.
 
     There are two independent limits:
 
@@ -90,8 +124,9 @@ class Admission:
     - `on_stalled` limits the memory of unsent replies. A client is *stalled* while its write buffer is full.
     """
 
-    def __init__(self, clients: Collection[Client], bodies: Bodies) -> None:
+    def __init__(self, clients: Collection[Client], bodies: Bodies, polling: Sized = ()) -> None:
         self.bodies = bodies
+        self._polling = polling
         self._clients = clients
         self._candidates: deque[tuple[float, Client]] = deque()
         """The connections to close next, each with its `idle_since` at the search. A later use changes that time."""
@@ -128,13 +163,14 @@ class Admission:
         most = connections_max(descriptors)
         # Descriptors are assigned lowest first, so a high number shows that other files have used up the rest.
         first_reserved = descriptors - reserved(descriptors)
-        if len(self._clients) <= most and client.descriptor < first_reserved:
+        for_polls = min(len(self._polling), polls_max(descriptors))
+        if len(self._clients) <= most + for_polls and client.descriptor < first_reserved:
             return
         idle = self._take_idle_connection(client, now)
         if idle is not None:
             idle.close_idle()
             return
-        self._warn(most, descriptors)
+        self._warn(descriptors)
         raise ProblemError("too_many_connections", f"{len(self._clients) - 1} connections are open, and all are in use")
 
     def _take_idle_connection(self, newcomer: Client, now: float) -> Client | None:
@@ -182,15 +218,15 @@ class Admission:
             if since <= now - allowed_s:
                 yield client, since
 
-    def _warn(self, most: int, descriptors: int) -> None:
+    def _warn(self, descriptors: int) -> None:
         if time.monotonic() < self._warned_at + _WARN_EVERY_S:
             return
         self._warned_at = time.monotonic()
-        if most < CONNECTIONS_MAX:
+        if descriptors - reserved(descriptors) < CONNECTIONS_MAX + min(len(self._polling), POLLS_MAX):
             why = f"this process may have {descriptors} open files, and {reserved(descriptors)} are kept for the node itself"
             remedy = "raise the limit: LimitNOFILE= of the systemd service, --ulimit nofile= of the container, or ulimit -Hn"
         else:
-            why = f"a node accepts at most {CONNECTIONS_MAX}"
+            why = f"a node accepts at most {CONNECTIONS_MAX}, besides those of polls for changes"
             remedy = "let clients reuse connections, or use other nodes too"
         _log.warning("new client connections are refused: %d are in use; %s (hint: %s)", len(self._clients) - 1, why, remedy)
 
@@ -213,6 +249,12 @@ def reserved(descriptors: int) -> int:
 
 def connections_max(descriptors: int) -> int:
     return min(CONNECTIONS_MAX, descriptors - reserved(descriptors))
+
+
+def polls_max(descriptors: int) -> int:
+    """Return how many polls may wait. Other clients keep `CONNECTIONS_MAX` descriptors, or half of them if they are few."""
+    for_clients = descriptors - reserved(descriptors)
+    return min(POLLS_MAX, for_clients - min(CONNECTIONS_MAX, for_clients // 2))
 
 
 class Bodies:

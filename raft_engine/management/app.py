@@ -283,7 +283,8 @@ class ManagementApp:
         self.context.requests["-", NOT_MATCHED, status] += 1
 
     async def close(self) -> None:
-        """Close streams and a backup, and complete the audit log."""
+        """Close polls, streams and a backup, and complete the audit log."""
+        self.context.watchers.close()
         await self.events.close()
         await self.context.backups.close()
         await self.context.node.audit.close()

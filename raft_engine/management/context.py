@@ -23,6 +23,7 @@ from raft_engine.management.readiness import Readiness
 from raft_engine.management.request_response import HeaderList, Scope, idempotency_key, standing_headers
 from raft_engine.management.request_state import state_of
 from raft_engine.management.schema import ExpectBody
+from raft_engine.management.watchers import Watchers
 from raft_engine.runtime.fatal_error import FAILURE_HINT
 from raft_engine.types.ids import NodeId, Term
 from raft_engine.types.metrics import RaftMetrics
@@ -56,6 +57,7 @@ class Context:
         self.replays: Final = Replays()
         self.bodies: Final = Bodies()
         self.backups: Final = KeptBackups()
+        self.watchers: Final = Watchers(node, self.raft)
         self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)
         """The number of replies by method, route (never the path itself) and status."""
         self.stopping = False

@@ -123,6 +123,7 @@ PROBLEMS: Final[Mapping[str, Row]] = {
     "backup_not_found": Row(404, "No such backup"),
     "range_not_satisfiable": Row(416, "The range is empty"),
     "digest_not_available": Row(409, "No digest is kept for this index"),
+    "changes_unavailable": Row(410, "This node does not have the changes after this revision"),
     "too_many_attempts": Row(
         429, "Too many wrong tokens came from this address", retry_after_s=2, hint="repeat the request in a few seconds"
     ),
@@ -206,6 +207,16 @@ def refusal_problem(refusal: Refusal) -> ProblemError:
     steps = refusal.hint_steps or [refusal.hint]
     hint = Hint(*steps)
     return ProblemError(refusal.code.value, refusal.detail, hint=hint, leader=refusal.leader, measured=refusal.extra or None)
+
+
+def unreadable(refusal: Refusal) -> ProblemError:
+    """Return the problem for a refused read. Missing data is a temporary state, so the status is
+    503 instead of 409.
+    """
+    problem = refusal_problem(refusal)
+    if refusal.code in {RefusalCode.RECOVERING, RefusalCode.BLANK}:
+        problem.status = 503
+    return problem
 
 
 def left_unanswered(method: str) -> ProblemError:

@@ -14,7 +14,7 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.management.access import Role
-from raft_engine.management.admission import Arriving
+from raft_engine.management.admission import Arriving, Presence
 from raft_engine.management.authentication import Trust
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import Fields, Scope
@@ -37,6 +37,7 @@ class RequestState(msgspec.Struct):
     Attributes:
         certificate: The client's certificate, if the connection has one.
         trust: The TLS settings under which the connection was accepted; None in a mounted endpoint.
+        presence: Whether the client is still connected; None in a mounted endpoint.
         arriving: The request's body, while the request is being handled.
         fields: The headers; None if they could not be read. A route uses `headers`, which is never None.
         proxy: The address of the trusted proxy that the request came through.
@@ -58,6 +59,7 @@ class RequestState(msgspec.Struct):
 
     certificate: Certificate | None = None
     trust: Trust | None = None
+    presence: Presence | None = None
     arriving: Arriving | None = None
     fields: Fields | None = None
     proxy: str | None = None

@@ -745,6 +745,27 @@ class KeyValueList(msgspec.Struct, frozen=True):
     next_base64: bytes | None = None
 
 
+class Change(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
+    """A write or a deletion of one key. Only a `put` has `value_base64`. The changes of one atomic batch have the same
+    `revision`. If the key is not UTF-8, `key_base64` has it, and `key` is only an approximation.
+    """
+
+    op: Literal["put", "delete"]
+    key: str
+    value_base64: bytes | None = None
+    revision: int
+    key_base64: bytes | None = None
+
+
+class ChangeList(msgspec.Struct, frozen=True):
+    """All changes of the requested keys up to `upto_revision`, in order. Pass `upto_revision` as the next
+    `after_revision`, at any node.
+    """
+
+    changes: list[Change]
+    upto_revision: int
+
+
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """An error in the format of RFC 9457. `hint_steps` repeats `hint` for programs, with each command as an
     argument list. If `code` is deprecated, `present_code` is its new name. If `duplicate` is true, the error

@@ -12,6 +12,7 @@ from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.node_store import open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
+from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.management.forwarded_keys import KeyForwarder, take_forwarded
@@ -53,6 +54,7 @@ class KeyValueHost(Host):
             (self.node.data_dir.state_machine_path / CLASS_FILE).unlink()
         store = self._open_store()
         store._on_bad_command = guard.on_bad_command  # noqa: SLF001 (not for applications, which may subclass the store)
+        store._change_window = ChangeWindow(store.last_applied.index)  # noqa: SLF001
         return store
 
     def _open_store(self) -> KeyValueStore:

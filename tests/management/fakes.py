@@ -13,6 +13,7 @@ from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.errors import Stopped, TransportError
 from raft_engine.kv.memory_store import MemoryStore
+from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.lifecycle.early_copy import CopyProgress
@@ -272,6 +273,7 @@ class FakeNode:
         self.security = Security(hosts=frozenset({"127.0.0.1", "localhost", "testserver"}))
         self.store = MemoryStore()
         self.store.last_applied = log_id(12)
+        self.store._change_window = ChangeWindow(12)
         self.raft: FakeRaft | None = FakeRaft(self.store)
         self.last_metrics: RaftMetrics | None = None
         self.fatal: str | None = None

@@ -31,7 +31,13 @@ LINES = {
 JSON = {"content-type": "application/json"}
 
 REQUESTS = {
-    "GET /v1/kv/{key}": [("/v1/kv/NAME", "")],
+    "GET /v1/kv/{key}": [("/v1/kv/NAME", ""), ("/v1/kv/NAME?wait=1ms", "")],
+    "GET /v1/changes": [
+        ("/v1/changes?prefix=NAME", ""),
+        ("/v1/changes?prefix_base64=BASE64&after_revision=12", ""),
+        ("/v1/changes?key=NAME&after_revision=12&wait=1ms", ""),
+        ("/v1/changes?key_base64=BASE64", ""),
+    ],
     "PUT /v1/kv/{key}": [("/v1/kv/NAME", "v")],
     "DELETE /v1/kv/{key}": [("/v1/kv/NAME", "{}")],
     "GET /v1/kv": [
@@ -203,3 +209,14 @@ def test_a_certificate_is_limited_by_the_highest_of_its_lines(tmp_path, lines):
     assert (caller.name, caller.by) == ("shop", "certificate")
     with pytest.raises(ProblemError, match="certificate shop may only"):
         Authentication().admit(security, None, "", Role.WRITE, certificate, [b"bank/a"])
+
+
+@pytest.mark.parametrize("path", ["/v1/kv/shop/new?wait=10m", "/v1/changes?prefix=shop/&after_revision=12&wait=10m"])
+async def test_a_poll_that_loses_its_prefix_while_it_waits_gets_no_change(endpoint, node, monkeypatch, path):
+    monkeypatch.setattr(revocation, "CHECK_INTERVAL_S", 3600)
+    async with endpoint.connect() as (reader, writer):
+        writer.write(request("GET", path, b"", "Authorization: Bearer shop"))
+        await until(lambda: node.store._change_window.listener)
+        node.security = limited(shop="monitor shop:prefix-rights:write:jobs/")
+        node.raft.apply(encode_put(b"shop/new", b"secret"))
+        assert (await read_reply(reader)).problem == "forbidden"

@@ -368,6 +368,7 @@ class Connection(ParsingConnection):
         self._release_partial()
         self._admission.on_drained(self)
         super().connection_lost(exc)
+        self.presence.leave()
         self.lingering.release()
 
     def eof_received(self) -> bool:  # type: ignore[override]
@@ -375,6 +376,7 @@ class Connection(ParsingConnection):
         replies.
         """
         self.has_ended = True
+        self.presence.leave()
         if self.transport.is_closing():
             return False
         # A refusal must not overtake the replies in the slots, and held data may still complete the request.

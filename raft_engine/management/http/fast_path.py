@@ -54,7 +54,7 @@ from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import FastPathCall
 from raft_engine.management.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
-from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem
+from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem, unreadable
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
     Fields,
@@ -66,7 +66,7 @@ from raft_engine.management.request_response import (
     unescape,
 )
 from raft_engine.management.routes.calls import routes
-from raft_engine.management.routes.kv_replies import check_has_data, found_reply, unreadable, write_timed_out, written_reply
+from raft_engine.management.routes.kv_replies import check_has_data, found_reply, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
 from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch
 from raft_engine.transport.credentials import NodeTls

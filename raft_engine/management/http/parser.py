@@ -21,6 +21,7 @@ import httptools
 import msgspec
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, HttpToolsProtocol
 
+from raft_engine.management.admission import Presence
 from raft_engine.management.authentication import Trust
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.http.response_cycle import Cycle
@@ -85,6 +86,7 @@ class ParsingConnection(HttpToolsProtocol):
         self.has_ended = False
         """The client has closed its half of the connection."""
         self.trust = Trust()
+        self.presence = Presence()
         self._is_in_headers = False
         self._header_bytes = 0
         self._bytes_since_progress = 0
@@ -222,7 +224,7 @@ class ParsingConnection(HttpToolsProtocol):
         self._normalize_target()
         if self.parser.get_http_version() == "1.0" and any(name == b"transfer-encoding" for name, _ in self.headers):
             self._abort_parsing(malformed("HTTP/1.0 has no Transfer-Encoding"))  # RFC 9112 6.1
-        self.scope[STATE_KEY] = RequestState(self.certificate, self.trust)  # type: ignore[typeddict-unknown-key]
+        self.scope[STATE_KEY] = RequestState(self.certificate, self.trust, self.presence)  # type: ignore[typeddict-unknown-key]
         super().on_headers_complete()
         self._is_in_headers = False
         self._bytes_since_progress = 0

@@ -103,6 +103,7 @@ class ManagementServer:
         connections.
         """
         self.app.context.stopping = True
+        self.app.context.watchers.close()
         await self._acceptor.close()
         await self._port.close()
         await self.app.events.close()
@@ -150,7 +151,8 @@ class _Server(uvicorn.Server):
         self.ready = asyncio.Event()
         self._app = app
         self._fast_path: FastPath | None = None
-        self._admission = Admission(cast("set[Connection]", self.server_state.connections), app.context.bodies)
+        connections = cast("set[Connection]", self.server_state.connections)
+        self._admission = Admission(connections, app.context.bodies, app.context.watchers.connections)
 
     async def serve(self, sockets: list[socket.socket] | None = None) -> None:
         """Run until `should_exit` is set. There is no socket, as an `Acceptor` accepts the connections."""

@@ -51,7 +51,7 @@ from raft_engine.management.conditions import Preconditions, check_untagged, rea
 from raft_engine.management.context import Context
 from raft_engine.management.forwarded_keys import needs_leader
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
-from raft_engine.management.problems import ProblemError, malformed, refusal_problem
+from raft_engine.management.problems import ProblemError, malformed, refusal_problem, unreadable
 from raft_engine.management.request_response import (
     DEFAULT_WAIT_S,
     JSON,
@@ -75,6 +75,7 @@ from raft_engine.management.request_response import (
     wants_redirect,
 )
 from raft_engine.management.request_state import state_of
+from raft_engine.management.routes.changes import ChangeRoutes, selection_of, wait_of
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
     PACKED,
@@ -83,26 +84,30 @@ from raft_engine.management.routes.kv_replies import (
     found_reply,
     packed_page,
     page,
-    unreadable,
     write_timed_out,
     written_reply,
 )
 from raft_engine.management.routes.kv_table import (
     ALLOWED,
+    CHANGES,
+    CHANGES_QUERY,
     COLLECTION,
     DELETE_QUERY,
+    GET_QUERY,
     ITEM,
     LIST_QUERY,
-    READ_QUERY,
     ROLE_OF,
     WRITE_QUERY,
 )
 from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
+from raft_engine.management.watchers import Selection
 from raft_engine.runtime.yielding import Turns
 from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
 
 _COLLECTION_PATH: Final = COLLECTION.encode()
+_ROUTE_OF: Final = {_COLLECTION_PATH: COLLECTION, CHANGES.encode(): CHANGES}
+"""The routes whose path has no key."""
 _ITEM_PREFIX: Final = _COLLECTION_PATH + b"/"
 _KEY_AT: Final = len(_ITEM_PREFIX)
 
@@ -122,18 +127,19 @@ _CONSISTENCIES: Final = (b"linearizable", b"lease", b"stale")
 
 
 class KeyValueRoutes:
-    """Handles the paths under /v1/kv."""
+    """Handles the paths under /v1/kv, and /v1/changes."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._operations = msgspec.json.Decoder(schema.OperationsRequest)
         self._mutation = msgspec.json.Decoder(schema.Mutation)
+        self._changes = ChangeRoutes(context)
         self._turns = Turns(ROUND_BYTES)
         """Spreads the decoding of long bodies over rounds of the event loop, so that the engine runs in between."""
 
     @staticmethod
     def takes(raw_path: bytes) -> bool:
-        return raw_path.startswith(_ITEM_PREFIX) or raw_path == _COLLECTION_PATH
+        return raw_path.startswith(_ITEM_PREFIX) or raw_path in _ROUTE_OF
 
     async def answer(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         """Return the complete reply.
@@ -144,7 +150,7 @@ class KeyValueRoutes:
         """
         method: str = scope["method"]
         raw_path: bytes = scope["raw_path"]
-        route = ITEM if len(raw_path) > len(_COLLECTION_PATH) else COLLECTION
+        route = _ROUTE_OF.get(raw_path, ITEM)
         state_of(scope).route = route
         listed_method = "GET" if method == "HEAD" else method
         role = ROLE_OF.get((listed_method, route))
@@ -174,7 +180,7 @@ class KeyValueRoutes:
         if method == "POST":
             return await self._post_operations(scope, receive, fields)
         check_untagged(fields, method)
-        return await self._list(scope)
+        return await (self._follow(scope) if route is CHANGES else self._list(scope))
 
     async def _audit_if_operator(self, scope: Scope, fields: Fields, caller: Caller) -> None:
         """Begin the audit of a write that names a command of raftctl, if its client is an operator.
@@ -454,13 +460,20 @@ class KeyValueRoutes:
     async def _get(self, scope: Scope, fields: Fields) -> Reply:
         key = _key_in_path(scope)
         preconditions = read_preconditions(fields)
-        await self._until_readable(read_query(scope["query_string"], READ_QUERY))
+        query = read_query(scope["query_string"], GET_QUERY)
+        if wait_of(query):
+            return await self._changes.key_when_changed(scope, query, key, preconditions, _timeout_s(query))
+        await self._until_readable(query)
         store = self._context.node.store
         await prefetch(store, key)
         item = store.get(key)
         if item is None:
             check_absence_is_proved(store)
         return found_reply(item, preconditions)
+
+    async def _follow(self, scope: Scope) -> Reply:
+        query = read_query(scope["query_string"], CHANGES_QUERY)
+        return await self._changes.changes(scope, query, _selection(query), _timeout_s(query))
 
     async def _list(self, scope: Scope) -> Reply:
         query = read_query(scope["query_string"], LIST_QUERY)
@@ -580,7 +593,13 @@ def _reach_of_item(scope: Scope) -> list[bytes]:
     return [_key_in_path(scope)]
 
 
+def _selection(query: dict[str, bytes]) -> Selection:
+    return selection_of(query, _key_in_query(query, "key"), _key_in_query(query, "prefix"))
+
+
 def _reach_of_collection(scope: Scope) -> list[bytes]:
+    if state_of(scope).route is CHANGES:
+        return [_selection(read_query(scope["query_string"], CHANGES_QUERY)).start]
     if scope["method"] == "POST":
         return []  # the keys are in the body, and `_check_and_encode_operations` checks them
     query = read_query(scope["query_string"], DELETE_QUERY if scope["method"] == "DELETE" else LIST_QUERY)

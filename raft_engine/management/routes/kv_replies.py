@@ -14,7 +14,7 @@ from raft_engine.management import schema
 from raft_engine.management.conditions import Preconditions
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.problems import IF_IT_LASTS, ProblemError, refusal_problem
+from raft_engine.management.problems import IF_IT_LASTS, ProblemError, unreadable
 from raft_engine.management.request_response import Reply
 from raft_engine.management.routes.kv_table import OCTETS
 from raft_engine.types.bootstrap import BootstrapState
@@ -95,16 +95,6 @@ def check_has_data(node: NodeControl) -> None:
         raise unreadable(Refusal(RefusalCode.BLANK, "the node belongs to no cluster yet"))
 
 
-def unreadable(refusal: Refusal) -> ProblemError:
-    """Return the problem for a refused read. Missing data is a temporary state, so the status is
-    503 instead of 409.
-    """
-    problem = refusal_problem(refusal)
-    if refusal.code in {RefusalCode.RECOVERING, RefusalCode.BLANK}:
-        problem.status = 503
-    return problem
-
-
 def condition_failed(result: ConditionFailed) -> ProblemError:
     state = "absent" if result.revision is None else f"at revision {result.revision}"
     if result.duplicate:
@@ -138,11 +128,11 @@ def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> 
         if items and size > LIST_BYTES_MAX:
             following = found[len(items) - 1][0]  # the page ends early, with the last key that has fitted
             break
-        text, exact = _key_as_text(key)
+        text, exact = key_as_text(key)
         items.append(schema.KeyValueItem(text, value, revision, exact))
     if following is None:
         return schema.KeyValueList(items, None)
-    return schema.KeyValueList(items, *_key_as_text(following))
+    return schema.KeyValueList(items, *key_as_text(following))
 
 
 def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int) -> Reply:
@@ -169,7 +159,7 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
     return reply
 
 
-def _key_as_text(key: bytes) -> tuple[str, bytes | None]:
+def key_as_text(key: bytes) -> tuple[str, bytes | None]:
     """Return a key as text and, if it is not UTF-8, its bytes."""
     try:
         return key.decode("utf-8"), None

@@ -1,4 +1,4 @@
-"""The endpoints under /v1/kv, with their roles and descriptions."""
+"""The endpoints under /v1/kv and /v1/changes, with their roles and descriptions."""
 
 from __future__ import annotations
 
@@ -11,10 +11,13 @@ from raft_engine.management.endpoint import Description
 
 COLLECTION: Final = "/v1/kv"
 ITEM: Final = "/v1/kv/{key}"
+CHANGES: Final = "/v1/changes"
 OCTETS: Final = "application/octet-stream"
 
 WRITE_QUERY: Final = ("timeout", "forward", "expect")
 READ_QUERY: Final = ("consistency", "timeout")
+GET_QUERY: Final = (*READ_QUERY, "wait")
+CHANGES_QUERY: Final = ("key", "prefix", "after_revision", "wait", "key_base64", "prefix_base64", "timeout")
 LIST_QUERY: Final = ("prefix", "limit", "after", "prefix_base64", "after_base64", "packed", *READ_QUERY)
 DELETE_QUERY: Final = ("prefix", "upto_revision", "after", "prefix_base64", "after_base64", "timeout", "forward")
 
@@ -50,11 +53,11 @@ KV_ENDPOINTS: Final = (
         method="GET",
         path=ITEM,
         role=Role.READ,
-        summary="Read a value; its revision is the ETag.",
-        query=READ_QUERY,
+        summary="Read a value; its revision is the ETag. `wait` holds back a 304, or without If-None-Match a 404.",
+        query=GET_QUERY,
         headers=_CONDITIONS,
         replies={200: OCTETS, 304: ""},
-        codes=("key_not_found", "precondition_failed", *_READ_CODES),
+        codes=("key_not_found", "precondition_failed", "overloaded", *_READ_CODES),
     ),
     _write(method="DELETE", path=ITEM, summary="Delete a key, whether it exists or not.", headers=_CONDITIONS),
     Description(
@@ -81,10 +84,19 @@ KV_ENDPOINTS: Final = (
         replies={200: schema.DeletionReply},
         codes=tuple(dict.fromkeys((*_WRITE_CODES, *_READ_CODES))),
     ),
+    Description(
+        method="GET",
+        path=CHANGES,
+        role=Role.READ,
+        summary="The changes of a key or a prefix after a revision, in order. `wait` waits for the first one.",
+        query=CHANGES_QUERY,
+        replies={200: schema.ChangeList},
+        codes=("changes_unavailable", "overloaded", "no_quorum", "recovering", "blank", "raft_stopped", "shutting_down"),
+    ),
 )
 ROLE_OF: Final = {(row.method, row.path): row.role for row in KV_ENDPOINTS}
 ALLOWED: Final = {
     path: ", ".join(sorted([row.method for row in KV_ENDPOINTS if row.path == path] + ["HEAD", "OPTIONS"])).encode()
-    for path in (COLLECTION, ITEM)
+    for path in (COLLECTION, ITEM, CHANGES)
 }
 """The methods of each path, as the value of an `Allow` header."""

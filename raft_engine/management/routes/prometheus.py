@@ -13,7 +13,7 @@ from collections.abc import Container, Iterable, Mapping
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
-from raft_engine.management.admission import descriptors_max, open_descriptors
+from raft_engine.management.admission import descriptors_max, open_descriptors, polls_max
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.log_writer import log_writer
 from raft_engine.types.deploys import SetAside
@@ -89,6 +89,7 @@ def exposition(context: Context, counts: Counts) -> str:
     page.gauge("raft_learners", "Learners of the effective membership.", len(membership.learners))
     _resources(counts, page)
     _store(node.store, counts, page)
+    _polls(context, page)
     _consensus(metrics, page)
     if node.raft is not None:
         _engine_counters(node.raft.counters, page)
@@ -287,6 +288,18 @@ def _store(store: KeyValueStore, counts: Counts, page: _Page) -> None:
     if (backed_up_at := counts.backed_up_at) is not None:
         text = "Unix time of the last recorded backup; absent if none was recorded."
         page.gauge("raft_backup_timestamp_seconds", text, backed_up_at)
+
+
+def _polls(context: Context, page: _Page) -> None:
+    page.gauge("raft_kv_polls", "Polls that wait for a change of keys.", context.watchers.count)
+    page.gauge(
+        "raft_kv_polls_max",
+        "The limit of such polls, which depends on the limit of open files.",
+        polls_max(descriptors_max()),
+    )
+    window = context.node.store._change_window  # noqa: SLF001 (not for applications, which may subclass the store)
+    text = "How many revisions a client of /v1/changes may be behind without having to start over."
+    page.gauge("raft_kv_changes_kept_revisions", text, 0 if window is None else window.upto - window.after)
 
 
 def _engine_counters(counters: Counters, page: _Page) -> None:

@@ -1,0 +1,196 @@
+"""Follows keys: `GET /v1/changes`, and the read of a key with `wait`.
+
+Both begin with a linearizable read. They then begin a watch *before* they look at the window or at the store, so no
+change can fall between the look and the wait. A poll that was woken needs no second read, because it only passes on
+entries that are committed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import nullcontext
+from typing import Final
+
+from raft_engine.common.ttl_keys import is_ttl_bookkeeping
+from raft_engine.kv.commands import PUT, REVISION_MAX, WireOperation
+from raft_engine.kv.recent import RECORD_OVERHEAD_BYTES, ChangeWindow, OutsideWindowError, changes_in
+from raft_engine.kv.views import Item
+from raft_engine.management import schema
+from raft_engine.management.admission import Presence
+from raft_engine.management.conditions import Preconditions
+from raft_engine.management.context import Context
+from raft_engine.management.problems import ProblemError, malformed
+from raft_engine.management.request_response import Reply, Scope, json_reply, parse_count, parse_duration
+from raft_engine.management.request_state import state_of
+from raft_engine.management.routes.kv_replies import check_has_data, found_reply, key_as_text
+from raft_engine.management.store_reads import check_absence_is_proved, prefetch
+from raft_engine.management.watchers import Feed, Selection, confirm_current
+from raft_engine.runtime.yielding import Turns
+
+CHANGES_MAX: Final = 1000
+CHANGES_BYTES_MAX: Final = 4 * 1024 * 1024
+"""A reply ends with the entry that reaches this size of keys and values, or `CHANGES_MAX`."""
+ROUND_BYTES: Final = 256 * 1024
+"""All polls together search this much of the window in one round of the event loop, which takes some milliseconds."""
+
+
+def wait_of(query: dict[str, bytes]) -> float:
+    """Return the seconds of `wait`, which are 0 by default."""
+    return parse_duration(query["wait"], "wait") if "wait" in query else 0.0
+
+
+def selection_of(query: dict[str, bytes], key: bytes, prefix: bytes) -> Selection:
+    """Return the keys that a request for changes names. `key` and `prefix` are the decoded parameters.
+
+    Raises:
+        ProblemError: The request has both parameters, or an empty key.
+    """
+    if "key" not in query and "key_base64" not in query:
+        return Selection(prefix, is_prefix=True)
+    if "prefix" in query or "prefix_base64" in query:
+        raise malformed("give either key or prefix")
+    if not key:
+        raise malformed("the key is empty", "to follow all keys, leave out key and prefix")
+    return Selection(key, is_prefix=False)
+
+
+class ChangeRoutes:
+    """Answers the polls of clients that were admitted."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._turns = Turns(ROUND_BYTES)
+
+    async def changes(self, scope: Scope, query: dict[str, bytes], selection: Selection, timeout_s: float) -> Reply:
+        """Return the changes after the query's revision, and wait for one if there is none.
+
+        Raises:
+            ProblemError: The node does not have these changes, or may miss changes.
+        """
+        wait_s = wait_of(query)
+        after = (
+            parse_count(query["after_revision"], "after_revision", 0, REVISION_MAX) if "after_revision" in query else None
+        )
+        deadline = asyncio.get_running_loop().time() + wait_s
+        watchers = self._context.watchers
+        presence = state_of(scope).presence
+        with watchers.counting(presence) if wait_s else nullcontext():
+            feed = watchers.feed()
+            await confirm_current(feed.raft, timeout_s)
+            if after is None:
+                found = schema.ChangeList([], feed.window.upto)
+            elif wait_s:
+                found = await self._wait_for_changes(feed, selection, after, deadline, presence)
+            else:
+                found = await self._search(feed.window, selection, after)
+        self._check_may_reply(scope)
+        return json_reply(found)
+
+    async def _wait_for_changes(
+        self, feed: Feed, selection: Selection, after: int, deadline: float, presence: Presence | None
+    ) -> schema.ChangeList:
+        while True:
+            with feed.watch(selection) as watch:
+                found = await self._search(feed.window, selection, after)
+                if found.changes:
+                    return found
+                after = max(found.upto_revision, await feed.wait(watch, deadline, presence))
+            # Search before the next watch begins, so that the usual case needs none.
+            found = await self._search(feed.window, selection, after)
+            if found.changes or watch.is_last:
+                return found
+            after = found.upto_revision
+
+    async def _search(self, window: ChangeWindow, selection: Selection, after: int) -> schema.ChangeList:
+        """Return the changes from `after` to the present end of the window, or as many as fit into a reply."""
+        goal = window.upto
+        changes: list[schema.Change] = []
+        size_bytes = 0
+        revision = after
+        while True:
+            try:
+                records, read_bytes = window.read(revision, goal)
+            except OutsideWindowError:
+                if changes:  # the next request reports the gap
+                    break
+                raise _unavailable(revision, window) from None
+            if not records:
+                break
+            await self._turns.take(read_bytes + RECORD_OVERHEAD_BYTES * len(records))
+            for record in records:
+                revision += 1
+                if not record or selection.start not in record:  # saves decoding most records of other keys
+                    continue
+                for operation in changes_in(record):
+                    if selection.has(operation.key) and not is_ttl_bookkeeping(operation.key):
+                        changes.append(_change(operation, revision))
+                        size_bytes += len(operation.key) + len(operation.value)
+                if len(changes) >= CHANGES_MAX or size_bytes >= CHANGES_BYTES_MAX:
+                    return schema.ChangeList(changes, revision)
+        return schema.ChangeList(changes, revision)
+
+    async def key_when_changed(
+        self, scope: Scope, query: dict[str, bytes], key: bytes, wanted: Preconditions | None, timeout_s: float
+    ) -> Reply:
+        """Return the reply to the read of a key, once it tells the client something new or the wait is over.
+
+        Raises:
+            ProblemError: As for any read, or the node may miss changes.
+        """
+        if query.get("consistency", b"linearizable") != b"linearizable":
+            raise malformed("a read with wait is always linearizable", "leave out consistency")
+        deadline = asyncio.get_running_loop().time() + wait_of(query)
+        watchers = self._context.watchers
+        presence = state_of(scope).presence
+        with watchers.counting(presence):
+            feed = watchers.feed()
+            store = self._context.node.store
+            await confirm_current(feed.raft, timeout_s)
+            is_last = False
+            while True:
+                with feed.watch(Selection(key, is_prefix=False)) as watch:
+                    await prefetch(store, key)
+                    item = store.get(key)
+                    if item is None:
+                        check_absence_is_proved(store)
+                    if is_last or _is_news(item, wanted):
+                        break
+                    item = None  # thousands of waiting polls must not each keep a large value
+                    await feed.wait(watch, deadline, presence)
+                is_last = watch.is_last
+        self._check_may_reply(scope)
+        return found_reply(item, wanted)
+
+    def _check_may_reply(self, scope: Scope) -> None:
+        """Check again what may have changed during a wait: the client's access, and the soundness of the node's data."""
+        problem = self._context.why_revoked(scope)
+        if problem is not None:
+            raise problem
+        check_has_data(self._context.node)
+
+
+def _is_news(item: Item | None, wanted: Preconditions | None) -> bool:
+    """Return whether the reply is other than 304, or, without If-None-Match, other than 404."""
+    if wanted is None or wanted.if_none_match is None:
+        return item is not None
+    if item is None:
+        return True
+    tag = b"%d" % item[1]
+    return wanted.none_match(tag) or not wanted.match(tag)
+
+
+def _change(operation: WireOperation, revision: int) -> schema.Change:
+    text, exact = key_as_text(operation.key)
+    if operation.kind == PUT:
+        return schema.Change(op="put", key=text, value_base64=operation.value, revision=revision, key_base64=exact)
+    return schema.Change(op="delete", key=text, revision=revision, key_base64=exact)
+
+
+def _unavailable(after: int, window: ChangeWindow) -> ProblemError:
+    if after > window.upto:
+        detail = f"revision {after} is in the future: this cluster is at revision {window.upto}"
+    else:
+        detail = f"this node has only the changes after revision {window.after}, not those after {after}"
+    hint = "start over: get the present revision without after_revision, list the keys, and follow from that revision"
+    measured = {"after_revision_min": window.after, "after_revision_max": window.upto}
+    return ProblemError("changes_unavailable", detail, hint=hint, measured=measured)
