@@ -48,6 +48,10 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     enable_pre_vote: bool = True
     """Before a campaign a node asks whether it could win, without raising its term (dissertation
     9.6)."""
+    leader_priority: int = 0
+    """How much this node is preferred as the leader, from 0 to 1000. A leader that hands over chooses
+    the fit voter with the highest priority. Votes ignore priorities.
+    """
     stall_timeout_ms: int = STALL_TIMEOUT_MS
     """A node whose disk has not answered for this long raises the alarm `disk_stalled`, and
     transfers its leadership to a voter whose disk works. It is not ready while entries wait for that disk.
@@ -185,6 +189,7 @@ _LEAST: Final[Mapping[str, int]] = {
     # A number must be at least 1, unless it is listed below.
     **{field.name: 1 for field in msgspec.structs.fields(Config) if type(field.default) is int},
     "heartbeat_min_interval_ms": 0,
+    "leader_priority": 0,
     "api_batch_linger_ms": 0,
     "replication_linger_ms": 0,
     "busy_poll_us": 0,
@@ -197,6 +202,7 @@ _LEAST: Final[Mapping[str, int]] = {
 }
 
 MOST: Final[Mapping[str, tuple[int, str]]] = {
+    "leader_priority": (1000, "only the order of the nodes' priorities matters"),
     "replication_linger_ms": (100, "a write would wait this long when a follower stalls"),
     "busy_poll_us": (BUSY_POLL_US_MAX, "polling for longer only wastes CPU time"),
 }

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from raft_engine import __version__
+from raft_engine.common.installer.settings import PER_NODE
 from raft_engine.config import Config
 from raft_engine.node_settings import SETTINGS
 
@@ -83,6 +84,8 @@ def _settings() -> Schema:
     defaults |= {name: tomllib.loads(f"x = {one.default}")["x"] for name, one in SETTINGS.items() if name.startswith(_OPEN)}
     sections: dict[str, dict[str, Schema]] = {}
     for name, default in defaults.items():
+        if name in PER_NODE:  # all pods get the same settings
+            continue
         section, key = name.split(".")
         sections.setdefault(section, {})[key] = {"type": _TYPES[type(default)]}
     return _some_keys(**{section: _some_keys(**keys) for section, keys in sections.items()})

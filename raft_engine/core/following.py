@@ -88,6 +88,7 @@ def on_append_request(state: RaftState, sender: PeerId, request: AppendRequest, 
         BEFORE_LOG,  # no conflict
         state.log.last,
         state.fitness,
+        state.config.leader_priority,
     )
     _answer(state, sender, accepted, out)
 

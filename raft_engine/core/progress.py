@@ -113,6 +113,8 @@ class Progress:
     """Whether the byte at `snapshot_offset` was sent again (`retransmission`)."""
     fitness: int = 0
     """How well the target could serve as the leader, by its last answer: a value of `types.damage.Fitness`."""
+    priority: int = 0
+    """The target's `leader_priority`, by its last answer."""
     received: LogId = BEFORE_LOG
     """The end of the log in the target's last answer. It may not be durable."""
     transfer_failed_at: Millis = NEVER

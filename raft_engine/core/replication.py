@@ -391,6 +391,7 @@ def on_append_response(state: RaftState, sender: PeerId, response: AppendRespons
         return
 
     progress.fitness = response.fitness
+    progress.priority = response.priority
     progress.received = response.last
     is_fenced = progress.mode is Mode.REVERTED  # its acknowledgements are not recorded
     has_advanced = False if is_fenced else progress.accept(response.matching.index)

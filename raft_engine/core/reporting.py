@@ -9,6 +9,7 @@ from raft_engine.common.entry_waits import own_position, stalled_members
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import NEVER, Mode, Progress
 from raft_engine.core.replication import has_quorum_contact, quorum_acked_at, quorum_silence
+from raft_engine.core.stalling import has_stalled_recently
 from raft_engine.core.state import RaftState
 from raft_engine.types.durations import median
 from raft_engine.types.hints import Hint, run
@@ -55,6 +56,7 @@ def metrics(state: RaftState, now: Millis) -> RaftMetrics:
         runtime_flags=state.flags,
         out_of_service="" if service_refusal is None else service_refusal.detail,
         held_up_by=state.stall if state.stall_holds_up_entries() else "",
+        stalled_recently=has_stalled_recently(state, now),
     )
 
 

@@ -143,8 +143,16 @@ def _is_log_slow(state: RaftState) -> bool:
 def _hangs_suddenly(state: RaftState, now: Millis) -> bool:
     """Return whether a log that used to be quick keeps entries waiting that a quorum has stored."""
     quorum_is_ahead = state.committed > state.flushed
-    was_slow_recently = now < state.log_was_slow_at + REMEMBERED_TIMEOUTS * state.config.stall_timeout_ms
-    return _is_log_slow(state) and quorum_is_ahead and not was_slow_recently
+    return _is_log_slow(state) and quorum_is_ahead and not _was_log_slow_recently(state, now)
+
+
+def _was_log_slow_recently(state: RaftState, now: Millis) -> bool:
+    return now < state.log_was_slow_at + REMEMBERED_TIMEOUTS * state.config.stall_timeout_ms
+
+
+def has_stalled_recently(state: RaftState, now: Millis) -> bool:
+    """Return whether the node has, or remembers, a wait that makes a leader hand over (rules 4 and 6)."""
+    return state.stalled_at is not None or _is_log_slow(state) or _was_log_slow_recently(state, now)
 
 
 def _release_writers(state: RaftState, why: str, out: Outbox) -> None:

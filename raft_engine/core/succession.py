@@ -1,7 +1,7 @@
 """Chooses the voter that takes over when no operator has named one.
 
-Every follower reports its `Fitness` in its answers, so the leader has all the facts. A follower of
-an earlier release reports no fitness, and counts as fit.
+Every follower reports its `Fitness` and its priority in its answers, so the leader has all the facts. A
+follower of an earlier release may report neither, and then counts as fit, with the priority 0.
 
 A voter is ready if it is connected, receives entries, is close enough to catch up within an election
 timeout, and has not just failed to take over. `common/succession.py` ranks the voters.
@@ -9,7 +9,7 @@ timeout, and has not just failed to take over. `common/succession.py` ranks the 
 
 from __future__ import annotations
 
-from raft_engine.common.succession import rank
+from raft_engine.common.succession import is_prompt, rank
 from raft_engine.core.leader import LeaderState
 from raft_engine.core.progress import Mode, Progress
 from raft_engine.core.state import RaftState
@@ -32,10 +32,26 @@ def best_successor(state: RaftState, leader: LeaderState, now: Millis) -> Progre
         candidates,
         key=lambda target: (
             not target.connected,
-            rank(target.peer.node_id, is_ready(state, target, now), target.fitness, lag=-target.matching),
+            rank(
+                target.peer.node_id,
+                is_ready(state, target, now),
+                target.fitness,
+                lag=-target.matching,
+                priority=_priority_in_effect(state, leader, target, now),
+            ),
         ),
         default=None,
     )
+
+
+def _priority_in_effect(state: RaftState, leader: LeaderState, target: Progress, now: Millis) -> int:
+    """Return the priority of a voter that is prompt, and 0 for any other."""
+    if target.priority == 0:
+        return 0
+    node_id = target.peer.node_id
+    silent_ms = None if target.heard_at is None else now - target.heard_at
+    waiting_ms = leader.waits.waiting_ms({node_id: target.matching}, now)[node_id]
+    return target.priority if is_prompt(silent_ms, waiting_ms, float(state.config.election_timeout_max_ms)) else 0
 
 
 def is_ready(state: RaftState, progress: Progress, now: Millis) -> bool:

@@ -113,6 +113,9 @@ class NodeControl(Protocol):
         """The longest time that a follower with these settings waits for its leader."""
 
     @property
+    def leader_priority(self) -> int: ...
+
+    @property
     def settings(self) -> Mapping[str, object]:
         """The settings in use, by their full names in node.toml. None of them is secret."""
 

@@ -140,6 +140,8 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         waiting_ms={node_id: round(waited_ms) for node_id, waited_ms in metrics.waiting_ms.items()} or UNSET,
         stalled_members=metrics.stalled_members if metrics.waiting_ms else UNSET,
         sync_ms=_median_sync_ms(node),
+        leader_priority=node.leader_priority,
+        stalled_recently=metrics.stalled_recently,
         replication=_replication_bodies(metrics),
     )
 

@@ -471,6 +471,9 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         sync_ms: The median time in which the log has written and synced its last 15 batches. The field is
             omitted until the engine has synced five.
         early_copy: The copy of the leader's database that a rebuild has asked for. Otherwise the field is omitted.
+        leader_priority: The node's `raft.leader_priority`.
+        stalled_recently: Whether, within the last 20 times `stall_timeout_ms`, the node has waited for its disk
+            long enough for a leader to hand over.
     """
 
     cluster: str
@@ -521,6 +524,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     stalled_members: tuple[int, ...] | UnsetType = UNSET
     sync_ms: float | UnsetType = UNSET
     early_copy: EarlyCopyBody | UnsetType = UNSET
+    leader_priority: int = 0
+    stalled_recently: bool = False
 
 
 class ClientBody(msgspec.Struct, frozen=True):

@@ -526,6 +526,10 @@ class Node:
         return self.config.raft.election_timeout_max_ms
 
     @property
+    def leader_priority(self) -> int:
+        return self.config.raft.leader_priority
+
+    @property
     def settings(self) -> Mapping[str, object]:
         return settings_by_name(self.config)
 

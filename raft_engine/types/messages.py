@@ -93,6 +93,7 @@ class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
         last: On a conflict, the node's last log id at or before that index, as a hint where to
             continue.
         fitness: The node's `Fitness` to lead.
+        priority: The node's `leader_priority`.
     """
 
     vote: Vote
@@ -104,6 +105,7 @@ class AppendResponse(msgspec.Struct, frozen=True, omit_defaults=True):
     conflict: LogId
     last: LogId
     fitness: int = 0
+    priority: int = 0
 
 
 class FileProof(msgspec.Struct, frozen=True):

@@ -149,6 +149,8 @@ class RaftMetrics(msgspec.Struct, frozen=True):
             the leader itself while it is out of service.
         held_up_by: A description of the disk stall that keeps this node from storing or applying
             entries, or "".
+        stalled_recently: Whether, within the last 20 times `stall_timeout_ms`, this node has waited for
+            its disk long enough for a leader to hand over.
     """
 
     me: PeerId
@@ -177,6 +179,7 @@ class RaftMetrics(msgspec.Struct, frozen=True):
     waiting_ms: dict[int, Millis] = {}
     stalled_members: tuple[int, ...] = ()
     held_up_by: str = ""
+    stalled_recently: bool = False
 
 
 class Outline(msgspec.Struct, frozen=True, gc=False):

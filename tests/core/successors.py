@@ -9,13 +9,13 @@ from raft_engine.types.messages import AppendResponse, TransferRequest
 from tests.core.builder import Node, append, at, leads
 
 
-def report(node, target, fitness=Fitness.FIT):
-    """The target holds every entry, and has this fitness."""
+def report(node, target, fitness=Fitness.FIT, priority=0):
+    """The target holds every entry, and has this fitness and priority."""
     mine, last = node.state.leader, node.state.log.last
     node.target(target).sent_upto = last.index
+    session = node.target(target).session
     return node.hear(
-        target,
-        AppendResponse(mine.vote, node.target(target).session, False, mine.round, True, last, BEFORE_LOG, last, fitness),
+        target, AppendResponse(mine.vote, session, False, mine.round, True, last, BEFORE_LOG, last, fitness, priority)
     )
 
 

@@ -262,6 +262,7 @@ class FakeNode:
     continues = MappingProxyType({})
     engine_starts = 2
     election_timeout_max_ms = 300.0
+    leader_priority = 0
     version = "0.1.0"
     settings = MappingProxyType({"cluster": "demo"})
 

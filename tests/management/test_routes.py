@@ -225,6 +225,8 @@ async def test_status_of_a_leader_has_every_field_of_the_contract(node, client):
         "transfer_to": None,
         "last_quorum_acked_ms_ago": 1.25,
         "election_timeout_max_ms": 300.0,
+        "leader_priority": 0,
+        "stalled_recently": False,
         "runtime_config": {"enable_tick": True, "enable_heartbeat": True, "enable_elect": True, "enable_pre_vote": True},
         "alarms": [
             {

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from raft_engine.api.trigger import Trigger
+from raft_engine.core.progress import Mode
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
@@ -31,6 +32,19 @@ async def cluster(tmp_path):
 async def test_a_clean_stop_leaves_a_leader(cluster, how):
     await asyncio.wait_for(cluster.stop(1) if how == "close" else cluster.nodes[1].stop_raft(), 60)
     assert cluster.leader() in {2, 3}
+
+
+async def test_a_clean_stop_hands_over_to_the_preferred_voter(cluster):
+    path = cluster.files.path(3)
+    path.write_text(path.read_text().replace("[raft]\n", "[raft]\nleader_priority = 10\n"))
+    await cluster.stop(3)
+    await cluster.start(3)
+    await cluster.put("a", b"1")
+    assert (await cluster.ask("GET", 3, "/v1/status")).json()["leader_priority"] == 10
+    targets = cluster.nodes[1].raft._loop._engine.state.leader.progress.values()
+    await until(lambda: any(target.priority and target.mode is Mode.REPLICATE for target in targets))
+    await asyncio.wait_for(cluster.stop(1), 60)
+    assert cluster.leader() == 3
 
 
 @pytest.mark.parametrize("turns", [0, 2, 5, 10, 30])

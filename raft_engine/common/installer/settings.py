@@ -16,7 +16,9 @@ Settings = dict[str, Any]
 """Values by their full names, such as `tls.cert`."""
 SETTINGS_FILE: Final = ETC / "node.toml"
 TUNING: Final = ("raft.", "storage.", "kv.", "security.trusted_proxies", "tls.refuse", "tls.accept_expired")
-"""The settings that only an operator writes, and that fit every machine of a cluster."""
+"""The settings that only an operator writes, and that fit every machine of a cluster, except for `PER_NODE`."""
+PER_NODE: Final = frozenset({"raft.leader_priority"})
+"""The settings among `TUNING` that are meant to differ between nodes."""
 RELOADED: Final = ("tls.", "security.")
 """The settings that need no restart."""
 
