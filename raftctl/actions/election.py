@@ -10,14 +10,16 @@ from msgspec.structs import replace
 from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.forced_election import HANDOVERS, force_election
-from raftctl.actions.triggers import explaining_blank, foreseen, reachable_status
+from raftctl.actions.triggers import already_leads, explaining_blank, foreseen, reachable_status
 from raftctl.advice import Advice, Command, Hint, see
+from raftctl.checks.preferred_leader import Preference
 from raftctl.checks.recovery_advice import no_leader, voters_up
-from raftctl.checks.trigger_rules import elect_rules, force_rules, how_to_elect, why_catching_up
+from raftctl.checks.trigger_rules import elect_rules, force_rules, how_to_elect, transfer_rules, why_catching_up
 from raftctl.cluster.models import ActionReply
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.quorum import candidates
-from raftctl.errors import CtlError
+from raftctl.deadline import TRANSIENT_S
+from raftctl.errors import CtlError, ExitCode
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 
@@ -34,6 +36,48 @@ def elect(session: Session, observed: Observation, node: int, *, pre_vote: bool,
     if hands_over and not pre_vote:
         return _forced_election(session, observed, node)
     return _campaign(session, observed, node, pre_vote=pre_vote)
+
+
+def elect_preferred(session: Session, observed: Observation, preferred: Preference) -> Action:
+    """Return the action in which the leader hands over to a voter of a higher priority. No campaign follows a failure."""
+    node = preferred.node
+    campaign = _campaign(session, observed, node, pre_vote=False)
+
+    def send() -> ActionReply:
+        try:
+            reply = session.engine.transfer_leader(node, expect=expectation(observed.leader), wait_s=wait_s(session))
+        except CtlError as error:
+            # The same line of cron may run on several machines at once, and only one of them makes the transfer.
+            is_overtaken = error.exit_code in {ExitCode.CONFLICT, ExitCode.NO_QUORUM} and not error.outcome_unknown
+            if is_overtaken and _comes_to_lead(session, node):
+                return campaign.reply(node, f"node {node} has become the leader")
+            raise
+        return replace(reply, action=campaign.name, node=node, requested={"pre_vote": False})
+
+    return replace(
+        campaign,
+        what=f"transfer leadership of cluster {observed.cluster} to node {node}",
+        tier=Tier.MODERATE,
+        send=send,
+        findings=transfer_rules(observed, node),
+        steps=[preferred.comparison, f"the leader hands over to node {node}; writes pause for a moment"],
+    )
+
+
+def keep_leader(session: Session, observed: Observation) -> Action:
+    """Return the election of the present leader. It sends no request, so it cannot meet a run that stops the leader."""
+    leader = observed.leader
+    assert leader is not None
+    return already_leads(_campaign(session, observed, leader.node_id, pre_vote=True), leader)
+
+
+def _comes_to_lead(session: Session, node: int) -> bool:
+    """Return whether the node leads, or does so within a few seconds."""
+    limit = session.deadline.within(TRANSIENT_S)
+    while not session.observe().leads(node):
+        if not limit.again():
+            return False
+    return True
 
 
 def _forced_election(session: Session, observed: Observation, node: int) -> Action:

@@ -155,16 +155,16 @@ def transfer_leader(session: Session, observed: Observation, to: int | None) -> 
         steps=steps,
     )
     if leader is not None and leader.node_id == to:
-        return _already_leads(action, leader)
+        return already_leads(action, leader)
     return action
 
 
-def _already_leads(transfer: Action, leader: NodeStatus) -> Action:
-    """Return the transfer to the present leader, which sends no request."""
+def already_leads(action: Action, leader: NodeStatus) -> Action:
+    """Return the transfer to, or the election of, the present leader, which sends no request."""
     text = f"node {leader.node_id} already leads term {leader.term}"
-    reply = replace(transfer.reply(leader.node_id, text), observed=True, leader=leader.node_id, term=leader.term)
+    reply = replace(action.reply(leader.node_id, text), observed=True, leader=leader.node_id, term=leader.term)
     return replace(
-        transfer,
+        action,
         tier=Tier.MILD,
         has_work=False,
         send=lambda: reply,

@@ -19,6 +19,7 @@ from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
+from raftctl.checks.preferred_leader import preference
 from raftctl.checks.recovery_advice import (
     FOR_SILENT_LEADER,
     TO_GROW,
@@ -138,6 +139,18 @@ def _wins_without(observed: Observation, node: int, voters: Collection[int]) -> 
     """Return whether a node could win an election without the votes of `voters`. Its own vote always counts."""
     other_voters = {*voters} - {node}
     return node in _winners(observed, without=other_voters)
+
+
+def _preferred_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Mention a leader that another voter outranks. The cluster works, so the fix is not automatic."""
+    preferred = preference(facts.now, facts.run)
+    if preferred is None or facts.run is not None:  # a run moves leadership on purpose
+        return
+    elect = Command("trigger elect", yes=True)
+    if preferred.obstacle:
+        yield Diagnosis(Severity.INFO, f"{preferred.comparison}; {preferred.obstacle}", Advice("once that is over", elect))
+    else:
+        yield Diagnosis(Severity.INFO, preferred.comparison, elect)
 
 
 def _stale_leader(facts: DoctorInput) -> Iterator[Diagnosis]:
@@ -460,4 +473,5 @@ RULES: Final[Mapping[str, Rule]] = {
     "set-aside": _set_aside,
     "versions": _versions,
     "backup": _backup,
+    "preferred-leader": _preferred_leader,
 }

@@ -15,6 +15,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raft_engine.common.deployment import SHIPPED
+from raft_engine.common.installer.settings import PER_NODE
 from raftctl.advice import NAME, Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.cluster import pods
@@ -27,8 +28,8 @@ from raftctl.text import listed, node_list, quoted
 _OF_ACCESS: Final = ("tls.refuse", "tls.accept_expired", "tls.domain")
 """Settings that decide which peers and clients are admitted."""
 _SHARED: Final = (*_OF_ACCESS, "raft.", "storage.", "kv.", "security.trusted_proxies")
-"""Settings that should be equal on all nodes. The others are specific to a node, or have a rule of
-their own.
+"""Settings that should be equal on all nodes, except for `PER_NODE`. The others are specific to a node, or have a
+rule of their own.
 """
 _TOKENS_OF_SHIPPED_UNIT: Final = "/etc/raft/tokens"
 _CREDENTIALS_IN_POD: Final = "/etc/raft/secret/"
@@ -175,7 +176,7 @@ def _settings(facts: DoctorInput) -> Iterator[Diagnosis]:
         evidence = f"the tokens and settings of {node_list(silent)} are unknown, so they were not compared"
         yield Diagnosis(Severity.INFO, evidence, "upgrade the nodes to version 0.3.0 or later")
     shared = {name for one in reporting.values() for name in one.settings if name.startswith(_SHARED)}
-    for name in sorted(shared):
+    for name in sorted(shared - PER_NODE):
         nodes_by_value = _nodes_by_value(reporting, name)
         if len(nodes_by_value) > 1:
             each = "; ".join(f"{value} on {node_list(nodes)}" for value, nodes in nodes_by_value.items())

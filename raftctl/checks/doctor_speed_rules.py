@@ -12,13 +12,13 @@ from typing import Final
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.limits import SYNC_MS_SLOW
 from raftctl.cluster import pods
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Flow
 from raftctl.text import human_ms
 
 SYNC_MS_ADVISED: Final = 10
-SYNC_MS_SLOW: Final = 100
 ROUND_TRIPS_PER_TIMEOUT: Final = 10
 """Source: Raft paper 5.6."""
 SYNCS_PER_TIMEOUT: Final = 3

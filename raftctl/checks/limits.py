@@ -14,6 +14,8 @@ default engine, which covers a busy machine.
 """
 SPACE_RESERVE_BYTES: Final = 64 * 1024 * 1024
 """Space needed in addition to the data: one log segment and the temporary file of a snapshot."""
+SYNC_MS_SLOW: Final = 100
+"""A node whose log takes this long to sync has a slow disk, and should not lead."""
 CLOCK_SKEW_S_MAX: Final = 2.0
 """The largest tolerated difference between clocks.
 

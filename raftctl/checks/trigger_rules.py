@@ -60,7 +60,7 @@ def has_leader(observed: Observation) -> Finding:
 
 def best_successor(observed: Observation, voters: Iterable[int]) -> int:
     """Return the voter that should lead next: preferably one that is caught up, intact and not drained, with
-    the least lag.
+    the highest priority and then the least lag.
     """
 
     def order(node: int) -> tuple[object, ...]:
@@ -68,9 +68,17 @@ def best_successor(observed: Observation, voters: Iterable[int]) -> int:
         is_lag_unknown = observed.replication(node) is None  # as for every node while there is no leader
         is_ready = is_lag_unknown or not observed.why_behind(node, LAG_MAX)
         fitness = status.fitness if status is not None else 0
-        return rank(node, is_ready, fitness, lag=observed.lag(node) or 0)
+        return rank(node, is_ready, fitness, lag=observed.lag(node) or 0, priority=_priority_in_effect(observed, node))
 
     return min(voters, key=order)
+
+
+def _priority_in_effect(observed: Observation, node: int) -> int:
+    """Return the priority of a voter, or 0 if the voter is not prompt or has lately stalled."""
+    status = observed.status(node)
+    if status is None or status.stalled_recently or not observed.is_prompt(node):
+        return 0
+    return status.leader_priority
 
 
 def no_successor(observed: Observation) -> CtlError:

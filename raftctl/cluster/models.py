@@ -259,6 +259,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         waiting_ms: On the leader, how long it has been waiting for each member to store an entry.
         continues: After a recovery, the last surviving log entry of each old cluster, by that cluster's id.
         snapshot_is_point: The newest snapshot is a checkpoint, which refers to the database and has no copy of the data.
+        stalled_recently: The node has lately waited for its disk long enough for a leader to hand over.
     """
 
     cluster: str
@@ -303,6 +304,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     waiting_ms: dict[int, float] = {}
     stalled_members: tuple[int, ...] = ()
     sync_ms: float | None = None
+    leader_priority: int = 0
+    stalled_recently: bool = False
     etcd: EtcdStatus | None = None
     continues: dict[str, LogId | None] = {}
     run: RunSummary | None = None

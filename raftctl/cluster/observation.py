@@ -33,6 +33,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.hosts import is_ip_address
+from raft_engine.common.succession import is_prompt
 from raftctl.advice import NO_ADVICE, Advice
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus, Replication, SetAside, index_of
@@ -590,6 +591,20 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             return True
         replication = self.replication(node_id)
         return replication is not None and replication.state == Flow.REPLICATE and replication.lag <= lag_max
+
+    def is_prompt(self, node_id: int) -> bool:
+        """Return whether a follower answers the leader and stores its entries without delay."""
+        leader = self.leader
+        replication = self.replication(node_id)
+        if leader is None or replication is None:
+            return False
+        waiting_ms = leader.waiting_ms.get(node_id, 0.0)
+        return is_prompt(replication.last_ack_ms_ago, waiting_ms, leader.election_timeout_max_ms or 0.0)
+
+    @property
+    def has_priorities(self) -> bool:
+        """Whether a node that answers has a `leader_priority`."""
+        return any(status.leader_priority for status in self.statuses)
 
     def why_behind(self, node_id: int, lag_max: float) -> str:
         """Return a sentence if the node is stalled or has not caught up, otherwise an empty string."""

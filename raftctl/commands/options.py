@@ -74,7 +74,7 @@ NodeArgument = Annotated[
 ]
 NodesArgument = Annotated[list[int], argument("NODE...", "Node id or host.", min=1, autocompletion=complete_nodes)]
 BackupArgument = Annotated[Path, argument("FILE|-", "The backup file; - reads stdin.")]
-ToOption = Annotated[int | None, node_option("Id of the new leader; default: the voter that lags least.", "--to")]
+ToOption = Annotated[int | None, node_option("Id of the new leader; default: a fit voter, by priority and lag.", "--to")]
 ContextArgument = Annotated[str, argument("NAME", autocompletion=complete_contexts)]
 AllOption = Annotated[bool, option("--all", "Act on every node. The exit code is 10 if a node is skipped.")]
 AllContextsOption = Annotated[bool, option("--all-contexts", "Show one line for each context, worst first.")]

@@ -13,6 +13,7 @@ from raftctl.actions.etcd import election as etcd_election
 from raftctl.actions.perform import default_node_with_warning, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
+from raftctl.checks.preferred_leader import preference
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import best_successor, no_successor, why_unfit
 from raftctl.cluster.models import BEFORE_LOG, LogId, NodeStatus
@@ -24,12 +25,13 @@ from raftctl.config.node_number import parse_number
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import is_interactive
+from raftctl.runbook.lock import current_run
 from raftctl.session import Session
 
 
 def elect(
     session: Session,
-    node: Annotated[int | None, node_option("The voter to elect; default: the follower that lags least.")] = None,
+    node: Annotated[int | None, node_option("The voter to elect; default: a fit follower, by priority and lag.")] = None,
     pre_vote: Annotated[
         bool | None,
         option(
@@ -44,7 +46,8 @@ def elect(
     """Make a node start an election.
 
     If the cluster has a working leader, raftctl asks whether to replace it. In scripts or with --yes, pass
-    --force to replace the leader.
+    --force to replace the leader. With --yes alone, the leader hands over only to a fit voter that has a higher
+    leader_priority.
     """
     if session.settings.engine is Engine.ETCD:
         _elect_on_etcd(session, node, force=force, pre_vote=pre_vote)
@@ -56,6 +59,12 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
     """Carry out `elect` on raft_engine. `pre_vote` is None if neither --pre-vote nor --no-pre-vote was typed."""
     observed = session.observe(full_timeout_for=[node] if node else ())
     replaces = force or _offers_to_replace_leader(session, observed, pre_vote=pre_vote)
+    if observed.has_priorities and node is None and pre_vote is None and not replaces:
+        if observed.leader is None:  # a transfer may be under way
+            observed = session.observe_with_leader()
+        if observed.leader is not None:
+            _follow_priorities(session, observed)
+            return
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
@@ -71,6 +80,23 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
 
     observe_again = partial(session.observe, full_timeout_for=[chosen])
     perform(session, [settled_plan(session, observe_again, plan, first=observed)])
+
+
+def _follow_priorities(session: Session, observed: Observation) -> None:
+    """Transfer leadership to a fit voter that outranks the leader. Otherwise keep the leader, and say why."""
+    preferred = preference(observed, current_run(session, observed))
+    if preferred is None:
+        action = election.keep_leader(session, observed)
+    elif preferred.obstacle:
+        session.output.warn(f"{preferred.comparison}; leadership is not transferred, because {preferred.obstacle}")
+        action = election.keep_leader(session, observed)
+    elif session.flags.yes or session.explains:
+        action = election.elect_preferred(session, observed, preferred)
+    else:
+        confirmed = _with_dry_run(session, Command("trigger elect", yes=True))
+        session.output.warn(preferred.comparison, Advice("to transfer leadership", confirmed))
+        action = election.keep_leader(session, observed)
+    perform(session, [action])
 
 
 def _offers_to_replace_leader(session: Session, observed: Observation, *, pre_vote: bool | None) -> bool:

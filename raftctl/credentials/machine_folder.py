@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 import tomlkit
 
 from raft_engine.common.hosts import is_loopback
-from raft_engine.common.installer.settings import TUNING, parse_settings, with_settings
+from raft_engine.common.installer.settings import PER_NODE, TUNING, parse_settings, with_settings
 from raft_engine.common.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
 from raft_engine.common.text import read_text
 from raftctl.advice import Advice
@@ -158,7 +158,8 @@ def with_tuning(toml_text: str, others: Iterable[Path]) -> str:
     values = parse_settings(toml_text)
     oldest_first = sorted((folder / SETTINGS_FILE for folder in others if machine_in(folder)), key=os.path.getmtime)
     for path in oldest_first:
-        values |= {name: value for name, value in parse_settings(read_text(path)).items() if name.startswith(TUNING)}
+        theirs = parse_settings(read_text(path))
+        values |= {name: value for name, value in theirs.items() if name.startswith(TUNING) and name not in PER_NODE}
     return marked_as_inherited(with_settings(toml_text, values))
 
 

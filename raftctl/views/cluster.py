@@ -61,7 +61,8 @@ def status_table(observed: Observation, *, wide: bool) -> Table:
 def _trailing_columns(observed: Observation, *, wide: bool) -> Iterator[_FilledColumn]:
     """Yield the columns that follow `_status_columns`.
 
-    Each comes with all its cells, because the values of all nodes decide whether HOST and APPLICATION are shown.
+    Each comes with all its cells, because the values of all nodes decide whether HOST, APPLICATION and PRIORITY
+    are shown.
     """
     hosts = [printable(host_of(observed, node)) or "-" for node in observed.nodes]
     is_local = len(set(hosts)) <= 1 and all(map(is_loopback, hosts))
@@ -74,12 +75,19 @@ def _trailing_columns(observed: Observation, *, wide: bool) -> Iterator[_FilledC
         spare = _ALWAYS_SHOWN if len(known_versions) > 1 else 8
         yield _FilledColumn(Column("APPLICATION", spare=spare), [version or "-" for version in versions])
 
+    priorities = [str(node.status.leader_priority) if node.status else "-" for node in observed.nodes]
+    priority_column = _FilledColumn(Column("PRIORITY", right=True, spare=_ALWAYS_SHOWN), priorities)
+    if observed.has_priorities and not wide:
+        yield priority_column
+
     yield _FilledColumn(Column("NOTE", below=True), [Cell(*note_of(observed, node)) for node in observed.nodes])
 
     if wide and not observed.is_etcd:  # these columns come last, because scripts count the others
         measurements = [_durations(observed, node) | _sizes(node.status) for node in observed.nodes]
         for title in ("SYNC", "RTT", "DATA", "LOG", "FREE"):
             yield _FilledColumn(Column(title, right=True), [of_node[title] for of_node in measurements])
+        if observed.has_priorities:
+            yield priority_column
 
 
 def _status_columns(observed: Observation, *, wide: bool) -> list[Column]:

@@ -200,7 +200,7 @@ DRAWS = {
     "elect": (
         24,
         lambda world, rng: [
-            *maybe(rng, 0.9, "--node", voter(world, rng)),
+            *maybe(rng, 0.5 if world.priorities else 0.9, "--node", voter(world, rng)),
             *maybe(rng, 0.6, rng.choice(("--no-pre-vote", "--force"))),
         ],
     ),

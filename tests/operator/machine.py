@@ -67,7 +67,7 @@ class NodeProcess(Process):
 class Machine:
     """`node`: None while no process runs. `is_old`: it ignores the headers that 0.2 does not know."""
 
-    def __init__(self, root, cluster, node_id, *, store, tokens, note, is_old=False):
+    def __init__(self, root, cluster, node_id, *, store, tokens, note, is_old=False, priority=0):
         self.note = note
         self.id, self.cluster, self.is_old = node_id, cluster, is_old
         self.application = APPLICATION if store == "application" else None
@@ -85,6 +85,7 @@ class Machine:
                 store="disk" if self.application else store,
                 tokens=f'tokens = "{tokens}"' if tokens else "",
             )
+            + (f"leader_priority = {priority}\n" if priority and not is_old else "")
         )
         self.node = self.process = None
         self.is_destroyed = False

@@ -179,6 +179,8 @@ def _elect(world, command):
         {f"node {node} leads": effect},
         check=check,
     )
+    if world.priorities and node == ANY and command.has("--yes") and not is_forced:
+        promise.may |= _HANDS_OVER
     promise.is_sound = (is_forced or hands_over) and node in {ANY, *world.voters}
     promise.asks = "name" if command.is_quiet and (is_forced or hands_over) else ""
     return promise

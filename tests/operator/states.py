@@ -148,6 +148,13 @@ def drained(world):
     return 3
 
 
+def preferred(world):
+    """Node 3 has a higher priority than node 1, which leads."""
+    world.priorities = {3: 10}
+    _form(world)
+    return 3
+
+
 def removed(world):
     """Node 4 still runs, and the operator's context still lists it."""
     _form(world, 4)

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 LINES = {
     "elect": "trigger elect --node {node}",
+    "elect --yes": "trigger elect",
     "elect --force": "trigger elect --node {node} --force",
     "heartbeat": "trigger heartbeat",
     "snapshot": "trigger snapshot --node {node}",
@@ -44,12 +45,14 @@ _ON_ALL = ("snapshot --all", "purge-log --all")
 _BY_THE_LEADER = ("heartbeat", "transfer-leader", "allow-next-revert")
 _LOOKS = ("health", "doctor")
 
+_LEADER_STAYS = {"elect --yes": Cell(0, "node 1 is already the leader")}
 _HEALTHY = {
+    **_LEADER_STAYS,
     "elect": Cell(5, "node 1 is the leader"),
     **_each(DONE, "elect --force", *_ON_ONE, *_ON_ALL, *_BY_THE_LEADER, "rejoin-node", *_LOOKS),
 }
 _NO_QUORUM = {
-    **_each(Cell(11, "nodes 1 and 2 are missing"), *_ELECTIONS, *_BY_THE_LEADER),
+    **_each(Cell(11, "nodes 1 and 2 are missing"), *_ELECTIONS, "elect --yes", *_BY_THE_LEADER),
     **_each(DONE, *_ON_ONE),
     **_each(Cell(10, "node 2 does not answer"), *_ON_ALL),
     "rejoin-node": Cell(5, "nodes 1 and 2 are missing"),
@@ -58,13 +61,14 @@ _NO_QUORUM = {
 
 TABLE = {
     "no quorum": _NO_QUORUM,
-    "hidden quorum": _NO_QUORUM | _each(DONE, *_ELECTIONS),
+    "hidden quorum": _NO_QUORUM | _each(DONE, *_ELECTIONS, "elect --yes"),
     "no leader": {
-        **_each(DONE, *_ELECTIONS, *_ON_ONE, *_ON_ALL),
+        **_each(DONE, *_ELECTIONS, "elect --yes", *_ON_ONE, *_ON_ALL),
         **_each(Cell(11, "no leader"), *_BY_THE_LEADER, *_LOOKS),
         "rejoin-node": Cell(5, "no node leads"),
     },
     "down": {
+        **_LEADER_STAYS,
         **_each(Cell(4, "node 3 does not answer"), *_ELECTIONS, *_ON_ONE),
         **_each(Cell(5, "node 3 does not answer"), "transfer-leader", "rejoin-node"),
         **_each(Cell(10, "node 3 does not answer"), *_ON_ALL, "health"),
@@ -73,12 +77,14 @@ TABLE = {
         "doctor": Cell(10, "connection refused"),
     },
     "cut off": {
+        **_LEADER_STAYS,
         **_each(Cell(5, "cannot reach node 3"), *_ELECTIONS, "transfer-leader", "rejoin-node"),
         **_each(DONE, *_ON_ONE, *_ON_ALL, "allow-next-revert"),
         "heartbeat": Cell(0, "not by 3"),
         **_each(Cell(10, "node 3 is not reachable from the leader"), *_LOOKS),
     },
     "empty": {
+        **_LEADER_STAYS,
         **_each(Cell(5, "node 3 is empty"), "elect", *_ON_ONE),
         **_each(Cell(5, "node 3 lost its data directory"), "elect --force", "transfer-leader"),
         **_each(Cell(10, "node 3 is empty"), *_ON_ALL),
@@ -87,6 +93,7 @@ TABLE = {
         **_each(Cell(10, "node 3 is not admitted"), *_LOOKS),
     },
     "receiving a snapshot": {
+        **_LEADER_STAYS,
         **_each(Cell(5, "node 3 is waiting for a snapshot"), "elect", *_ON_ONE, "transfer-leader"),
         "elect --force": Cell(0, "node 3 is waiting for a snapshot"),
         **_each(Cell(10, "waiting for a snapshot"), *_ON_ALL, "health"),
@@ -94,12 +101,14 @@ TABLE = {
         "doctor": Cell(10, "receiving a snapshot"),
     },
     "damaged": {
+        **_LEADER_STAYS,
         "elect": Cell(5, "node 3 has damaged data"),
         **_each(Cell(0, "node 3 has damaged data"), "elect --force", "transfer-leader"),
         **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat", "allow-next-revert", "rejoin-node"),
         **_each(Cell(10, "state_damaged"), *_LOOKS),
     },
     "without its log": {
+        **_LEADER_STAYS,
         **_each(Cell(5, "engine of node 3 is stopped"), *_ELECTIONS, "snapshot", "transfer-leader"),
         "purge-log": Cell(5, "engine is not running"),
         **_each(Cell(10, "node 3 has a stopped engine"), *_ON_ALL),
@@ -108,7 +117,9 @@ TABLE = {
         **_each(Cell(10, "cannot_start"), *_LOOKS),
     },
     "drained": _HEALTHY | _each(Cell(0, "is drained"), "elect --force", "doctor"),
+    "preferred": _HEALTHY | {"elect --yes": Cell(0, "node 3 leads"), "doctor": Cell(0, "node 3 has priority 10")},
     "removed": {
+        **_LEADER_STAYS,
         **_each(Cell(5, "voters are 1, 2 and 3"), *_ELECTIONS),
         **_each(Cell(13, "not a member"), "transfer-leader", "allow-next-revert"),
         **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat", "health"),
@@ -116,6 +127,7 @@ TABLE = {
         "doctor": Cell(10, "not a member"),
     },
     "one voter": {
+        **_LEADER_STAYS,
         **_each(Cell(0, "already"), *_ELECTIONS, "transfer-leader"),
         **_each(DONE, *_ON_ONE, *_ON_ALL, "heartbeat"),
         "allow-next-revert": Cell(5, "node 1 leads"),

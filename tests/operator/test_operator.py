@@ -38,7 +38,11 @@ def test_every_trigger_has_a_cell_for_every_state():
 @pytest.mark.parametrize(
     "pattern",
     [
-        pytest.param("(no quorum|empty|a snapshot): (elect --force|purge-log --all)", id="some", marks=pytest.mark.slow),
+        pytest.param(
+            "(no quorum|empty|a snapshot): (elect --force|purge-log --all)|preferred: elect --yes",
+            id="some",
+            marks=pytest.mark.slow,
+        ),
         pytest.param("", id="all", marks=pytest.mark.full),
     ],
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import json
+import random
 from collections import Counter, defaultdict
 
 from raft_engine.common.limits import STALL_TIMEOUT_MS
@@ -69,6 +70,12 @@ class Ledger:
             pairs[:] = [(value, command) for value, command in pairs if command is not None and command.code is None]
 
 
+def _draw_priorities(rng):
+    """Give the nodes of every third world priorities. No number is taken from `rng`, so a seed's other draws stay."""
+    own = random.Random(repr(rng.getstate()))
+    return {node: own.choice((0, 0, 1, 2)) for node in NODE_IDS} if own.random() < 1 / 3 else {}
+
+
 class World:
     """`log`: what has happened, line by line. `counts`: by command and exit code."""
 
@@ -85,6 +92,7 @@ class World:
         """Of the commands through a balancer, those that reach nothing else."""
         self.old_share = rng.choice([0.0, 0.0, 0.0, 0.5, 1.0])
         self._old = {node for node in NODE_IDS if rng.random() < self.old_share}
+        self.priorities = _draw_priorities(rng)
         self.desks = [Desk(root, "laptop", "127.5.0.1"), Desk(root, "runner", "127.5.0.2")]
         self.machines, self.foreign = {}, None
         self.cluster_id, self._stored = "", StoredMembership()
@@ -120,6 +128,7 @@ class World:
         """Undo the draws: nodes of this version keep their keys in memory, need no token, and are all in the context."""
         self.store, self.way, self.has_tokens = "memory", "all", False
         self._old.clear()
+        self.priorities = {}
 
     def new_name(self, stem):
         return f"{stem}{next(self.numbers)}"
@@ -133,7 +142,8 @@ class World:
 
     def make_machine(self, cluster, node):
         tokens = self.tokens if self.has_tokens else None
-        return Machine(self.root, cluster, node, store=self.store, tokens=tokens, note=self.note, is_old=node in self._old)
+        traits = {"is_old": node in self._old, "priority": self.priorities.get(node, 0)}
+        return Machine(self.root, cluster, node, store=self.store, tokens=tokens, note=self.note, **traits)
 
     def spare(self):
         """Start an empty node that is no member, and return its machine; None if there is no id left."""

@@ -76,16 +76,17 @@ class Drain(Runbook):
         else:
             what = f"drain node {node} of cluster {observed.cluster}"
             findings = away_rules(observed, node, lock_holder)
-            steps = self._sentences(leads=observed.leads(node))
+            steps = self._sentences(leads=observed.leads(node), has_priorities=observed.has_priorities)
             has_work = campaigned or observed.leads(node)
         state = DrainState(cluster=observed.cluster, campaigned=campaigned)
         return Plan(what=what, findings=findings, steps=steps, tier=Tier.MODERATE, state=state, has_work=has_work)
 
-    def _sentences(self, *, leads: bool) -> list[str]:
+    def _sentences(self, *, leads: bool, has_priorities: bool) -> list[str]:
         """Return the steps of a drain as the plan lists them."""
         node = self.node
         if leads:
-            transfer = f"transfer leadership from node {node}, preferably to the undrained voter with the smallest lag"
+            best = "the highest priority" if has_priorities else "the smallest lag"
+            transfer = f"transfer leadership from node {node}, preferably to the undrained voter with {best}"
         else:
             transfer = f"node {node} is not the leader, so no transfer is needed"
         return [

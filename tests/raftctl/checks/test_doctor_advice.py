@@ -386,6 +386,7 @@ CASES = {
         "a drained node": lambda w: w.nodes[3]["runtime_config"].update(enable_elect=False),
     },
     "disk": {"full": lambda w: w.nodes[2].update(free_bytes=10**6, purged=log_id(50))},
+    "preferred-leader": {"a follower is preferred": lambda w: w.nodes[3].update(leader_priority=1)},
     "slow-disk": {"of a follower": lambda w: w.nodes[2].update(sync_ms=500.0)},
     "slow-link": {"another region": far_away},
     "retired": {"after a rejoin": lambda w: w.retired.update({2: [{"name": "retired-1", "size_bytes": 2048}]})},

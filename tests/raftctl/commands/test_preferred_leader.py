@@ -1,0 +1,160 @@
+"""What raftctl does with `leader_priority`. Node 1 leads, and node 3 is preferred."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft_engine.common.installer.settings import parse_settings
+from raftctl.credentials.machine_folder import Machine, settings_of, with_tuning
+from raftctl.runbook.lock import ClusterLock
+from tests.raftctl.fake_cluster import REFUSED, log_id, problem
+
+TRANSFER = "/v1/trigger/transfer-leader"
+
+
+@pytest.fixture
+def cluster(cluster):
+    cluster.nodes[3]["leader_priority"] = 10
+    return cluster
+
+
+def alarm(code):
+    return {"alarms": [{"code": code, "detail": "because"}]}
+
+
+UNFIT = {
+    "drained": lambda w: w.nodes[3]["runtime_config"].update(enable_elect=False),
+    "without heartbeats": lambda w: w.nodes[3]["runtime_config"].update(enable_heartbeat=False),
+    "damaged": lambda w: w.nodes[3].update(alarm("state_damaged")),
+    "out of service": lambda w: w.nodes[3].update(out_of_service="not verified"),
+    "stalled lately": lambda w: w.nodes[3].update(stalled_recently=True),
+    "slow to sync": lambda w: w.nodes[3].update(sync_ms=100.0),
+    "slow to store": lambda w: w.nodes[1]["waiting_ms"].update({"3": 200}),
+    "slow to apply": lambda w: w.nodes[3].update(committed=log_id(9000)),
+    "silent": lambda w: w.target(3).update(last_ack_ms_ago=400.0),
+    "lagging": lambda w: w.target(3).update(lag=9000),
+    "cut off": lambda w: w.target(3).update(state="unreachable"),
+    "recovering": lambda w: w.nodes[3].update(recovering={"until": log_id(100)}),
+    "stopped": lambda w: w.nodes[3].update(state="shutdown"),
+}
+
+
+def test_elect_transfers_to_the_preferred_voter_once(cluster, raftctl):
+    results = [raftctl("trigger elect --yes -o json").data for _ in range(2)]
+    assert [(one["action"], one["node"], one["changed"]) for one in results] == [("elect", 3, True), ("elect", 3, False)]
+    assert (cluster.leader, cluster.paths) == (3, [TRANSFER])
+
+
+@pytest.mark.parametrize("fault", UNFIT)
+def test_elect_skips_an_unfit_voter(cluster, raftctl, fault):
+    UNFIT[fault](cluster)
+    ended = raftctl("trigger elect --yes -o json")
+    assert (ended.data["changed"], cluster.mutations) == (False, [])
+    assert "because node 3" in ended.out
+
+
+def test_elect_takes_the_next_voter_that_outranks_the_leader(cluster, raftctl):
+    cluster.nodes[2]["leader_priority"] = 5
+    UNFIT["drained"](cluster)
+    raftctl("trigger elect --yes")
+    assert cluster.leader == 2
+
+
+def test_an_equal_priority_moves_nothing(cluster, raftctl):
+    cluster.nodes[1]["leader_priority"] = 10
+    raftctl("trigger elect --yes")
+    assert TRANSFER not in cluster.paths
+
+
+def test_the_priority_of_a_learner_moves_nothing(cluster, raftctl):
+    cluster.voters, cluster.learners = [1, 2], [3]
+    cluster.lead(1)
+    raftctl("trigger elect --yes")
+    assert TRANSFER not in cluster.paths
+
+
+def test_a_preferred_voter_that_is_down_is_no_error(cluster, raftctl):
+    cluster.down[3] = REFUSED
+    raftctl("trigger elect --yes")
+    assert TRANSFER not in cluster.paths
+
+
+def test_elect_does_nothing_during_a_change_of_members(cluster, raftctl):
+    cluster.nodes[1]["membership"]["committed"] = False
+    raftctl("trigger elect --yes")
+    assert cluster.mutations == []
+
+
+@pytest.mark.parametrize("expires_at", ["2999-01-01T00:00:00Z", "2001-01-01T00:00:00Z"], ids=["running", "interrupted"])
+def test_elect_does_nothing_during_a_run(cluster, client, raftctl, expires_at):
+    ClusterLock(client, "other", "rolling-restart").take()
+    stage = {"cluster_id": "c" * 32, "what": "restart", "command": "raftctl rolling-restart", "goal": "", "nodes": [2]}
+    cluster.rewrite_lock(expires_at=expires_at, stage=stage | {"titles": {"stop": "Stop node 2"}, "progress": {}})
+    cluster.requests.clear()
+    assert "Stop node 2" in " ".join(raftctl("trigger elect --yes").err.split())
+    assert cluster.mutations == []
+
+
+def test_elect_without_yes_only_names_the_command(cluster, raftctl):
+    assert "raftctl trigger elect --yes" in raftctl("trigger elect").err
+    assert cluster.mutations == []
+
+
+@pytest.mark.parametrize("options", ["--pre-vote", "--no-pre-vote", "--node 1", "--dry-run"])
+def test_other_forms_of_elect_transfer_nothing(cluster, raftctl, options):
+    raftctl(f"trigger elect --yes {options}")
+    assert TRANSFER not in cluster.paths
+
+
+def test_a_failed_transfer_is_followed_by_no_campaign(cluster, raftctl):
+    cluster.answers(TRANSFER, problem(504, "transfer_timed_out"))
+    raftctl("trigger elect --yes", code=7)
+    assert cluster.paths == [TRANSFER]
+
+
+@pytest.mark.parametrize("code", ["transfer_in_progress", "precondition_failed"])
+@pytest.mark.parametrize(("winner", "exit_code"), [(3, 0), (2, 6)])
+def test_elect_succeeds_if_another_caller_has_made_the_same_transfer(cluster, raftctl, code, winner, exit_code):
+    def overtaken(_request):
+        cluster.lead(winner, 3)
+        return problem(409, code)
+
+    cluster.answers(TRANSFER, overtaken)
+    raftctl("trigger elect --yes", code=exit_code)
+
+
+@pytest.mark.parametrize(("fault", "successor"), [(None, 3), ("drained", 2), ("slow to store", 2), ("stalled lately", 2)])
+def test_a_transfer_without_a_target_favours_the_preferred_voter(cluster, raftctl, fault, successor):
+    cluster.target(3)["lag"] = 5
+    if fault:
+        UNFIT[fault](cluster)
+    raftctl("trigger transfer-leader --yes")
+    assert cluster.leader == successor
+
+
+def test_doctor_mentions_the_preferred_voter_and_does_not_fix_that(cluster, raftctl):
+    cluster.settings = {node: {"settings": {"raft.leader_priority": 10 * (node == 3)}} for node in cluster.nodes}
+    (finding,) = raftctl("doctor --fix --yes --confirm demo -o json").data["findings"]
+    assert (finding["rule"], finding["fix"]) == ("preferred-leader", "raftctl trigger elect --yes")
+    assert cluster.mutations == []
+
+
+def test_doctor_says_why_the_preferred_voter_cannot_take_over(cluster, raftctl):
+    UNFIT["stalled lately"](cluster)
+    (finding,) = raftctl("doctor -o json").data["findings"]
+    assert "stalled disk" in finding["evidence"]
+
+
+@pytest.mark.parametrize("line", ["status", "status -o wide"])
+def test_status_has_a_column_only_while_a_node_has_a_priority(cluster, raftctl, line):
+    assert "PRIORITY" in raftctl(line).out
+    cluster.nodes[3]["leader_priority"] = 0
+    assert "PRIORITY" not in raftctl(line).out
+
+
+def test_a_new_machine_does_not_inherit_a_priority(tmp_path):
+    first = tmp_path / "demo-1"
+    first.mkdir()
+    text = settings_of("demo", Machine(1, "10.0.0.1", 9101, 7101))
+    (first / "node.toml").write_text(f"{text}\n[raft]\nleader_priority = 10\nstall_timeout_ms = 5000\n")
+    assert parse_settings(with_tuning("", [first])) == {"raft.stall_timeout_ms": 5000}
