@@ -39,7 +39,7 @@ def test_a_terminal_shows_the_whole_receipt_on_request(cluster, screen, option):
 
 def test_a_pipe_gets_every_step_and_the_whole_receipt(cluster, raftctl):
     done = raftctl("rejoin-node 3 --yes --confirm demo")
-    assert (len(done.out.splitlines()), done.err.count("\n["), "\r" in done.err) == (8, 8, False)
+    assert (len(done.out.splitlines()), done.err.count("\n["), "\r" in done.err) == (9, 8, False)
 
 
 def test_the_step_that_fails_stays_on_the_screen(cluster, screen):
