@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common import token_lines
 from raft_engine.config import Config
 from raft_engine.kv import commands, recent, store
 from raft_engine.management import admission, authentication, events, request_response
@@ -49,6 +50,11 @@ LIMITS: Final = {
             "remembered `Idempotency-Key`s of writes",
             f"{store.REMEMBERED_MAX:,}, also across restarts",
             "The oldest is forgotten.",
+        ),
+        (
+            "[prefixes of a credential](security.md#limit-a-client-to-prefixes)",
+            f"{token_lines.PREFIXES_MAX}, of 1 to {size(token_lines.PREFIX_BYTES_MAX)} each",
+            "raftctl refuses them, and a node does not load the tokens file.",
         ),
     ],
     "Writes in progress": [

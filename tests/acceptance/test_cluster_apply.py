@@ -101,6 +101,28 @@ def test_a_revocation_needs_no_quorum_and_an_older_copy_does_not_undo_it(machine
     assert accepts(machines[1], token)
 
 
+@pytest.mark.parametrize("machines", [1], indirect=True)
+def test_limits_to_prefixes_are_delivered_and_an_older_copy_does_not_lift_them(machines):
+    machines.describe()
+    machines.raftctl("cert", "client", "shop", "--role", "write")
+    machines.apply("--package", "wheels")
+    tokens = machines.directory / "certs/tokens"
+    older = tokens.read_text()
+    machines.raftctl("cert", "client", "shop", "--role", "write", "--renew", "--prefix", "shop/")
+    viewer = machines.raftctl("token", "create", "read", "viewer", "--prefix", "shop/", "-o", "json").data["id"]
+    machines.apply()
+    as_shop = "--cert", "certs/client-shop.crt", "--key", "certs/client-shop.key"
+    machines.raftctl("kv", "put", "shop/a", "1", *as_shop)
+    machines.raftctl("kv", "put", "bank/a", "1", *as_shop, code=12)
+    limited = tokens.read_text()
+    tokens.write_text(older)
+    assert machines.apply(code=5).error["rule_ids"] == ["stays-revoked"]
+    tokens.write_text("".join(line for line in limited.splitlines(keepends=True) if "viewer" not in line))
+    machines.apply("--keep", viewer)
+    machines.raftctl("kv", "get", "shop/a", "--token-file", "viewer.token")
+    machines.raftctl("kv", "get", "bank/a", "--token-file", "viewer.token", code=12)
+
+
 def test_an_upgrade_ends_at_a_node_that_does_not_return_and_goes_on_with_a_better_package(machines):
     machines.begin()
     earlier = {node.software for node in machines}
