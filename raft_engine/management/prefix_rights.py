@@ -39,8 +39,10 @@ def check_limit(limit: Limit, who: str, needed: Role, reach: Sequence[bytes] | N
     Raises:
         ProblemError: The code is `forbidden`. The detail goes to the audit log, so only the hint names a key.
     """
-    if reach is None or limit.role < needed:
-        raise _refusal(limit, who, f"this request needs the role {needed}" + (" for all keys" if reach is None else ""))
+    if limit.role < needed:
+        raise _refusal(limit, who, f"this request needs the role {needed}")
+    if reach is None:
+        raise _refusal(limit, who, f"this request needs the role {needed} without a limit")
     for name in reach:
         if not name:
             raise _refusal(limit, who, "this request is for all keys", "name one of these prefixes")

@@ -48,6 +48,17 @@ def _tokens(facts: DoctorInput) -> Iterator[Diagnosis]:
     else:
         yield from _differences_between_nodes(facts)
     yield from _admitted_by_owner_name(facts)
+    yield from _too_old_for_prefixes(facts)
+
+
+def _too_old_for_prefixes(facts: DoctorInput) -> Iterator[Diagnosis]:
+    """Report the nodes that take limited clients for monitors. Their own refusals do not tell the reason."""
+    limited = sorted({client.line.name for client in _accepted_clients(facts) if client.line.prefixes})
+    older = [status.node_id for status in facts.now.statuses if not status.knows_prefix_rights]
+    if limited and older:
+        refuse = node_list(older, "refuses", "refuse")
+        evidence = f"{refuse} every key to {listed(limited)}, because limits to prefixes need version 0.7.0"
+        yield Diagnosis(Severity.WARN, evidence, f"upgrade {node_list(older)}")
 
 
 def _open_to_everyone(facts: DoctorInput) -> Iterator[Diagnosis]:

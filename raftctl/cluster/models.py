@@ -432,6 +432,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
         return not self._is_before("0.7")
 
     @property
+    def knows_prefix_rights(self) -> bool:
+        """Whether the node's version gives keys to a client that is limited to prefixes."""
+        return not self._is_before("0.7")
+
+    @property
     def file_bytes(self) -> int:
         """The size of the database file. It is 0 if the node has no such file, or does not report its size."""
         return self.kv.file_bytes if self.kv is not None else 0

@@ -543,6 +543,14 @@ def test_a_run_that_is_at_work_is_not_unfinished(cluster, raftctl):
 ADMIN, SHOP = {"role": "admin", "name": "ann"}, {"role": "write", "name": "shop"}
 
 
+def test_a_node_that_is_too_old_for_a_limited_token_is_named(cluster, raftctl):
+    clients = [ADMIN, {"role": "monitor", "name": "shop:prefix-rights:write:shop/"}]
+    cluster.settings = {node: {"clients": clients} for node in (1, 2, 3)}
+    assert found(raftctl, code=0) == {}
+    cluster.nodes[2]["version"] = "0.6.0"
+    assert found(raftctl)["tokens"]["evidence"].startswith("node 2 refuses every key to shop,")
+
+
 def test_a_node_that_lacks_a_token_is_named(cluster, raftctl):
     cluster.settings = {1: {"clients": [ADMIN, SHOP]}, 2: {"clients": [ADMIN]}, 3: {"clients": [SHOP, ADMIN]}}
     [one] = found(raftctl).values()
