@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.tls import why_exposed
-from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand
+from raftctl.advice import NAME, Advice, Command, Hint, OtherCommand, TypedCommand
 from raftctl.checks.advice import workable
 from raftctl.client.bare_hosts import urls_of_bare_hosts
 from raftctl.client.cluster_client import HttpClusterClient
@@ -43,7 +43,8 @@ from raftctl.config.settings import Engine, Flags, Settings
 from raftctl.credentials.renewal import FOLDER, how_to_renew, in_folder
 from raftctl.deadline import TRANSIENT_S, Deadline, TimeoutMeaning
 from raftctl.errors import CtlError, ExitCode
-from raftctl.output.prompt import Tier, check_name, confirm
+from raftctl.output import second_try
+from raftctl.output.prompt import Tier, check_name, confirm, missing_options
 from raftctl.output.render import Output
 from raftctl.text import expiry, node_list, printable
 
@@ -80,6 +81,8 @@ class Session:
         self.exit_code = ExitCode.DONE
         self.command = "status"
         """The name of the command in the table of commands, such as `member add`."""
+        self.typed: TypedCommand | None = None
+        """The command line, unless another command runs this one."""
         self.explains = False
         """Whether the command runs under `raftctl explain`."""
         self.warns_of_credentials = True
@@ -536,8 +539,29 @@ class Session:
         check_name(self.settings, cluster)
 
     def confirm(self, tier: Tier, question: str, cluster: str) -> None:
-        with self.deadline.paused():
-            confirm(self.settings, self.output, tier, question, cluster)
+        """Return if the action is confirmed.
+
+        Raises:
+            CtlError: The operator declines, or cannot be asked. In the second case, the error gets a second try.
+        """
+        try:
+            with self.deadline.paused():
+                confirm(self.settings, self.output, tier, question, cluster)
+        except CtlError as error:
+            if error.code == "confirmation_needed" and not self.output.second_try:
+                self.add_second_try("to confirm", tier, cluster)
+            raise
+
+    def add_second_try(self, purpose: str, tier: Tier, cluster: str, **options: object) -> None:
+        """Advise the typed command with further options, and with the confirmation that it then needs.
+
+        The advice is printed after the result, or as the first command in the hint of a refusal.
+        """
+        if self.typed is None or self.explains:
+            return
+        confirmation = {} if self.flags.dry_run else missing_options(self.settings, tier, cluster)
+        added = second_try.completed(self.typed, purpose, options | confirmation)
+        self.output.second_try = Advice(self.output.second_try, added)
 
     def show_error(self, error: CtlError) -> None:
         """Print the error that ends the command, with what only the session knows.
@@ -553,6 +577,10 @@ class Session:
             self._add_hint_of_credentials(error)
         if error.code == "unreachable" and (pod := self._pod_of_endpoints()):
             error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
+        # The second try stays out of the error itself. A run would copy it to `next_commands`, which scripts follow
+        # without a person, and the missing confirmation would then be given automatically.
+        if self.output.second_try and second_try.is_remedy_for(error):
+            workable_hint = second_try.ahead_of(workable_hint or error.hint, self.output.second_try)
         self.output.error(error, workable_hint, after_change=self.changes.has_changed)
 
     def _add_hint_of_credentials(self, error: CtlError) -> None:

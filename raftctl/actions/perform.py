@@ -78,6 +78,21 @@ def approve(session: Session, *plans: Plan) -> bool:
     return True
 
 
+def offer_to_script(session: Session, purpose: str, plans: Sequence[Plan], **options: object) -> None:
+    """Name the options with which a script gets the plans that a person at a terminal would be offered.
+
+    Nothing is advised if the plans have nothing to do, or if a rule would refuse them.
+    """
+    refusing = {one.rule for plan in plans for one in plan.findings if one.verdict.refuses}
+    if any(plan.has_work for plan in plans) and refusing.issubset(session.flags.override):
+        gravest = _gravest(plans)
+        session.add_second_try(purpose, gravest.tier, gravest.cluster, **options)
+
+
+def _gravest(plans: Sequence[Plan]) -> Plan:
+    return max(plans, key=lambda plan: list(Tier).index(plan.tier))
+
+
 def _raise_first_refusal(session: Session, plans: Sequence[Plan]) -> None:
     """Raise the error of the first plan that a rule refuses. With `--verbose`, print all rules of that plan first."""
     for plan in plans:
@@ -201,7 +216,7 @@ def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[]
 
 def _ask(session: Session, plans: Sequence[Plan]) -> None:
     """Ask for one confirmation that covers all plans. The plans are of the same kind."""
-    gravest = max(plans, key=lambda plan: list(Tier).index(plan.tier))
+    gravest = _gravest(plans)
     other_nodes = [plan.node or _NO_NODE for plan in plans if plan is not gravest]
     question = gravest.what
     if other_nodes:

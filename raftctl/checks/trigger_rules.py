@@ -268,7 +268,7 @@ def how_to_elect(observed: Observation, node: int) -> Advice:
         return Advice(f"node {node} has {status.data_fault} data", see("doctor"))
     return Advice(
         f"node {observed.leader_id} is the leader",
-        "to replace it",
+        f"to hand over to node {node}",
         Command("trigger transfer-leader", to=node),
         "to campaign as well if that fails",
         force,

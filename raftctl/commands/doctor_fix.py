@@ -26,6 +26,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.cluster.released_hints import blames_difference
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode
+from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.output.tables import Tone
 from raftctl.runbook.past_runs import why_too_soon
@@ -123,7 +124,7 @@ def heal(session: Session, gather: Callable[[bool], DoctorInput]) -> Healing:
     if _may_be_due_to_restart(latest):
         latest = wait_to_settle(latest, Deadline(_SETTLE_S))
     while latest.due:
-        fix = _carry_out(session, latest.due[0])
+        fix = _carry_out(session, latest.due[0], session.cluster_name(latest.facts.now))
         fixes.append(fix)
         time_to_settle = Deadline(_SETTLE_S)  # the next diagnosis counts towards this time
         latest = diagnose()
@@ -293,7 +294,7 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
 # -- running and showing a fix -----------------------------------------------------------------------
 
 
-def _carry_out(session: Session, fix: Fix) -> Fix:
+def _carry_out(session: Session, fix: Fix, cluster: str) -> Fix:
     """Run the command of a fix, and return the fix with its outcome. The audit logs get the finding as the reason."""
     problem = f"{_named(fix)}: {fix.evidence}"
     session.output.note(session.output.tone(printable(f"Fixing {problem}"), Tone.STRONG))
@@ -310,6 +311,9 @@ def _carry_out(session: Session, fix: Fix) -> Fix:
         ended = msgspec.structs.replace(
             fix, run=run, exit_code=int(error.exit_code), error=error.message, changed=nested.output.acted
         )
+        if error.code == "confirmation_needed" and not session.output.second_try:
+            # A later fix may be severe even if this one is not.
+            session.add_second_try("to confirm the fixes", Tier.SEVERE, cluster)
         if session.output.for_people:
             nested.show_error(error)
     session.output.note("")

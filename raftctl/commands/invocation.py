@@ -92,6 +92,7 @@ class Invocation:
             given_options = [name for name, value in values.items() if value not in (None, False)]
             _check_engine(session, given_options)
             function(session, **{name: with_node_ids(value) for name, value in values.items()})
+            session.output.note_second_try()
             session.update_context()
         signals.ignore_all()
 

@@ -29,15 +29,15 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from raftctl.advice import Command, see
+from raftctl.advice import see
 from raftctl.command_table import subcommands
 from raftctl.commands.completers import complete_contexts, complete_nodes
 from raftctl.commands.invocation import Invocation, TypedNode
+from raftctl.commands.typed_line import command_to_repeat, line_for_audit, source_of
 from raftctl.config.node_number import parse_number
 from raftctl.config.settings import Flags
 from raftctl.deadline import timeout_meaning_of
-from raftctl.errors import usage, without_passwords
-from raftctl.text import quoted
+from raftctl.errors import usage
 
 GLOBAL_PANEL: Final = "Common options"
 NODE_OPTION: Final = "--node"
@@ -188,7 +188,10 @@ def with_session(function: Callable[..., None], path: str) -> Callable[..., None
                 raise usage("the node is named twice", "give it either as NODE or with --node")
 
         if typer_context.invoked_subcommand is None:
-            invocation.session.changes.typed = _as_typed(typer_context, path, own_values, invocation.session.flags)
+            session = invocation.session
+            session.changes.typed = line_for_audit(typer_context, path, own_values, session.flags)
+            if not session.flags.is_fix:  # the command to repeat is `doctor --fix`, not one of its fixes
+                session.typed = command_to_repeat(typer_context, path, own_values, session.flags)
             invocation.call(path, function, own_values)
         else:
             _refuse_group_options(typer_context, path, own_values)
@@ -238,14 +241,9 @@ def _alias_of(node: inspect.Parameter) -> inspect.Parameter:
     return _parameter(_NODE_ALIAS, annotation, None)
 
 
-def _source_of(ctx: typer.Context, name: str) -> str:
-    """Return where a parameter has its value from: a name in `ParameterSource`, such as `COMMANDLINE` or `DEFAULT`."""
-    return str(ctx.get_parameter_source(name)).rpartition(".")[2]
-
-
 def _refuse_group_options(ctx: typer.Context, path: str, options: Mapping[str, Any]) -> None:
     """Raise a usage error if one of a group's own options was typed before a subcommand."""
-    given = [name for name in options if _source_of(ctx, name) == "COMMANDLINE"]
+    given = [name for name in options if source_of(ctx, name) == "COMMANDLINE"]
     if given:
         called = ctx.invoked_subcommand
         flag = next(one.opts[0] for one in ctx.command.params if one.name == given[0])
@@ -255,31 +253,6 @@ def _refuse_group_options(ctx: typer.Context, path: str, options: Mapping[str, A
 def _names_node(declared: Any) -> bool:
     """Return whether an option or argument names a node. Such parameters are recognised by their completion."""
     return declared.autocompletion is complete_nodes
-
-
-def _as_typed(ctx: typer.Context, path: str, values: Mapping[str, Any], flags: Flags) -> str:
-    """Return the command line for the audit logs.
-
-    The line omits the common options except `--override`, and the values of `--set`, which may be secret.
-    """
-    arguments: list[Any] = []
-    options: dict[str, Any] = {}
-    for parameter in ctx.command.params:
-        name = parameter.name or ""
-        is_default = _source_of(ctx, name) == "DEFAULT"
-        if name not in values or is_default or "--set" in parameter.opts:
-            continue
-        value = values[name]
-        is_repeatable = isinstance(value, list | tuple)
-        if parameter.param_type_name == "argument":
-            arguments.extend(value if is_repeatable else [value])
-        elif value is False:  # a negative flag, such as --no-pre-vote
-            negative_names = parameter.secondary_opts or parameter.opts
-            options[negative_names[0].lstrip("-")] = True
-        else:
-            options[parameter.opts[0].lstrip("-")] = list(value) if is_repeatable else value
-    command = Command(path, *arguments, **options, override=[*flags.override])
-    return without_passwords(" ".join(map(quoted, command.argv[1:])))
 
 
 def _declaration(parameter: inspect.Parameter) -> Any:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Annotated
 
 from raftctl.actions import election, purge, triggers
 from raftctl.actions.action import Action, LeftOut
 from raftctl.actions.etcd import election as etcd_election
-from raftctl.actions.perform import default_node_with_warning, perform, perform_on_fit
+from raftctl.actions.perform import default_node_with_warning, offer_to_script, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.preferred_leader import preference
@@ -66,6 +67,8 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
             _follow_priorities(session, observed)
             return
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
+    if not replaces and not pre_vote:
+        _offer_force_on_raft(session, observed, node, campaigns_at_once=pre_vote is False)
     if observed.leads(chosen):
         _warn_of_leading(session, observed, chosen)
     elif chosen in observed.drained:
@@ -106,6 +109,21 @@ def _offers_to_replace_leader(session: Session, observed: Observation, *, pre_vo
     return observed.leader is not None and is_interactive(session.settings)
 
 
+def _offer_force_on_raft(session: Session, observed: Observation, node: int | None, *, campaigns_at_once: bool) -> None:
+    """Tell a script how to replace a working leader, as a person would be offered."""
+    is_leader_deposed_anyway = campaigns_at_once and node is not None
+    if observed.leader is not None and not is_leader_deposed_anyway:
+        plan = partial(election.elect, session, observed, pre_vote=False, hands_over=not campaigns_at_once)
+        _offer_force(session, observed, node, plan)
+
+
+def _offer_force(session: Session, observed: Observation, node: int | None, plan: Callable[[int], Action]) -> None:
+    """Advise --force, if the forced election that `plan` makes for a node would be carried out."""
+    with suppress(CtlError):  # no node can take over, so --force would not help
+        forced = plan(node or _candidate(observed, replaces=True))
+        offer_to_script(session, "to replace the leader", [forced], force=True)
+
+
 def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:
     """Carry out `elect` on etcd. etcd has no call that starts an election, so leadership can only be transferred."""
     if pre_vote is False:
@@ -120,6 +138,8 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote:
         raise
     etcd_election.check_leader(session, observed)
     replaces = force or is_interactive(session.settings)
+    if not replaces:
+        _offer_force(session, observed, node, partial(etcd_election.elect, session, observed, replaces=True))
     if node is None and not replaces and not session.explains:  # `raftctl explain` is not refused
         # `_candidate` would choose the present leader, and the command would succeed without a change. But scripts
         # that were written for earlier releases rely on a refusal here, to run `transfer-leader` instead.
@@ -134,7 +154,8 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote:
 
 def _warn_of_leading(session: Session, observed: Observation, leader: int) -> None:
     hint = Advice()
-    if others := observed.up_without(leader):
+    others = observed.up_without(leader)
+    if others and not session.output.second_try:
         hint = Advice("to elect another voter", _with_dry_run(session, Command("trigger elect", node=others[0], force=True)))
     session.output.warn(f"node {leader} is already the leader, so no election is started", hint)
 
@@ -190,19 +211,32 @@ def purge_log(
     index = None if upto == "snapshot" else int(upto)
     offers_snapshot = is_interactive(session.settings)
     observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
-    actions = [
-        purge.purge_log(
-            session, observed, one, index, strict=strict, everywhere=everywhere, snapshots=snapshots, offers=offers_snapshot
-        )
-        for one in chosen
-    ]
+    is_default_node = node is None and not everywhere
+    plan = partial(purge.purge_log, session, observed, upto=index, strict=strict, everywhere=everywhere)
+    actions = [plan(one, snapshots=snapshots, offers=offers_snapshot) for one in chosen]
+    if not snapshots and not offers_snapshot:
+        served = [one for one in chosen if not everywhere or observed.is_up(one)]  # --all skips a node that is down
+        if any(plan(one, offers=True).first is not None for one in served):
+            _offer_snapshot(
+                session, observed, [plan(one, snapshots=True) for one in served], is_default_node=is_default_node
+            )
     if everywhere:
         for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
         _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
     else:
         perform(session, actions)
     if sys.stderr.isatty() and not session.flags.dry_run:
-        _note_kept_space(session, observed, actions, is_default_node=node is None and not everywhere)
+        _note_kept_space(session, observed, actions, is_default_node=is_default_node)
+
+
+def _offer_snapshot(session: Session, observed: Observation, purges: Sequence[Action], *, is_default_node: bool) -> None:
+    """Tell a script how to purge after a snapshot, as a person would be offered.
+
+    `--all` is only an alternative, because a person's plan covers no other nodes either.
+    """
+    offer_to_script(session, "to take a snapshot first", purges, snapshot=True)
+    if is_default_node and len(observed.membership.members) > 1:
+        offer_to_script(session, "to do that on every node", purges, snapshot=True, all=True)
 
 
 def _word_as_node(session: Session, word: str, *, node_of_option: int | None) -> int:

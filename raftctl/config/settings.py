@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, Self, TypeVar
 
 import msgspec
 
-from raftctl.advice import FILE, HOST, NAME, URL, Advice, Command
+from raftctl.advice import FILE, HOST, NAME, URL, Advice, Command, Placeholder
 from raftctl.config import etcdctl
 from raftctl.config.durations import parse_duration
 from raftctl.config.endpoint_url import endpoint_url, is_bare_host, with_port
@@ -94,6 +94,13 @@ class Flags(NamedTuple):
     engine: Engine | None = None
     user: str | None = None
     password_file: Path | None = None
+
+    @property
+    def user_without_password(self) -> str | None:
+        """The value of `--user` for advice: a placeholder if the value may contain a password."""
+        if self.user is None or ":" not in self.user:
+            return self.user
+        return Placeholder("NAME" if self.password_file else "NAME:PASSWORD")
 
     def over(self, lower: Flags) -> Flags:
         """Return these options, with any missing option taken from `lower`, the options before the command."""

@@ -46,29 +46,33 @@ def is_interactive(settings: Settings) -> bool:
     return not settings.flags.yes and settings.may_ask and sys.stdin.isatty() and sys.stderr.isatty()
 
 
+def missing_options(settings: Settings, tier: Tier, cluster: str) -> dict[str, object]:
+    """Return the options that a script must add to confirm an action of this tier."""
+    flags = settings.flags
+    missing: dict[str, object] = {}
+    if tier is not Tier.MILD and not flags.yes:
+        missing["yes"] = True
+    if tier is Tier.SEVERE and flags.confirm is None:
+        missing["confirm"] = cluster
+    return missing
+
+
 def confirm(settings: Settings, output: Output, tier: Tier, action: str, cluster: str) -> None:
     """Return if the action is confirmed. `action` is an imperative phrase, such as `drain node 3 of cluster orders`.
 
     Raises:
-        CtlError: `declined` if the user says no; `confirmation_needed`, with the missing options as its hint,
-            if the user cannot be asked.
+        CtlError: `declined` if the user says no; `confirmation_needed` if the user cannot be asked.
     """
     if tier is Tier.MILD:
         return
-    flags = settings.flags
     needs_name = tier is Tier.SEVERE
     if needs_name:
         check_name(settings, cluster)
-    missing = []
-    if not flags.yes:
-        missing.append("--yes")
-    if needs_name and flags.confirm is None:
-        missing.append(f"--confirm {cluster}")
-    if not missing:
+    if not missing_options(settings, tier, cluster):
         return
     if not is_interactive(settings):
         message = f"confirmation is needed to {action}, and {_why_not_asked(settings, cluster, needs_name=needs_name)}"
-        raise CtlError("confirmation_needed", message, hint=f"add {' '.join(missing)}")
+        raise CtlError("confirmation_needed", message)
     question = f"{action[:1].upper()}{action[1:]}?"
     if needs_name:
         if _answer(output, f"{question}\nType the name of the cluster ({printable(cluster)}) to continue:") != cluster:

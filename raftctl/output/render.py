@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TextIO
 from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.progress import ProgressBar
 from raftctl import signals
-from raftctl.advice import Advice, Command, Hint, Labelled, Placeholder
+from raftctl.advice import Advice, Command, Hint, Labelled, TypedCommand
 from raftctl.cluster.sites import Site
 from raftctl.command_table import repeated_options
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
@@ -54,6 +54,8 @@ _STAND_IN_ITEM: Final = "the items"
 """Stands in for the items of a list, so that the text of a document can be split around them."""
 _UNFOLDED: Final = 100_000
 """The line width that is used for a pipe, so that nothing is folded."""
+_LOG_COLUMNS: Final = 80
+"""The line width for a second try in a pipe. People copy that command from logs."""
 _ITEM_INDENT: Final = "\n      "
 """Where an item begins in `{"data": {"items": [`, with an indent of 2."""
 
@@ -72,6 +74,8 @@ class Output:
         """
         self.reports_change = False
         """Whether the command may change something, so that its documents have `data.changed`."""
+        self.second_try = Advice()
+        """The typed command with the options that it lacks, if a person at a terminal would get more."""
         self._stdout_error: streams.OutputLostError | None = None
         self.status_line = StatusLine()
 
@@ -220,6 +224,8 @@ class Output:
             if self.reports_change:
                 data = document.with_changed(data)
             whole = document.document(kind, name, data, self.warnings, at)
+            if self.second_try:
+                whole |= document.with_advice({"hint": self.second_try}, self.aim)
             texts.append(document.as_text(whole, indent=indent) + "\n")
         self._write("".join(texts))
 
@@ -248,13 +254,11 @@ class Output:
             endpoints = ",".join(self._settings.endpoints) if flags.endpoint else None
         except CtlError:  # an invalid URL may hold a password
             return {}
-        if flags.user is not None and ":" in flags.user:  # advice must not repeat a password
-            flags = flags.but(user=Placeholder("NAME" if flags.password_file else "NAME:PASSWORD"))
+        flags = flags.but(user=flags.user_without_password)
         return {"c": flags.context, "e": endpoints} | {name: getattr(flags, name) for name in _ACCESS}
 
     def _drawn_advice(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""
-        width = terminal_columns(stream) if stream.isatty() else _UNFOLDED
         indent = " " * len(label)
         word = label.rstrip()
         painted_label = paint(word, tone, color=self._colors(stream)) + label.removeprefix(word)
@@ -264,6 +268,8 @@ class Output:
             words = margin + printable(text)
             if text and command:
                 words += ": "
+            width_in_pipe = _LOG_COLUMNS if isinstance(command, TypedCommand) else _UNFOLDED
+            width = terminal_columns(stream) if stream.isatty() else width_in_pipe
             lines.append(folded_step(words, str(command or ""), width, f"{indent}  "))
         return "\n".join(lines)
 
@@ -383,6 +389,11 @@ class Output:
         self.warnings.append(printable(str(self.aim(Advice(*parts)))))
         if self.for_people and not self._settings.flags.quiet:
             self._write_stderr(self._drawn_advice("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
+
+    def note_second_try(self) -> None:
+        """Print the second try, if there is one, after the result of a command. In JSON, it is part of the result."""
+        if self.second_try:
+            self.note(Labelled("hint: ", self.second_try))
 
     def tone(self, text: str, tone: Tone) -> str:
         """Return `text` coloured for stderr."""

@@ -37,7 +37,8 @@ def accepts(node, token_file):
 def test_an_empty_machine_becomes_a_cluster_once(machines):
     machines.describe()
     words = "--package", "wheels", "--backups-on", "1"
-    first = machines.apply(*words)
+    unconfirmed = machines.raftctl("cluster", "apply", *words, "-o", "json", code=2)
+    first = machines.raftctl(*unconfirmed.error["hint_commands"][0][1:])
     token = machines[1].config.with_name("backup.token")
     assert (first.data["formed"], accepts(machines[1], token)) == (True, True)
     journals = "".join(path.read_text() for path in machines.directory.glob("home/state/raftctl/runs/*"))

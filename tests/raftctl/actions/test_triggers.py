@@ -158,7 +158,7 @@ def test_a_severe_trigger_wants_the_name_as_well(cluster, raftctl, options):
 def test_a_name_that_was_given_is_not_asked_for_again(cluster, raftctl):
     stderr = raftctl("allow-next-revert --to 3 --confirm demo", code=2).err
     assert "--confirm demo alone" in stderr
-    assert "hint: add --yes\n" in stderr
+    assert stderr.endswith("--to 3 --confirm demo --yes\n")
 
 
 def test_another_name_than_the_cluster_s_is_refused(cluster, raftctl):
@@ -234,7 +234,7 @@ def test_a_purge_up_to_a_missing_snapshot_names_no_entry(cluster, raftctl):
     ],
 )
 def test_a_strict_purge_beyond_the_snapshot_says_what_would_help(cluster, raftctl, upto, hint):
-    assert hint == raftctl(f"purge-log --upto {upto} --strict --yes -o json", code=5).error["hint"]
+    assert raftctl(f"purge-log --upto {upto} --strict --yes -o json", code=5).error["hint"].endswith(hint)
     assert [] == cluster.mutations
 
 
