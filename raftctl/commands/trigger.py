@@ -120,8 +120,10 @@ def _offer_force_on_raft(session: Session, observed: Observation, node: int | No
 def _offer_force(session: Session, observed: Observation, node: int | None, plan: Callable[[int], Action]) -> None:
     """Advise --force, if the forced election that `plan` makes for a node would be carried out."""
     with suppress(CtlError):  # no node can take over, so --force would not help
-        forced = plan(node or _candidate(observed, replaces=True))
-        offer_to_script(session, "to replace the leader", [forced], force=True)
+        successor = node or _candidate(observed, replaces=True)
+        status = observed.status(successor)
+        if status is not None and not status.is_damaged:  # a person is warned of damage, but a hint would hide it
+            offer_to_script(session, "to replace the leader", [plan(successor)], force=True)
 
 
 def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote: bool | None) -> None:

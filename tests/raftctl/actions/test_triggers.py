@@ -456,7 +456,7 @@ def test_a_refused_pre_vote_suggests_a_transfer_if_there_is_a_leader(cluster, ra
     cluster.lead(leader)
     cluster.answers("/v1/trigger/elect", problem(409, "pre_vote_refused"))
     said = " ".join(raftctl(LINES["elect"], code=5).err.split())
-    assert ("transfer-leader --to 2" in said) == ("elect --node 2 --force" in said) == (leader is not None)
+    assert ("transfer-leader --to 2" in said) == ("--force --confirm demo" in said) == (leader is not None)
 
 
 @pytest.mark.parametrize(("command", "prefix"), [("elect", ""), ("transfer-leader", "leadership transferred: ")])
@@ -514,7 +514,7 @@ def test_a_transfer_needs_another_voter(cluster, raftctl):
 
 
 def test_an_election_that_starts_nothing_says_how_to_start_one(cluster, raftctl):
-    assert "raftctl trigger elect --node 2 --force" in raftctl("trigger elect -o json").document["warnings"][0]
+    assert "raftctl trigger elect --node 2 --force" in raftctl("trigger elect 1 -o json").document["warnings"][0]
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, NamedTuple
 
+import httpx
 import pytest
 import typer
 
@@ -24,8 +25,6 @@ from raftctl.config.settings import Flags
 from raftctl.runbook.journal import read_runs
 from tests.acceptance.etcd_cluster import CALM, EtcdCluster, needs_etcd
 from tests.messages import advised
-from tests.raftctl.actions.etcd.test_etcd_election import members  # noqa: F401 (a fixture)
-from tests.raftctl.actions.test_backup_restore import PATH, begin, reply
 from tests.raftctl.backups import backup_of, member
 from tests.raftctl.conftest import Result
 from tests.raftctl.fake_cluster import REFUSED, FakeCluster, problem, url
@@ -84,8 +83,15 @@ def with_empty_nodes(cluster, raftctl):
     nothing = {"configs": [], "learners": [], "nodes": {}, "log_id": None, "committed": False}
     for status in cluster.nodes.values():
         status |= {"cluster_id": "", "birth": "blank", "state": "follower", "leader": None, "membership": nothing}
-    file = Path("x.raftbackup")
-    cluster.answers(PATH, lambda _request: reply(file.stat().st_size, begin(cluster, file)), method="PUT")
+
+    def restore(_request):
+        backup = Path("x.raftbackup").read_bytes()
+        cluster_id = cluster_id_of(backup[-32:], "1" * 32)
+        cluster.nodes, cluster.voters = {1: cluster.nodes[1] | {"cluster_id": cluster_id, "birth": "started"}}, [1]
+        cluster.lead(1, 10**9)
+        return httpx.Response(200, json={"received_bytes": len(backup), "cluster_id": cluster_id})
+
+    cluster.answers("/v1/new-cluster", restore, method="PUT")
 
 
 def is_restored(cluster):
@@ -329,13 +335,6 @@ def test_an_override_is_kept_but_never_added(cluster, raftctl):
     assert second_try(raftctl, f"{move} --override quorum-without-target").endswith("--override quorum-without-target --yes")
 
 
-@pytest.mark.parametrize("output", ["table", "json"])
-def test_a_password_is_not_repeated(raftctl, among_fakes, members, output):  # noqa: F811
-    answer = raftctl(f"trigger elect --user root:s3cret --reason https://me:s3cret@wiki -o {output}", code=5)
-    assert "s3cret" not in answer.out + answer.err
-    assert first_command(answer, output)[1:3] == ["--user", "NAME:PASSWORD"]
-
-
 @pytest.mark.slow
 def test_the_values_of_a_runbook_are_not_repeated_and_their_placeholder_is_refused(cluster, raftctl):
     Path("book.toml").write_text('name = "mine"\n[parameters.pin]\n[[steps]]\ndo = "transfer-leader"\nnodes = "2"\n')
@@ -358,6 +357,11 @@ def test_standard_input_is_redirected_again_if_it_is_a_file(tmp_path, source, en
     printed = subprocess.run(["sh", "-c", line], cwd=tmp_path, capture_output=True, text=True, check=True).stdout
     assert "the same input" in printed
     assert printed.endswith(ending.format(tmp_path.resolve()) + "\n")
+
+
+def test_a_damaged_node_is_not_advised_as_the_leader(cluster, raftctl):
+    cluster.nodes[2]["alarms"] = [{"code": "state_damaged", "detail": "a page is damaged", "hint": "", "node": 2}]
+    assert second_try(raftctl, "trigger elect --node 2", code=5) == "raftctl doctor"
 
 
 def test_the_name_of_another_cluster_is_not_corrected(cluster, raftctl):

@@ -116,6 +116,13 @@ def test_endpoints_that_are_down_do_not_hide_the_login_at_a_remembered_member(ra
     assert ("has no call" in raftctl("trigger elect --force --yes", code=code).err) == (code == 11)
 
 
+@pytest.mark.parametrize("output", ["table", "json"])
+def test_the_second_try_repeats_no_password(raftctl, members, output):
+    answer = raftctl(f"trigger elect --user root:s3cret --reason https://me:s3cret@wiki -o {output}", code=5)
+    assert "s3cret" not in answer.out + answer.err
+    assert "raftctl --user NAME:PASSWORD trigger elect" in answer.err
+
+
 def test_a_campaign_is_not_supported(raftctl, members):
     assert raftctl("trigger elect m2 --no-pre-vote --yes -o json", code=5).error["code"] == "not_supported"
     assert members.requests == []
