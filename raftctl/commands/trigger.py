@@ -89,6 +89,8 @@ def _follow_priorities(session: Session, observed: Observation) -> None:
     """Transfer leadership to a fit voter that outranks the leader. Otherwise keep the leader, and say why."""
     preferred = preference(observed, current_run(session, observed))
     if preferred is None:
+        if not session.flags.yes:  # with --yes, as from cron, keeping the preferred leader is the whole job
+            _offer_force_on_raft(session, observed, None, campaigns_at_once=False)
         action = election.keep_leader(session, observed)
     elif preferred.obstacle:
         session.output.warn(f"{preferred.comparison}; leadership is not transferred, because {preferred.obstacle}")
@@ -96,8 +98,10 @@ def _follow_priorities(session: Session, observed: Observation) -> None:
     elif session.flags.yes or session.explains:
         action = election.elect_preferred(session, observed, preferred)
     else:
-        confirmed = _with_dry_run(session, Command("trigger elect", yes=True))
-        session.output.warn(preferred.comparison, Advice("to transfer leadership", confirmed))
+        session.output.warn(preferred.comparison)
+        offer_to_script(
+            session, "to transfer leadership", [election.elect_preferred(session, observed, preferred)], yes=True
+        )
         action = election.keep_leader(session, observed)
     perform(session, [action])
 

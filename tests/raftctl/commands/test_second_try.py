@@ -53,6 +53,11 @@ def purged(cluster):
     return [(cluster.nodes[node]["purged"] or {"index": 0})["index"] for node in (1, 2, 3)]
 
 
+def prefer(cluster, node):
+    for other, status in cluster.nodes.items():
+        status["leader_priority"] = int(other == node)
+
+
 def without_snapshots(cluster, _raftctl):
     for status in cluster.nodes.values():
         status["snapshot"] = None
@@ -129,6 +134,8 @@ def is_undone(_cluster):
 
 CASES = [
     Case("trigger elect", 0, FORCE, lambda c: c.leader != 1),
+    Case("trigger elect", 0, YES, lambda c: c.leader == 3, lambda c, _: prefer(c, 3)),
+    Case("trigger elect", 0, FORCE, lambda c: c.leader != 1, lambda c, _: prefer(c, 1)),
     Case("trigger elect --no-pre-vote", 0, FORCE, lambda c: c.leader != 1),
     Case("trigger elect --node 2", 5, FORCE, lambda c: c.leader == 2),
     Case("trigger elect --node 2 --force", 2, NAME, lambda c: c.leader == 2),
