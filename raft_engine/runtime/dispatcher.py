@@ -3,6 +3,9 @@
 A *notice* is an `AppendRequest` that only tells an idle target the commit index, and wants no answer.
 It is held back until the next tick, because a later request usually makes it needless.
 
+A *reader* is a target that has lately asked for a read index. Its clients may be waiting for a change, so it is told
+of the first commit after each of its reads, and after each tick, at once.
+
 Entries may be held back too, by the sender of a target that the quorum does not wait for (`replication_linger`).
 To *release* them is to send them now.
 
@@ -14,7 +17,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import assert_never
+from typing import Final, assert_never
 
 from raft_engine.config import Config
 from raft_engine.core.commands import (
@@ -71,6 +74,9 @@ from raft_engine.types.messages import (
 )
 
 engine_log = logging.getLogger("raft_engine.engine")
+
+READER_MS: Final = 2500.0
+"""How long a target counts as a reader. While polls wait for changes on a node, it reads once a second."""
 
 RareCommand = (
     Respond
@@ -129,6 +135,11 @@ class Dispatcher:
         """The commands that the next `flush` passes to the log worker."""
         self._notices: dict[PeerId, AppendRequest] = {}
         """The notice that is held back for each target."""
+        self._readers: dict[PeerId, Millis] = {}
+        """The time of each reader's last read."""
+        self._eager: set[PeerId] = set()
+        """The readers that are told of the next commit at once."""
+        self._has_news_for_eager = False
         self.shipments = Shipments(
             config=config,
             snapshots=snapshots,
@@ -154,6 +165,7 @@ class Dispatcher:
                 self._send(command.target, command.message)
             elif type(command) is Apply:
                 self._committed = command.upto.index
+                self._has_news_for_eager = bool(self._eager)
                 self._apply_worker.put(command)
             elif type(command) is RespondWrites:
                 self._tickets.answer_writes(command.writes)
@@ -206,6 +218,11 @@ class Dispatcher:
         """Start the dispatched work. The network comes first, so that messages travel while this
         node's disk writes.
         """
+        if self._has_news_for_eager:
+            self._has_news_for_eager = False
+            for target in sorted(self._eager):
+                self._announce_commit_to(target)
+            self._eager.clear()
         self._transport.flush()
         if self._log_commands:
             commands = self._log_commands
@@ -233,6 +250,8 @@ class Dispatcher:
                 self._senders[event.peer].restart()
         elif type(event) is Ticked:
             self.send_notices()
+            if self._readers:
+                self._renew_readers()
             self.shipments.expire()
         elif type(event) is TransferLeaderRequested:
             self._release_entries()
@@ -251,6 +270,9 @@ class Dispatcher:
         elif type(message) in (ReadIndexResponse, TransferRequest):
             # The target must apply the committed entries before it serves reads or takes over.
             self._announce_commit_to(target)
+            if type(message) is ReadIndexResponse:
+                self._readers[target] = self._clock()
+                self._eager.add(target)
         elif type(message) is SnapshotChunkResponse:
             # Add the file format that this node accepts, and its reason if it has rejected the snapshot.
             message = self._apply_worker.points.complete(message)
@@ -270,6 +292,11 @@ class Dispatcher:
             self._send_notice(target)
         elif target in self._senders:
             self._senders[target].announce(self._committed, self._term)
+
+    def _renew_readers(self) -> None:
+        since = self._clock() - READER_MS
+        self._readers = {target: read_at for target, read_at in self._readers.items() if read_at >= since}
+        self._eager = set(self._readers)
 
     def _release_entries(self) -> None:
         """Send the entries that are held back for slower targets (`replication_linger`).

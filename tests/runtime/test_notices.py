@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from raft_engine.config import Config
-from raft_engine.core.commands import AppendEntries, Command, ReplicateEntries, SendMessage, SetPeers
+from raft_engine.core.commands import AppendEntries, Apply, Command, ReplicateEntries, SendMessage, SetPeers
 from raft_engine.core.events import PeerConnected, PeerLost
+from raft_engine.runtime import dispatcher
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.transport.local import LocalNetwork, LocalTransport
 from raft_engine.types.entry import EntryKind, make_entry
@@ -127,6 +130,31 @@ async def test_a_node_reports_its_end_beforehand(dispatched):
 async def test_a_reader_that_waits_for_the_index_is_notified_at_once(dispatched):
     _, sent = await dispatched(SendMessage(peer(2), NOTICE), SendMessage(peer(2), ANSWER))
     assert [(2, NOTICE), (2, ANSWER)] == sent
+
+
+def commit(loop: EngineLoop, sent: list[object]) -> list[int]:
+    """Commit an entry that nodes 2 and 3 hold, and return the nodes that are told at once."""
+    sent.clear()
+    loop._dispatcher._apply_worker = Mock()
+    notices = [SendMessage(peer(node), NOTICE) for node in (2, 3)]
+    loop._dispatcher.dispatch([Apply(LogIndex(0), ENTRY.log_id), *notices])
+    loop._dispatcher.flush()
+    return [node for node, _ in sent]
+
+
+async def test_a_reader_is_told_at_once_of_one_commit_after_its_read_and_after_each_tick(dispatched):
+    loop, sent = await dispatched(SendMessage(peer(2), ANSWER))
+    loop._dispatcher._readers[peer(2)] += 3_600_000  # however long this test takes
+    assert [[2], []] == [commit(loop, sent), commit(loop, sent)]
+    await ticks(loop)
+    assert [[2], []] == [commit(loop, sent), commit(loop, sent)]
+
+
+async def test_a_target_that_has_stopped_reading_waits_for_the_tick_again(dispatched):
+    loop, sent = await dispatched(SendMessage(peer(2), ANSWER))
+    loop._dispatcher._readers[peer(2)] -= dispatcher.READER_MS + 1
+    await ticks(loop)
+    assert [] == commit(loop, sent)
 
 
 async def test_the_target_of_a_transfer_gets_the_notice_before(dispatched):
