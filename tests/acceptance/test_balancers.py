@@ -15,7 +15,7 @@ import pytest
 
 from raft_engine.testing.sim.linearizability import History
 from tests.acceptance.cluster import ROOT, wait_until
-from tests.acceptance.haproxy import SNI_FROM_HOST, block, haproxy, prepare_nodes
+from tests.acceptance.haproxy import PAGE, SNI_FROM_HOST, block, haproxy, prepare_nodes
 from tests.acceptance.releases import RELEASED, source_of
 
 pytestmark = pytest.mark.full
@@ -124,6 +124,12 @@ def test_no_write_fails_while_leadership_moves(cluster):
             cluster.raftctl("transfer-leader", "--to", str(cluster.followers()[0].node_id), "--yes")
     assert registers.statuses.keys() == {200, 412}
     assert registers.history.check().ok
+
+
+def test_a_poll_outlasts_the_timeout_of_other_requests(cluster, monkeypatch):
+    monkeypatch.setitem(PAGE, "HAProxy", PAGE["HAProxy"].replace("timeout server 1m", "timeout server 1s"))
+    with haproxy(cluster) as client, client() as http:
+        assert http.get("/v1/kv/never-written?wait=2s").status_code == 404
 
 
 def test_the_first_node_checks_the_token(cluster):

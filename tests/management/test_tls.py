@@ -31,7 +31,7 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.certificates import DAY, Authority
 from tests.management.fakes import FakeNode
 from tests.management.tls_settings import settings_of
-from tests.management.wire import read_reply
+from tests.management.wire import read_reply, until
 
 PUT = b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n%b\r\nv"
 GET = b"GET /v1/kv/k HTTP/1.1\r\nhost: localhost\r\n\r\n"
@@ -104,6 +104,21 @@ async def test_the_names_in_the_node_s_certificate_are_accepted_as_hosts(endpoin
     connection = await endpoint.connect("writer")
     assert await ask(connection, (PUT % header).replace(b"localhost", host)) == status
     connection[1].close()
+
+
+async def test_a_poll_gets_its_change_and_the_next_one_ends_with_its_connection(endpoint):
+    poll = b"GET /v1/changes?after_revision=%d&wait=10m HTTP/1.1\r\nhost: localhost\r\n\r\n"
+    window = endpoint.node.store._change_window
+    (reader, writer), other = await endpoint.connect("reader"), await endpoint.connect("writer")
+    writer.write(poll % 12)
+    await until(lambda: window.listener)
+    assert await ask(other, PUT % b"") == 200
+    assert b'"key":"k"' in (await read_reply(reader)).body
+    writer.write(poll % 13)
+    await until(lambda: window.listener)
+    writer.close()
+    other[1].close()
+    await until(lambda: not endpoint.server.app.context.watchers.count)
 
 
 async def test_a_refused_certificate_loses_its_role_on_open_connections(endpoint):
