@@ -320,6 +320,7 @@ _OPERATE: Final = {
     "kv put": _changing("kv.put", example="greeting hello"),
     "kv delete": _changing("kv_bulk.delete", example="greeting"),
     "kv list": Entry("kv.list_keys", example="config/"),
+    "kv watch": Entry("kv_watch.watch", example="--prefix config/ --for 10s", instead="etcdctl watch, also with --prefix"),
     "kv export": _changing("kv_bulk.export", example="config/ --to config.jsonl"),
     "kv import": _changing("kv_bulk.import_keys", example="config.jsonl --dry-run"),
     "backup": Entry(

@@ -65,7 +65,7 @@ _ERROR_CODES_BY_EXIT_CODE: Final = {
     ),
     ExitCode.CONFLICT: (
         *("locked", "port_taken", "change_in_progress", "transfer_in_progress", "rejoin_in_progress"),
-        *("precondition_failed", "not_leader", "leadership_lost", "digest_not_available"),
+        *("precondition_failed", "not_leader", "leadership_lost", "digest_not_available", "changes_unavailable"),
         *("already_initialized", "prepared_for_another", "idempotency_key_in_use", "idempotency_key_reused"),
     ),
     ExitCode.NOT_OBSERVED: (

@@ -403,6 +403,19 @@ class HttpClusterClient:
             self._asks_for_packed = False
         return key_page(self._send_with_one_retry("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
 
+    def kv_changes(self, url: str, start: bytes, *, is_prefix: bool, after: int | None, wait_s: float) -> models.ChangeList:
+        """Return the changes of a key or a prefix from the node at `url`. Without `after`, return only the revision."""
+        query: dict[str, object] = {"prefix" if is_prefix else "key": start}
+        if after is not None:
+            query |= {"after_revision": after, "wait": _duration(wait_s)}
+        query["timeout"] = _duration(min(self._http.request_timeout_s / 2, 60.0))  # a refusal must arrive in time
+        return decoded(self._http.send("GET", f"{url}/v1/changes?{urlencode(query)}", wait_s=wait_s), models.ChangeList, url)
+
+    def urls_for_keys(self) -> list[str]:
+        """Return the endpoints and the members, with those last that did not answer the latest poll."""
+        unanswered = self._nodes.history.unanswered
+        return sorted(self._candidates(needs_leader=False), key=lambda url: url in unanswered) or [*self._nodes.endpoints]
+
     # -- routing of requests for keys --------------------------------------------------------------
 
     def _send_with_one_retry(

@@ -679,6 +679,30 @@ class ItemList(msgspec.Struct, frozen=True):
         return None if self.next is None else self.next.encode()
 
 
+class KeyChange(msgspec.Struct, frozen=True):
+    """A `put` or a `delete` of a key. If `key_base64` is set, it has the key's bytes, and `key` does not count.
+
+    Attributes:
+        is_listed: Whether the key comes from the list with which a watch begins.
+    """
+
+    op: str
+    key: str
+    revision: int
+    value_base64: bytes | None = None
+    key_base64: bytes | None = None
+    is_listed: bool = False
+
+    @property
+    def key_bytes(self) -> bytes:
+        return self.key.encode() if self.key_base64 is None else self.key_base64
+
+
+class ChangeList(msgspec.Struct, frozen=True):
+    changes: tuple[KeyChange, ...]
+    upto_revision: int
+
+
 class KeyPage(msgspec.Struct, frozen=True):
     """One page of a list. The page has `rows` (key, value, revision), `keys` or a `count`, as requested.
 

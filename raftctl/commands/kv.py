@@ -160,10 +160,11 @@ def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page
         values = _escaped_texts([value for _key, value, _revision in rows])
         revisions = [str(revision) for _key, _value, revision in rows]
         return Page(rows=list(zip(keys, revisions, values, strict=True)))
-    return Page([_item(*row) for row in rows])
+    return Page([item_data(*row) for row in rows])
 
 
-def _item(key: bytes, value: bytes, revision: int) -> dict[str, object]:
+def item_data(key: bytes, value: bytes, revision: int) -> dict[str, object]:
+    """Return a key with its value and revision, as JSON output has it."""
     item = _data(key.decode("utf-8", "replace"), value, revision)
     if _text_if_utf8(key) is None:
         item["key_base64"] = _base64(key)

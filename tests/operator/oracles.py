@@ -180,7 +180,11 @@ def _judge_output(world, command):
     is_aimed = (command.has("-e") or command.has("-c")) and reaches_cluster(command.path) and command.name != "history"
     if is_aimed and (found := _UNAIMED.search(advice)):
         world.fail("bad advice", f"{command} recommends {found[0]} for the current context")
-    if command.option("-o") != "json" or command.code in {KILLED, 130} or command.name in {"watch", "top", "help"}:
+    if (
+        command.option("-o") != "json"
+        or command.code in {KILLED, 130}
+        or command.name in {"watch", "kv watch", "top", "help"}
+    ):
         return
     try:
         documents = [json.loads(part) for part in (command.out.text, command.err.text * (not command.answer)) if part]

@@ -28,7 +28,7 @@ TOML = [
 ]
 READS, WRITES = "kv get key --timeout 0", "kv put key value --timeout 0"
 """For an endpoint that is one after all, a read: only the nodes of the cluster take writes here."""
-ENDLESS = {"watch", "top", "dev up"}
+ENDLESS = {"watch", "kv watch", "top", "dev up"}
 """They go on, or start processes, when a value is right after all."""
 
 

@@ -65,7 +65,7 @@ def test_what_is_so_already_is_0(cluster, raftctl, line):
 @pytest.mark.slow
 @pytest.mark.parametrize("path", LEAVES)
 def test_a_reader_that_has_left_is_no_bug(cluster, raftctl, monkeypatch, path):
-    if path in {"watch", "top", "dev up"}:
+    if path in {"watch", "kv watch", "top", "dev up"}:
         return
     words = [word for given in line_of(path).values() for word in given]
     line = [path, *words, "--dry-run", "--timeout", "1s"]

@@ -1,0 +1,60 @@
+"""kv watch: the changes of a key or a prefix as they happen."""
+
+from __future__ import annotations
+
+import math
+from itertools import islice
+from typing import Annotated
+
+from raftctl.actions.coordination_support import requiring_coordination
+from raftctl.actions.key_watch import KeyWatch
+from raftctl.advice import KEY, Command
+from raftctl.cluster.models import KeyChange
+from raftctl.commands.kv import item_data
+from raftctl.commands.options import argument, option
+from raftctl.config.durations import parse_duration
+from raftctl.deadline import timeout_means
+from raftctl.errors import ExitCode, usage
+from raftctl.session import Session
+from raftctl.text import printable, typed_bytes
+
+
+@timeout_means(60.0, "How long to look for a node that can report changes")
+def watch(
+    session: Session,
+    key: Annotated[str | None, argument("[KEY]", "Follow this key.")] = None,
+    prefix: Annotated[str | None, option("--prefix P", "Follow all keys with this prefix.")] = None,
+    after: Annotated[
+        int | None, option("--after REVISION", "Print the changes after this revision, and not the present keys.", min=0)
+    ] = None,
+    count: Annotated[int | None, option("--count N", "Stop after this many keys and changes.", min=1)] = None,
+    seconds: Annotated[str | None, option("--for TIME", "Stop after this time.")] = None,
+) -> None:
+    """Print the present keys, and then each change.
+
+    Each line has the revision, put or delete, the key and the value. With -o json or -o jsonl, each line
+    is a JSON document. If a node fails, the command continues at another one, and neither misses nor repeats
+    a change. If no node has the changes any more, the exit code is 6.
+    """
+    start = key if prefix is None else prefix
+    if start is None or (key is not None and prefix is not None):
+        raise usage("give either a key or --prefix", Command("kv watch", KEY))
+    for_s = math.inf if seconds is None else parse_duration(seconds, "--for")
+    with requiring_coordination(session, "kv watch"):
+        followed = KeyWatch(session, typed_bytes(start), is_prefix=prefix is not None, for_s=for_s)
+        try:
+            for change in islice(followed.from_now() if after is None else followed.after(after), count):
+                _show(session, change)
+        except KeyboardInterrupt:
+            session.exit_code = ExitCode.INTERRUPTED
+
+
+def _show(session: Session, change: KeyChange) -> None:
+    key = change.key_bytes.decode("utf-8", "backslashreplace")
+    line = f"{change.revision}  {change.op:<6}  {key}"
+    data = {"op": change.op, **item_data(change.key_bytes, change.value_base64 or b"", change.revision)}
+    if change.value_base64 is None:
+        data |= {"value_base64": None, "value": None}
+    else:
+        line += "  " + change.value_base64.decode("utf-8", "backslashreplace")
+    session.output.show_one_of_many("kv-change", data | {"listed": change.is_listed}, printable(line), name=key)
