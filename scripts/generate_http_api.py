@@ -31,6 +31,7 @@ EXAMPLES: Final = {
     "POST /v1/membership/learners": '--json \'{"id": 4, "raft": "10.0.0.4:7101", '
     '"management": "http://10.0.0.4:9101"}\' $NODE/v1/membership/learners',
     "POST /v1/membership/voters": '--json \'{"add": [4], "remove": [3]}\' $NODE/v1/membership/voters',
+    "PATCH /v1/kv/{key}": '-X PATCH -H \'If-Match: "12"\' "$NODE/v1/kv/web-1?ttl=10s"',
     "DELETE /v1/kv": '-X DELETE "$NODE/v1/kv?prefix=sessions/&upto_revision=1200"',
 }
 """What follows `curl -s` in the examples. A route has none if it is called like its neighbour, or is shown elsewhere."""

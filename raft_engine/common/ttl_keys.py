@@ -16,6 +16,7 @@ FLAG_KEY: Final = b"raftctl/ttl"
 RECORD_PREFIX: Final = FLAG_KEY + b"/"
 TTL_MIN_S: Final = 1.0
 TTL_MAX_S: Final = 24 * 3600.0
+TTL_RANGE: Final = "1s to 24h"
 
 
 class TtlRecord(msgspec.Struct, frozen=True, gc=False):
@@ -52,9 +53,10 @@ def encode_record(record: TtlRecord) -> bytes:
     return msgspec.json.encode(record)
 
 
-def decode_record(value: bytes) -> TtlRecord | None:
-    """Return the record in a value, or None if the value is something else."""
+def record_of(key: bytes, value: bytes) -> TtlRecord | None:
+    """Return the record that a key holds, or None if an operator has put something else there."""
     try:
-        return _decoder.decode(value)
+        record = _decoder.decode(value)
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None
+    return record if record_key(record.key) == key else None

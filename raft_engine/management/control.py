@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Protocol
 
 from raft_engine.api.raft import Raft
+from raft_engine.kv.expiry import ExpiryCounts
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.early_copy import EarlyCopy
 from raft_engine.lifecycle.member import Member
@@ -77,6 +78,7 @@ class NodeControl(Protocol):
     """The TLS settings in use, and what handshakes have shown."""
     audit: AuditLog
     counts: CountsReader
+    expiry: ExpiryCounts
     has_store: bool
     """Whether clients may use the store. Otherwise the state machine belongs to an application,
     and `store` only has the keys of raftctl.

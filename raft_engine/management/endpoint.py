@@ -63,6 +63,7 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
         codes: The possible problems, besides those that any request may have.
         is_method_call: Whether this is a call of the application's class. Such calls are data: they are
             not in the audit log, and they use sessions instead of Idempotency-Key.
+        takes_idempotency_key: False for a change that refuses that header.
     """
 
     method: str
@@ -75,6 +76,7 @@ class Description(msgspec.Struct, frozen=True, kw_only=True):
     replies: dict[int, type[msgspec.Struct] | str]
     codes: tuple[str, ...] = ()
     is_method_call: bool = False
+    takes_idempotency_key: bool = True
 
     @property
     def mutates(self) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 
 from raft_engine.api.raft import Raft
+from raft_engine.common.tasks import Tasks
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
 from raft_engine.kv.memory_store import MemoryStore
@@ -17,6 +18,7 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.management.forwarded_keys import KeyForwarder, take_forwarded
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.server.expiring import Expirer
 from raft_engine.server.node import Host
 from raft_engine.storage.directory.data_dir import CLASS_FILE, DataDir
 from raft_engine.storage.directory.new_cluster import StateKind
@@ -39,6 +41,7 @@ class KeyValueHost(Host):
 
     def __init__(self) -> None:
         self.forwarded = self._take_forwarded
+        self._tasks = Tasks()
 
     @property
     def state_kind(self) -> StateKind:
@@ -74,6 +77,7 @@ class KeyValueHost(Host):
         node = self.node
         self._close_forwarder()
         node.forwarder = KeyForwarder(raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls)
+        self._tasks.start(Expirer(raft, node.store, node.expiry).run(), "raft-expiry")
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
         take_forwarded(self.node.raft, self.node.store, data, done)

@@ -22,6 +22,7 @@ import msgspec
 from raft_engine import __version__, is_compiled
 from raft_engine.api.raft import Raft
 from raft_engine.common.threads import in_daemon_thread, in_thread, release_threads
+from raft_engine.kv.expiry import ExpiryCounts
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.early_copy import EarlyCopy, send_copy
@@ -179,6 +180,7 @@ class Node:
         self.forwarder: KeyForwarder | None = None
         self.forwards_writes = config.forward_writes
         self.counts = CountsReader(self.data_dir.free_bytes, self.data_dir.log_bytes)
+        self.expiry = ExpiryCounts()
         self.has_failed = False
         self._ends_on_failure = ends_on_failure
         self._stays_on_full_disk = stays_on_full_disk

@@ -12,6 +12,7 @@ import msgspec
 from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream
 from raft_engine.errors import Stopped, TransportError
+from raft_engine.kv.expiry import ExpiryCounts
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
@@ -285,6 +286,7 @@ class FakeNode:
         self.incarnations = {}
         self.tls = NodeTls()
         self.counts = CountsReader(lambda: 10**9)
+        self.expiry = ExpiryCounts()
         self.audited = []
         self.audit = AuditLog(
             SimpleNamespace(

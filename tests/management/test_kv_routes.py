@@ -417,11 +417,11 @@ async def test_a_blank_node_does_not_pretend_that_a_key_is_absent(node, client, 
     assert (reply.status_code, reply.json()["code"]) == (503, "blank")
 
 
-ALLOWED = [("/v1/kv", "DELETE, GET, HEAD, OPTIONS, POST"), ("/v1/kv/k", "DELETE, GET, HEAD, OPTIONS, PUT")]
+ALLOWED = [("/v1/kv", "DELETE, GET, HEAD, OPTIONS, POST"), ("/v1/kv/k", "DELETE, GET, HEAD, OPTIONS, PATCH, PUT")]
 
 
 @pytest.mark.parametrize(("path", "allow"), ALLOWED)
-@pytest.mark.parametrize("method", ["PATCH", "TRACE", "BREW"])
+@pytest.mark.parametrize("method", ["PROPFIND", "TRACE", "BREW"])
 async def test_other_methods_are_405(client, method, path, allow):
     reply = await client.request(method, path)
     assert (reply.status_code, reply.headers["allow"]) == (405, allow)

@@ -76,5 +76,6 @@ def test_every_code_a_row_names_is_in_the_table_of_problems():
 def test_every_mutation_takes_an_idempotency_key_and_may_redirect():
     for path, method, operation in operations():
         headers = [parameter["name"] for parameter in operation["parameters"] if parameter["in"] == "header"]
-        assert ("Idempotency-Key" in headers) is (method != "get" and not path.startswith(("/v1/commands", "/v1/queries")))
+        is_exempt = path.startswith(("/v1/commands", "/v1/queries")) or (method, path) == ("patch", "/v1/kv/{key}")
+        assert ("Idempotency-Key" in headers) is (method != "get" and not is_exempt)
         assert ("307" in operation["responses"]) is (method != "get")

@@ -38,7 +38,8 @@ REQUESTS = {
         ("/v1/changes?key=NAME&after_revision=12&wait=1ms", ""),
         ("/v1/changes?key_base64=BASE64", ""),
     ],
-    "PUT /v1/kv/{key}": [("/v1/kv/NAME", "v")],
+    "PUT /v1/kv/{key}": [("/v1/kv/NAME", "v"), ("/v1/kv/NAME?ttl=5s", "v")],
+    "PATCH /v1/kv/{key}": [("/v1/kv/NAME?ttl=5s", "")],
     "DELETE /v1/kv/{key}": [("/v1/kv/NAME", "{}")],
     "GET /v1/kv": [
         ("/v1/kv?prefix=NAME", ""),
@@ -76,7 +77,9 @@ async def ask(client, token: str, case: tuple[str, str, str], name: str):
     route, target, body = case
     encoded = base64.b64encode(name.encode()).decode()
     target, body = (text.replace("NAME", name).replace("BASE64", encoded) for text in (target, body))
-    return await client.request(route.split()[0], target, content=body, headers=bearer(token) | JSON)
+    method = route.split()[0]
+    condition = {"if-match": '"1"'} if method == "PATCH" else {}
+    return await client.request(method, target, content=body, headers=bearer(token) | JSON | condition)
 
 
 def test_every_route_that_admits_limited_credentials_is_tested_here():

@@ -41,6 +41,7 @@ from raft_engine.kv.commands import (
     encode_operations,
     encode_put,
 )
+from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.kv.operator_keys import MARK, is_operators
 from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_deletion
 from raft_engine.kv.store import KeyValueStore
@@ -76,6 +77,7 @@ from raft_engine.management.request_response import (
 )
 from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.changes import ChangeRoutes, selection_of, wait_of
+from raft_engine.management.routes.kv_expiry import read_renewed_revision, read_ttl_ms, renewed_reply
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
     PACKED,
@@ -97,6 +99,7 @@ from raft_engine.management.routes.kv_table import (
     ITEM,
     LIST_QUERY,
     ROLE_OF,
+    TTL_QUERY,
     WRITE_QUERY,
 )
 from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
@@ -134,6 +137,7 @@ class KeyValueRoutes:
         self._operations = msgspec.json.Decoder(schema.OperationsRequest)
         self._mutation = msgspec.json.Decoder(schema.Mutation)
         self._changes = ChangeRoutes(context)
+        self._writes_of_item = {"PUT": self._put, "PATCH": self._renew, "DELETE": self._delete}
         self._turns = Turns(ROUND_BYTES)
         """Spreads the decoding of long bodies over rounds of the event loop, so that the engine runs in between."""
 
@@ -170,10 +174,8 @@ class KeyValueRoutes:
             await self._audit_if_operator(scope, fields, caller)
 
         if route is ITEM:
-            if method == "PUT":
-                return await self._put(scope, receive, fields)
-            if method == "DELETE":
-                return await self._delete(scope, receive, fields)
+            if write := self._writes_of_item.get(method):
+                return await write(scope, receive, fields)
             return await self._get(scope, fields)
         if method == "DELETE":
             return await self._delete_prefix(scope, fields)
@@ -196,7 +198,8 @@ class KeyValueRoutes:
 
     async def _put(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)
-        query = read_query(scope["query_string"], WRITE_QUERY)
+        query = read_query(scope["query_string"], TTL_QUERY)
+        ttl_ms = read_ttl_ms(query, key) if "ttl" in query else None
         self._set_forwarding(scope, query)
         timeout_s = _timeout_s(query)
         expect = read_expectation(query)
@@ -216,9 +219,28 @@ class KeyValueRoutes:
             preconditions,
             timeout_s,
             repeat_key,
-            lambda condition: encode_put(key, value, condition, repeat_key),
+            lambda condition: (
+                encode_put(key, value, condition, repeat_key)
+                if ttl_ms is None
+                else encode_expiring_put(key, value, ttl_ms, condition, repeat_key)
+            ),
         )
         return written_reply(outcome, repeat_key)
+
+    async def _renew(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
+        key = _key_in_path(scope)
+        query = read_query(scope["query_string"], TTL_QUERY)
+        ttl_ms = read_ttl_ms(query, key)
+        self._set_forwarding(scope, query)
+        revision = await read_renewed_revision(receive, fields)
+        self._check_and_keep_local(scope, read_expectation(query))
+        try:
+            outcome = await self._write(scope, encode_renewal(key, revision, ttl_ms), _timeout_s(query))
+        except ProblemError as problem:
+            if problem.code == RefusalCode.OUTCOME_UNKNOWN.value:  # the usual hint advises an Idempotency-Key
+                problem.hint = "repeat the renewal, and count the ttl from the last one that was confirmed"
+            raise
+        return renewed_reply(outcome, revision)
 
     async def _delete(self, scope: Scope, receive: Receive, fields: Fields) -> Reply:
         key = _key_in_path(scope)

@@ -15,6 +15,7 @@ CHANGES: Final = "/v1/changes"
 OCTETS: Final = "application/octet-stream"
 
 WRITE_QUERY: Final = ("timeout", "forward", "expect")
+TTL_QUERY: Final = ("ttl", *WRITE_QUERY)
 READ_QUERY: Final = ("consistency", "timeout")
 GET_QUERY: Final = (*READ_QUERY, "wait")
 CHANGES_QUERY: Final = ("key", "prefix", "after_revision", "wait", "key_base64", "prefix_base64", "timeout")
@@ -47,7 +48,16 @@ KV_ENDPOINTS: Final = (
         path=ITEM,
         summary="Write a value. The node replies once the write is durable on a quorum and applied on the leader.",
         request=OCTETS,
+        query=TTL_QUERY,
         headers=_CONDITIONS,
+    ),
+    _write(
+        method="PATCH",
+        path=ITEM,
+        summary="Renew a key: begin a new `ttl`, if the key has the revision in If-Match. Its value and revision stay.",
+        query=TTL_QUERY,
+        headers=("If-Match",),
+        takes_idempotency_key=False,
     ),
     Description(
         method="GET",

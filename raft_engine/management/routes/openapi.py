@@ -48,6 +48,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "at": "The log index of a barrier that was created with `digest` set to true.",
     "consistency": "linearizable (default), lease or stale.",
     "timeout": "How long the answer may take: 500ms, 5s. Default 5s.",
+    "ttl": "The key is deleted after this time, unless it is renewed: 1s to 24h. PATCH requires it.",
     "prefix": "Only keys that begin with this prefix.",
     "key": "Only this key.",
     "key_base64": "The same as key, for keys that are not UTF-8.",
@@ -144,7 +145,7 @@ def _parameters(row: Description) -> list[dict[str, Any]]:
 
 
 def _takes_idempotency_key(row: Description) -> bool:
-    return row.mutates and not row.is_method_call
+    return row.mutates and row.takes_idempotency_key and not row.is_method_call
 
 
 def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:

@@ -35,6 +35,7 @@ from raft_engine.types.metrics import ServerState
 
 if TYPE_CHECKING:
     from raft_engine.common.certificates import Certificate
+    from raft_engine.kv.expiry import ExpiryCounts
     from raft_engine.kv.store import KeyValueStore
     from raft_engine.management.context import Context
     from raft_engine.management.control import NodeControl
@@ -90,6 +91,7 @@ def exposition(context: Context, counts: Counts) -> str:
     _resources(counts, page)
     _store(node.store, counts, page)
     _polls(context, page)
+    _expiry(node.expiry, page)
     _consensus(metrics, page)
     if node.raft is not None:
         _engine_counters(node.raft.counters, page)
@@ -300,6 +302,16 @@ def _polls(context: Context, page: _Page) -> None:
     window = context.node.store._change_window  # noqa: SLF001 (not for applications, which may subclass the store)
     text = "How many revisions a client of /v1/changes may be behind without having to start over."
     page.gauge("raft_kv_changes_kept_revisions", text, 0 if window is None else window.upto - window.after)
+
+
+def _expiry(counts: ExpiryCounts, page: _Page) -> None:
+    text = "Keys that this node has deleted as the leader, because their ttl had ended."
+    page.counters("raft_kv_expired_keys_total", text, [({}, counts.expired)])
+    page.gauge(
+        "raft_kv_ttl_records", "Records of expiring keys after the leader's last pass; 0 on other nodes.", counts.records
+    )
+    text = "Duration of the leader's last pass over the records, by which keys may expire late; 0 on other nodes."
+    page.gauge("raft_kv_expiry_pass_seconds", text, round(counts.pass_s, 3))
 
 
 def _engine_counters(counters: Counters, page: _Page) -> None:
