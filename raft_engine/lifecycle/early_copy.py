@@ -185,9 +185,9 @@ class EarlyCopy:
             if not 0 < len(part) <= missing_bytes:
                 raise TransportError("the leader has sent a part that does not fit its file")
             self._check_lease()
+            stream.send()  # the next part travels while this one is written
             await self._disk.call(partial(self._file.append, part, size_bytes))
             missing_bytes -= len(part)
-            stream.send()
 
 
 async def send_copy(member: Member, store: KeyValueStore, hello: CopyHello, stream: CopyStream) -> None:

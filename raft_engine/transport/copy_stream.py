@@ -5,7 +5,7 @@
                           ◄──    `CopyReply` with the size, or `Refused`
                           ◄──    the parts of the file in order, one in each frame
     an empty frame        ──►
-      for each stored part
+      for each part
 
 The frames have no checksum, because both nodes hash the whole file.
 """

@@ -20,7 +20,7 @@ from raft_engine.transport.handshake import CopyHello
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.full
 VALUE = bytes(range(256)) * 1024
 
 
@@ -88,7 +88,9 @@ class Rebuild:
 async def rebuild(tmp_path, monkeypatch, request):
     monkeypatch.setattr(early_copy, "WATCH_EVERY_S", 0.01)
     monkeypatch.setattr(early_copy_file, "RESERVE_BYTES", 0)
-    cluster = Cluster(tmp_path, 3, 0, install_snapshot_timeout_ms=200, **getattr(request, "param", {}))
+    cluster = Cluster(
+        tmp_path, 3, 0, install_snapshot_timeout_ms=200, snapshot_max_chunk_size_bytes=65536, **getattr(request, "param", {})
+    )
     await cluster.start()
     for number in range(4):
         await cluster.put(f"k{number}", VALUE)
@@ -115,6 +117,7 @@ def flip_a_bit(path):
     path.write_bytes(content)
 
 
+@pytest.mark.slow
 async def test_the_copy_is_installed_without_a_transfer_or_another_digest(rebuild, monkeypatch):
     copy = await rebuild.copy()
     assert (copy["state"], copy["stored_bytes"]) == ("ready", rebuild.files[0].stat().st_size)
@@ -163,6 +166,7 @@ async def test_a_copy_that_does_not_fit_is_replaced_by_a_transfer(rebuild, monke
     assert not await rebuild.finish()
 
 
+@pytest.mark.slow
 async def test_a_copy_that_the_disk_has_stored_wrongly_is_not_installed(rebuild, monkeypatch):
     append = EarlyCopyFile.append
     monkeypatch.setattr(EarlyCopyFile, "append", lambda file, data, size: append(file, bytes(data[:-1]) + b"?", size))
