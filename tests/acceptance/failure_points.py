@@ -354,9 +354,11 @@ class RejoinWithCopy(Rejoin):
             self.cluster.put(f"large/{number}", bytes(900_000))
 
     def prepare(self):
-        self.succeeds("snapshot", "--all")
-        self.succeeds("purge-log", "--all", "--upto", 10**15)
-        return super().prepare()
+        words = super().prepare()
+        for node in self.cluster:
+            assert node.post("/v1/trigger/snapshot").is_success
+            assert node.post("/v1/trigger/purge-log", {"upto": 10**15}).is_success
+        return words
 
     def places(self):
         self.succeeds(*self.prepare())

@@ -63,7 +63,8 @@ class Simulation:
         only: The labels of the steps and events to carry out; None: all.
         is_rough: Draw only commands that change something, most of them runbooks, and let each meet faults.
         focus: Draw only these commands, events or procedures ("recovery", "restore"), in a third of
-            the steps; "balancer": mostly nothing else is reachable.
+            the steps; "balancer": mostly nothing else is reachable; "early copy": the store is on disk, and
+            its log is purged, so that a rejoin copies first.
     """
 
     def __init__(self, root, seed, *, steps=STEPS, only=None, is_traced=False, is_rough=False, focus=()):
@@ -84,6 +85,9 @@ class Simulation:
         self.weights = {event: 1 for event in weights if name_of(event) in focus} or self.weights
         if "balancer" in focus:
             self.world.way, self.world.hidden_share = "balancer", 0.8
+        self.copies_first = "early copy" in focus
+        if self.copies_first:
+            self.world.store = "disk"
         self._ill_steps = 0
         drawing.write_runbooks(root)
 
@@ -97,7 +101,7 @@ class Simulation:
         procedures.form(world, voters)
         raise_violations(world)
         past = rng.choices(_PASTS, k=rng.choice((0, 2, 4)))
-        for number, make in enumerate([_writes, *past], start=1):
+        for number, make in enumerate([_writes, *past, *[_purge] * self.copies_first], start=1):
             if self._takes(f"p{number}"):
                 self._rest()
                 make(world, self._chance(f"p{number}"), {})

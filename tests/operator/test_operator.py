@@ -72,6 +72,13 @@ def test_repeated_purge_may_delete_spare_files_unconfirmed():
 
 
 @pytest.mark.full
+def test_rejoins_that_copy_first_survive_faults():
+    ended = simulate("--seed", 6, "--rough", "--focus", "early copy", "--focus", "rejoin-node", "--trace")
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "has a copy of it" in ended.stdout
+
+
+@pytest.mark.full
 def test_seed_gives_the_same_run_twice():
     first, second = (simulate("--seed", 3, "--rough", "--focus", "rejoin-node") for _ in range(2))
     assert "rejoin-node" in first.stdout
