@@ -80,3 +80,18 @@ def root_token(cluster: Cluster) -> Path:
     path.write_text("root")
     path.chmod(0o600)
     return path
+
+
+def test_a_limited_token_renews_an_expiring_key_and_sees_it_go(make_cluster: ClusterMaker):
+    cluster = make_cluster()
+    begin(cluster)
+    follower = cluster.followers()[0]
+    path = "/v1/kv/jobs/owner?forward=proxy&ttl="
+    revision = follower.client.put(f"{follower.url}{path}1h", content=b"me", headers=SHOP).json()["revision"]
+    assert follower.client.get(f"{follower.url}/v1/kv?prefix=raftctl/ttl/", headers=SHOP).status_code == 403
+    renewal = follower.client.patch(f"{follower.url}{path}1s", headers=SHOP | {"if-match": f'"{revision}"'})
+    assert renewal.json()["revision"] == revision
+    watch = "kv", "watch", "--after", str(revision), "--count", "1", "-o", "jsonl"
+    change = cluster.raftctl(*watch, "--prefix", "jobs/").data
+    assert (change["op"], change["key"]) == ("delete", "jobs/owner")
+    assert "shop/ or jobs/" in cluster.raftctl(*watch, "--prefix", "bank/", code=12).stderr
