@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.management.access import Role
+from raft_engine.management.access import Role, Security
 from raft_engine.management.admission import Arriving, Presence
 from raft_engine.management.authentication import Trust
 from raft_engine.management.problems import ProblemError
@@ -44,6 +44,7 @@ class RequestState(msgspec.Struct):
         route: The route under which the metrics count the request.
         role: The highest role for which the request was admitted; None before it was admitted.
         reach: The keys and prefixes for which a limited credential was admitted; None for any other client.
+        checked_under: The access rules under which the periodic check last found the request admissible.
         is_known: Whether the client sent a valid credential; None before that was checked.
         is_read: Whether the route changes nothing, whatever its method is.
         can_redirect: Whether `forward=redirect` works for this request, so that a hint may advise it.
@@ -66,6 +67,7 @@ class RequestState(msgspec.Struct):
     route: str = NOT_MATCHED
     role: Role | None = None
     reach: Sequence[bytes] | None = None
+    checked_under: Security | None = None
     is_known: bool | None = None
     is_read: bool = False
     can_redirect: bool = False

@@ -8,6 +8,7 @@ interrupted: it continues, and its client gets `outcome_unknown` instead of the 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
@@ -16,7 +17,7 @@ import msgspec
 from raft_engine.management.context import Context
 from raft_engine.management.problems import ProblemError
 from raft_engine.management.request_response import DEFAULT_WAIT_S, Scope, Send
-from raft_engine.management.request_state import STATE_KEY, state_of
+from raft_engine.management.request_state import STATE_KEY, RequestState, state_of
 from raft_engine.types.outcomes import RefusalCode
 
 CHECK_INTERVAL_S: Final = 0.5
@@ -55,17 +56,23 @@ class OpenRequests:
     def _check(self) -> None:
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(CHECK_INTERVAL_S, self._check) if self._open else None
+        security = self._context.node.security
+        now = time.time()
         for scope, send, task, begun in list(self._open.values()):
+            state: RequestState = scope[STATE_KEY]
+            if state.checked_under is security and not _may_have_lapsed(state, now):  # thousands of polls may wait
+                continue
             may_cancel = _changes_nothing(scope)
             grace_s = CHECK_INTERVAL_S if may_cancel else CHANGE_GRACE_S
             if task is None or loop.time() - begun < grace_s:
                 continue
             problem = self._context.why_revoked(scope)
             if problem is None:
+                state.checked_under = security
                 continue
             self.discard(scope)
             if may_cancel:
-                state_of(scope).revoked = problem
+                state.revoked = problem
                 task.cancel()
             else:
                 self._answer_outcome_unknown(scope, send, problem)
@@ -79,6 +86,12 @@ class OpenRequests:
         # real result instead, so the refusal is sent with a copy of the state that has no change.
         without_change = {**scope, STATE_KEY: msgspec.structs.replace(state, change=None)}
         state.refusal_task = asyncio.get_running_loop().create_task(self._refuse(without_change, send, unknown))
+
+
+def _may_have_lapsed(state: RequestState, now: float) -> bool:
+    """Return whether a request may have lost its access although the access rules are the same."""
+    has_expired = state.certificate is not None and state.certificate.not_after < now
+    return has_expired or (state.trust is not None and state.trust.has_ended)
 
 
 def _changes_nothing(scope: Scope) -> bool:

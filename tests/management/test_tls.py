@@ -24,6 +24,7 @@ from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.prometheus import exposition
 from raft_engine.management.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls, load_tls
@@ -119,6 +120,23 @@ async def test_a_poll_gets_its_change_and_the_next_one_ends_with_its_connection(
     writer.close()
     other[1].close()
     await until(lambda: not endpoint.server.app.context.watchers.count)
+
+
+@pytest.mark.parametrize("why", ["expired", "distrusted"])
+async def test_a_poll_that_has_passed_a_check_still_ends_with_its_certificate(endpoint, monkeypatch, why):
+    monkeypatch.setattr("raft_engine.management.revocation.CHECK_INTERVAL_S", 0.001)
+    reader, writer = await endpoint.connect("reader")
+    writer.write(b"GET /v1/kv/k?wait=10m HTTP/1.1\r\nhost: localhost\r\n\r\n")
+    await until(lambda: endpoint.node.store._change_window.listener)
+    [connection] = endpoint.server._server.server_state.connections
+    state = state_of(connection.scope)
+    await until(lambda: state.checked_under)
+    if why == "expired":
+        monkeypatch.setattr(time, "time", lambda: state.certificate.not_after + 1)
+    else:
+        connection.distrust()
+    assert (await read_reply(reader)).status == 401
+    writer.close()
 
 
 async def test_a_refused_certificate_loses_its_role_on_open_connections(endpoint):

@@ -319,6 +319,8 @@ class Connection(ParsingConnection):
 
     def check_timeouts(self, now: float) -> None:
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
+        if self.presence.on_leave is not None:  # a waiting poll has its own timer, and there may be thousands
+            return
         overdue = [slot for slot in self._slots if slot.reply is None and slot.started_at < now - DEFAULT_WAIT_S]
         for slot in overdue:
             slot.time_out()
