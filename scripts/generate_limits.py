@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common import token_lines
+from raft_engine.common import token_lines, ttl_keys
 from raft_engine.config import Config
 from raft_engine.kv import commands, recent, store
 from raft_engine.management import admission, authentication, events, request_response
@@ -35,6 +35,7 @@ LIMITS: Final = {
     "Keys and values": [
         ("key", f"1 to {size(commands.KEY_BYTES_MAX)}, before percent-encoding", _REFUSED),
         ("value", size(commands.VALUE_BYTES_MAX), _REFUSED),
+        ("`ttl` of a key", ttl_keys.TTL_RANGE, _REFUSED),
         (
             "`ops` in one request",
             f"{commands.OPERATIONS_MAX:,}, and {size(kv.OPERATIONS_BODY_BYTES_MAX)} for the encoded body",

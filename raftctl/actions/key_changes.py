@@ -25,6 +25,8 @@ from raftctl.text import counted, printable
 
 OWN_PREFIX: Final = b"raftctl/"
 """The prefix of raftctl's own keys, such as the runbook lock. Bulk commands never touch these keys."""
+EXPIRING: Final = "skipped (written with a ttl)"
+"""What a plan says about expiring keys, which a copy would make permanent."""
 NAMES_MAX: Final = 10_000
 """The number of keys of each kind that are named in JSON."""
 _NAMES_IN_TEXT: Final = 5
@@ -99,6 +101,7 @@ class Changes:
 
     def __init__(self) -> None:
         self._file: IO[bytes] = tempfile.SpooledTemporaryFile(_IN_MEMORY_BYTES)  # noqa: SIM115 (see close)
+        self._withdrawn: set[bytes] = set()
         self.count = 0
 
     def add(self, change: Change) -> None:
@@ -108,6 +111,11 @@ class Changes:
         """Add deletions whose revisions are not known."""
         # A plain (key, value, revision) is made much faster than a `Change`, and is read back as one.
         self._append([(key, None, None) for key in keys])
+
+    def withdraw(self, key: bytes) -> None:
+        """Take back the change that was added for a key. This is allowed during an iteration."""
+        self._withdrawn.add(key)
+        self.count -= 1
 
     def _append(self, changes: Sequence[tuple[object, ...]]) -> None:
         encoded = msgspec.msgpack.encode(changes)
@@ -122,7 +130,8 @@ class Changes:
         try:
             self._file.seek(0)
             while length := self._file.read(_LENGTH_BYTES):
-                yield from decode(self._file.read(int.from_bytes(length)))
+                changes = decode(self._file.read(int.from_bytes(length)))
+                yield from (one for one in changes if one.key not in self._withdrawn) if self._withdrawn else changes
         except OSError as error:
             raise no_room(error.strerror) from error
 

@@ -100,6 +100,7 @@ def pages(
     page_keys: int | None = None,
     consistency: str = "linearizable",
     ahead: bool = False,
+    mark: Callable[[KeyPage], KeyPage] | None = None,
 ) -> Iterator[KeyPage]:
     """Yield the keys with a prefix in order. Each page is a separate read, with a `--timeout` of its
     own.
@@ -110,13 +111,15 @@ def pages(
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.
         ahead: Prefetch the next page. The caller must not use the client while it handles a page.
+        mark: Gets each page as soon as it is read, and may use the client. Its result is yielded instead.
     """
 
     def read_page(after_key: bytes | None, keys_left: int | None) -> KeyPage:
         session.deadline.restart()
         size = min(page_keys or PAGE_KEYS, PAGE_KEYS if keys_left is None else keys_left)
         ask = partial(session.engine.kv_list, prefix, after=after_key, limit=size, consistency=consistency, content=content)
-        return until_decided(session, ask)
+        page = until_decided(session, ask)
+        return page if mark is None else mark(page)
 
     if limit == 0:
         return

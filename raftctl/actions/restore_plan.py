@@ -28,6 +28,8 @@ Two kinds of disk are special:
 The cluster keeps no record of deleted keys, so `backup restore-keys` can bring back a key that a client has
 since deleted.
 
+A key that has a ttl in the backup is never restored, because it would come back as a permanent key.
+
 The command needs `--confirm` if it deletes keys, or if it selects all keys and overwrites any. It also
 needs `--confirm` to overwrite 100 or more keys that make up most of the backup.
 """
@@ -40,10 +42,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from raft_engine.common.ttl_keys import RECORD_PREFIX, record_key
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
-from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys
+from raftctl.actions.expiring_keys import expiring_revisions
+from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys
 from raftctl.actions.key_requests import pages, read_key
 from raftctl.advice import FILE, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
@@ -91,6 +95,7 @@ class Fate(enum.StrEnum):
         UNCONFIRMED: The key is skipped, because its write or deletion may never have been committed.
         ABANDONED: The key is skipped, because the recovery discarded the entry that wrote it.
         NOT_DELETED: The backup lacks the key, but no deletions were asked for.
+        EXPIRING: The key is skipped, because it has a ttl in the backup.
     """
 
     ADDED = "added"
@@ -100,6 +105,7 @@ class Fate(enum.StrEnum):
     UNCONFIRMED = "unconfirmed"
     ABANDONED = "abandoned"
     NOT_DELETED = "left"
+    EXPIRING = "expiring"
 
 
 _WORDS_OF_RESTORE: Final = {
@@ -110,6 +116,7 @@ _WORDS_OF_RESTORE: Final = {
     Fate.UNCONFIRMED: "skipped (may never have been committed; see --unconfirmed)",
     Fate.ABANDONED: "skipped (written by entries that the recovery discarded)",
     Fate.NOT_DELETED: "kept (not in the backup; see --delete-newer)",
+    Fate.EXPIRING: EXPIRING,
 }
 """What the plan says about the keys of each fate."""
 _WORDS_OF_REPLAY: Final = _WORDS_OF_RESTORE | {
@@ -186,7 +193,7 @@ class _Tally(msgspec.Struct):
         selected_count: How many keys of the backup the request selects.
     """
 
-    keys: Mapping[Fate, Keys]
+    keys: dict[Fate, Keys]
     not_in_backup: set[bytes]
     selected_count: int = 0
 
@@ -229,6 +236,7 @@ class Planner:
     def _compare(self, changes: Changes) -> _Tally:
         """Read the whole backup, add the keys that are to be changed to `changes`, and return the counts."""
         tally = _Tally(keys={fate: Keys() for fate in Fate}, not_in_backup=set(self._request.only))
+        expiring: dict[bytes, int] = {}
 
         def read_and_count_backup() -> Iterator[Row]:
             for row in self._backup.rows():
@@ -236,6 +244,8 @@ class Planner:
                 if self._request.selects(row.key):
                     tally.selected_count += 1
                     yield row
+                elif row.key.startswith(RECORD_PREFIX):
+                    expiring.update(expiring_revisions([row]))
 
         last_index = self._backup.about.last_log_id.index
         for change in differences(read_and_count_backup(), self._present()):
@@ -244,7 +254,28 @@ class Planner:
                 tally.keys[fate].add(change.key)
             if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
                 changes.add(change)
+        self._withdraw_expiring(changes, tally, expiring)
         return tally
+
+    def _withdraw_expiring(self, changes: Changes, tally: _Tally, expiring: Mapping[bytes, int]) -> None:
+        """Take the writes of expiring keys out of the plan. The records are known only after many keys were read.
+
+        Args:
+            expiring: The revision that each record of the backup names, by key.
+        """
+        left_out = self._backup.about.left_out
+        damaged_records = {key for key in (left_out.keys if left_out else ()) if key.startswith(RECORD_PREFIX)}
+        if not expiring and not damaged_records:
+            return
+        tally.keys |= {Fate.ADDED: Keys(), Fate.REPLACED: Keys()}
+        for change in changes:
+            if change.value is None:
+                continue
+            if expiring.get(change.key) == change.saved or (damaged_records and record_key(change.key) in damaged_records):
+                changes.withdraw(change.key)
+                tally.keys[Fate.EXPIRING].add(change.key)
+            else:
+                tally.keys[Fate.ADDED if change.revision is None else Fate.REPLACED].add(change.key)
 
     def _check_named_keys(self, not_in_backup: set[bytes]) -> None:
         """Refuse named keys that the backup lacks, unless the request is to delete such keys."""
@@ -304,7 +335,8 @@ class Planner:
             remarks.append(Advice("the backup has none of the selected keys", see("backup list", FILE)))
         if any(key.startswith(OWN_PREFIX) for key in (self._request.prefix, *self._request.only)):
             remarks.append("keys below raftctl/ are never restored or deleted")
-        return remarks + self._lines(tally.keys, Fate.CLUSTER_IS_NEWER, Fate.UNCONFIRMED, Fate.ABANDONED, Fate.NOT_DELETED)
+        unchanged = (Fate.CLUSTER_IS_NEWER, Fate.UNCONFIRMED, Fate.ABANDONED, Fate.EXPIRING, Fate.NOT_DELETED)
+        return remarks + self._lines(tally.keys, *unchanged)
 
     def _lines(self, keys: Mapping[Fate, Keys], *fates: Fate) -> list[str]:
         """Return a line for each of these fates that some key has."""

@@ -133,6 +133,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     """The time until the lock of `run` expires unless it is renewed, or None if the lock cannot be read."""
     backup_problem: str = ""
     """What is wrong with the last recorded backup. The text is empty if nothing is wrong."""
+    has_expiring_keys: bool = False
+    """Whether some key has a ttl. This is read only if a member is too old to expire keys."""
     settings: Mapping[int, NodeSettings | None] = {}
     """The settings of each node that answers; None if its version does not report them."""
     uses_admins_tokens: Mapping[int, bool] = {}

@@ -357,12 +357,14 @@ class HttpClusterClient:
 
     # -- data --------------------------------------------------------------------------------------
 
-    def kv_put(self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str) -> models.WriteReply:
+    def kv_put(
+        self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str, ttl_s: float | None = None
+    ) -> models.WriteReply:
         headers = {"content-type": "application/octet-stream", "idempotency-key": request_id}
         headers |= _condition(revision, create=create)
-        return decoded(
-            self._send_with_one_retry("PUT", f"/v1/kv/{_escaped(key)}", value, headers), models.WriteReply, "the leader"
-        )
+        query = "" if ttl_s is None else f"?ttl={_duration(ttl_s)}"
+        reply = self._send_with_one_retry("PUT", f"/v1/kv/{_escaped(key)}{query}", value, headers)
+        return decoded(reply, models.WriteReply, "the leader")
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:
         headers = {"idempotency-key": request_id} | _condition(revision, create=False)

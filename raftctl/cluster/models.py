@@ -707,7 +707,8 @@ class KeyPage(msgspec.Struct, frozen=True):
     """One page of a list. The page has `rows` (key, value, revision), `keys` or a `count`, as requested.
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
-    least the entries up to `applied`, which is 0 if the node does not report it.
+    least the entries up to `applied`, which is 0 if the node does not report it. `expiring` has the keys with a ttl,
+    once `ExpiringKeys` has marked the page.
     """
 
     rows: list[tuple[bytes, bytes, int]] = []
@@ -715,6 +716,7 @@ class KeyPage(msgspec.Struct, frozen=True):
     count: int = 0
     next: bytes | None = None
     applied: int = 0
+    expiring: frozenset[bytes] = frozenset()
 
 
 class Deletion(msgspec.Struct, frozen=True, rename={"kept": "kept_base64", "next": "next_base64"}):

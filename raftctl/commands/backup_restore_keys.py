@@ -39,8 +39,8 @@ def restore_keys(
     """Restore keys from a backup into the running cluster.
 
     Unless you pass --missing or --after, the backup's values overwrite newer values in the cluster. A key
-    that a client changes during the restore is skipped and listed (exit code 10). Keys below raftctl/ are
-    never restored.
+    that a client changes during the restore is skipped and listed (exit code 10). Keys below raftctl/ and
+    keys with a ttl are never restored.
     """
     selections = [prefix is not None, bool(only), every]
     if selections.count(True) != 1:

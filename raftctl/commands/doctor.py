@@ -18,6 +18,7 @@ import msgspec
 from raft_engine.common.certificates import utc
 from raft_engine.common.tls import read_credentials, why_exposed
 from raft_engine.common.token_lines import TokenLine, tag_of
+from raft_engine.common.ttl_keys import FLAG_KEY
 from raftctl import __version__
 from raftctl.actions import last_backup
 from raftctl.actions.etcd.vitals import vitals_of
@@ -31,6 +32,7 @@ from raftctl.checks.doctor_settings_rules import admitted_by_name
 from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
+from raftctl.client.interface import find_key
 from raftctl.client.tls import certificates_due_for_renewal
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.history import revoked_names
@@ -193,6 +195,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         lock_left_s=lock.left_s if lock is not None else None,
         broken_links=_broken_links(session, now) if has_two_polls else (),
         backup_problem=_backup_problem(session, now),
+        has_expiring_keys=_has_expiring_keys(session, now),
         settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
         uses_admins_tokens=_uses_admins_tokens(session, node_settings, tokens),
@@ -353,6 +356,16 @@ def _backup_problem(session: Session, observed: Observation) -> str:
         return ""
     check = age_check(record, max_age_s, now, observed.leader.cluster_id)
     return "" if check.condition is Condition.OK else check.measured
+
+
+def _has_expiring_keys(session: Session, observed: Observation) -> bool:
+    """Return whether some key has a ttl. Nothing is read if every member can expire keys."""
+    if observed.is_etcd or observed.leader is None or all(status.coordinates for status in observed.of_members):
+        return False
+    try:
+        return find_key(session.client, FLAG_KEY, "stale") is not None
+    except CtlError:
+        return False  # the token may only monitor, or other rules report the reason
 
 
 def _second_poll(session: Session) -> Observation | None:

@@ -6,16 +6,23 @@ import base64
 import sys
 import uuid
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import nullcontext
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated
 
+from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
+from raftctl.actions.coordination_support import requiring_coordination
+from raftctl.actions.expiring_keys import ExpiringKeys
+from raftctl.actions.key_changes import OWN_PREFIX
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
-from raftctl.cluster.models import WriteReply
+from raftctl.cluster.models import KeyPage, WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, option
+from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
 from raftctl.config.reading import STANDARD_INPUT, read_bytes
 from raftctl.config.settings import OutputFormat
@@ -41,20 +48,42 @@ def put(
     file: Annotated[Path | None, option("--file FILE", "Read the value from a file.")] = None,
     if_revision: Annotated[int | None, option("--if-revision N", "Write only if the key has this revision.", min=1)] = None,
     if_absent: Annotated[bool, option("--if-absent", "Write only if the key does not exist.")] = False,
+    ttl: Annotated[str | None, option("--ttl TIME", "Delete the key after this time, from 1s to 24h.")] = None,
 ) -> None:
-    """Write a value. It is durable on a quorum when the command returns."""
+    """Write a value. It is durable on a quorum when the command returns.
+
+    Each write with --ttl begins a new time. A write without --ttl makes the key permanent.
+    """
     if if_absent and if_revision is not None:
         raise usage("--if-absent and --if-revision are mutually exclusive")
+    ttl_s = None if ttl is None else _ttl_s(ttl, key)
     data = _value(value, file)
     _check_cluster_name(session)
-    if session.flags.dry_run:
-        _check_write(session, key, if_revision, if_absent=if_absent)
-        session.output.show(
-            "plan", {"key": key, "bytes": len(data)}, [f"would write {len(data)} bytes to {key}"], names=[key]
-        )
-        return
-    send = partial(session.client.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent)
-    _write(session, key, "written", send)
+    with nullcontext() if ttl_s is None else requiring_coordination(session, "kv put --ttl"):
+        if session.flags.dry_run:
+            _check_write(session, key, if_revision, if_absent=if_absent)
+            plan = {"key": key, "bytes": len(data), **_ttl_field(ttl_s)}
+            session.output.show("plan", plan, [f"would write {len(data)} bytes to {key}{_ttl_words(ttl_s)}"], names=[key])
+            return
+        send = partial(session.engine.kv_put, typed_bytes(key), data, revision=if_revision, create=if_absent, ttl_s=ttl_s)
+        _write(session, key, "written", send, ttl_s)
+
+
+def _ttl_s(ttl: str, key: str) -> float:
+    ttl_s = parse_duration(ttl, "--ttl", may_be_zero=True)
+    if not TTL_MIN_S <= ttl_s <= TTL_MAX_S:
+        raise usage(f"--ttl must be from {TTL_RANGE}", "for a permanent key, leave out --ttl")
+    if typed_bytes(key).startswith(OWN_PREFIX):
+        raise usage("the keys below raftctl/ cannot expire", "choose another key, or leave out --ttl")
+    return ttl_s
+
+
+def _ttl_field(ttl_s: float | None) -> dict[str, int]:
+    return {} if ttl_s is None else {"ttl_ms": round(ttl_s * 1000)}
+
+
+def _ttl_words(ttl_s: float | None) -> str:
+    return "" if ttl_s is None else f", with a ttl of {ttl_s:g} s"
 
 
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
@@ -113,7 +142,7 @@ def list_keys(
     """List keys and values, in byte order.
 
     With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
-    moment.
+    moment. In JSON, a key with a ttl has "expiring": true.
     """
     _check_consistency(consistency)
     if count and limit is not None:
@@ -135,8 +164,17 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
         key_count = 0
         content = "keys" if wants_only_names else "rows"
         page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
+        is_json = not wants_only_names and not session.output.for_people
+        mark = _marker_of_expiring_keys(session, prefix, consistency) if is_json else None
         for page in pages(
-            session, typed_bytes(prefix), content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True
+            session,
+            typed_bytes(prefix),
+            content,
+            limit=limit,
+            page_keys=page_keys,
+            consistency=consistency,
+            ahead=True,
+            mark=mark,
         ):
             key_count += len(page.rows or page.keys)
             if key_count == limit and page.next is not None:
@@ -145,7 +183,7 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
             if wants_only_names:
                 yield Page(names=_escaped_texts(page.keys))
             else:
-                yield _page(page.rows, for_people=session.output.for_people)
+                yield _page(page, for_people=session.output.for_people)
 
     def fields_after_last_page() -> dict[str, object]:
         return {"complete": is_complete}
@@ -154,20 +192,33 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
     session.output.show_pages("kv-list", columns, pages_to_show(), fields_after_last_page)
 
 
-def _page(rows: Sequence[tuple[bytes, bytes, int]], *, for_people: bool) -> Page:
+def _marker_of_expiring_keys(session: Session, prefix: str, consistency: str) -> Callable[[KeyPage], KeyPage] | None:
+    """Return what marks the expiring keys of a page, which `kv import` skips, or None if the credential cannot tell."""
+    try:
+        return ExpiringKeys(session, typed_bytes(prefix), consistency=consistency).mark
+    except CtlError as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        return None
+
+
+def _page(page: KeyPage, *, for_people: bool) -> Page:
+    rows = page.rows
     if for_people:
         keys = _escaped_texts([key for key, _value, _revision in rows])
         values = _escaped_texts([value for _key, value, _revision in rows])
         revisions = [str(revision) for _key, _value, revision in rows]
         return Page(rows=list(zip(keys, revisions, values, strict=True)))
-    return Page([item_data(*row) for row in rows])
+    return Page([item_data(*row, is_expiring=row[0] in page.expiring) for row in rows])
 
 
-def item_data(key: bytes, value: bytes, revision: int) -> dict[str, object]:
+def item_data(key: bytes, value: bytes, revision: int, *, is_expiring: bool = False) -> dict[str, object]:
     """Return a key with its value and revision, as JSON output has it."""
     item = _data(key.decode("utf-8", "replace"), value, revision)
     if _text_if_utf8(key) is None:
         item["key_base64"] = _base64(key)
+    if is_expiring:
+        item["expiring"] = True
     return item
 
 
@@ -226,7 +277,7 @@ def _value(value: str | None, file: Path | None) -> bytes:
         raise usage(f"{file or 'standard input'} cannot be used as a value: {error.strerror}") from error
 
 
-def _write(session: Session, key: str, verb: str, send: Callable[..., WriteReply]) -> None:
+def _write(session: Session, key: str, verb: str, send: Callable[..., WriteReply], ttl_s: float | None = None) -> None:
     """Send a write under one request id, and show the result. If its outcome is unknown, the error says how to check."""
     session.changes.check_with = Command("kv get", key)
     try:
@@ -241,7 +292,8 @@ def _write(session: Session, key: str, verb: str, send: Callable[..., WriteReply
     session.changes.seen()
     data = {"key": key, "revision": reply.revision, "log_id": reply.log_id, "changed": True, "observed": True}
     cluster = f" of cluster {printable(session.client.cluster)}" if session.client.cluster else ""
-    session.output.show("kv-write", data, [f"{verb}: {printable(key)} (revision {reply.revision}{cluster})"], names=[key])
+    line = f"{verb}: {printable(key)} (revision {reply.revision}{cluster}){_ttl_words(ttl_s)}"
+    session.output.show("kv-write", data | _ttl_field(ttl_s), [line], names=[key])
 
 
 def _check_consistency(word: str) -> None:

@@ -1,5 +1,5 @@
 """kv delete, export and import: the commands that may change or copy many keys. Keys below raftctl/ are
-always left out.
+always left out, and expiring keys are not copied.
 
 A deletion by prefix and an import first collect their planned writes in `Changes`. `Keys` counts a group of keys for the
 plan and the report. After the confirmation, a `KeyWriter` sends the writes. It skips each key that a client has changed
@@ -12,6 +12,7 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
+from http import HTTPStatus
 from itertools import chain, islice
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, NamedTuple
@@ -19,12 +20,13 @@ from typing import Annotated, BinaryIO, Final, NamedTuple
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
 from raftctl.actions.backup_target import UnfinishedFile, check_part_file
-from raftctl.actions.key_changes import OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
+from raftctl.actions.expiring_keys import ExpiringKeys
+from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
 from raftctl.actions.key_requests import allowed_prefixes, count_keys, pages, until_decided
 from raftctl.actions.perform import approve
 from raftctl.advice import FILE, KEY, Command
-from raftctl.checks.findings import Finding, finding
+from raftctl.checks.findings import Finding, enforce, finding, unknown, with_overrides
 from raftctl.cluster.models import KeyPage, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.commands.kv import delete_one
@@ -136,16 +138,23 @@ def _report_deletion(session: Session, writer: KeyWriter, listing: _Listing) -> 
 
 
 class _Exported(NamedTuple):
-    """The number of exported keys, and whether they show one moment. `is_consistent` is None after an early end."""
+    """The number of exported keys, the keys that were skipped for their ttl, and whether the export shows one moment.
+
+    `is_consistent` is None after an early end.
+    """
 
     keys: int
+    expiring: Keys
     is_consistent: bool | None
 
     @property
     def json_fields(self) -> dict[str, int]:
-        if self.is_consistent is None:
-            return {"keys": self.keys}
-        return {"keys": self.keys, "consistent": self.is_consistent}
+        counts = {"keys": self.keys, "expiring": self.expiring.count}
+        return counts if self.is_consistent is None else {**counts, "consistent": self.is_consistent}
+
+    @property
+    def remarks(self) -> list[str]:
+        return _lines({EXPIRING: self.expiring})
 
 
 @_each_request
@@ -157,7 +166,8 @@ def export(
     """Write keys and values as lines of JSON, for kv import.
 
     The keys are read in pages, so the export is not a snapshot of one moment. raftctl warns if the
-    cluster took writes during the export. For a consistent copy, use backup save.
+    cluster took writes during the export. For a consistent copy, use backup save. Keys with a ttl are
+    skipped, because an import would make them permanent.
     """
     path = None if to is None or str(to) == "-" else path_of(str(to), "--to", code="usage")
     check_absent([path] if path else [], "name another file")
@@ -170,7 +180,8 @@ def export(
     else:
         exported = _export_to_file(session, typed_bytes(prefix), path)
     line = f"{_export_summary(session, exported.keys)} to {printable(str(path))}"
-    session.output.show("kv-export", {"file": str(path), **exported.json_fields}, [line], names=[path])
+    view = [line, *(session.output.prose(f"  {remark}") for remark in exported.remarks)]
+    session.output.show("kv-export", {"file": str(path), **exported.json_fields}, view, names=[path])
 
 
 def _export_without_file(session: Session, prefix: str) -> None:
@@ -186,10 +197,11 @@ def _export_without_file(session: Session, prefix: str) -> None:
         exported = _export(session, typed_bytes(prefix), _discard)
     else:
         exported = _export(session, typed_bytes(prefix), print_lines, has_bar=not sys.stdout.isatty())
-    if prefix and not exported.keys:
+    if prefix and not exported.keys and not exported.expiring.count:
         output.warn(f"no key begins with {printable(prefix)}; to write a file", Command("kv export", to=FILE))
     if not output.is_stdout_lost:
-        output.note(_export_summary(session, exported.keys))
+        for line in (_export_summary(session, exported.keys), *exported.remarks):
+            output.note(line)
 
 
 def _discard(_data: bytes) -> None:
@@ -218,22 +230,46 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
     committed_before = _poll_commit_index(session)
     total = count_keys(session, prefix)
+    mark = _marker_of_expiring_keys(session, prefix, committed_before or 0)
+    expiring = Keys()
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
         page_count = 0
-        for page in pages(session, prefix, "rows", ahead=True):
+        for page in pages(session, prefix, "rows", ahead=True, mark=mark):
             page_count += 1
-            writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX))
+            skipped = page.expiring
+            expiring.add(*sorted(skipped))
+            writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX) and key not in skipped)
             bar.update(writer.count, max(total, writer.count), "keys")
             if session.output.is_stdout_lost:
-                return _Exported(writer.count, is_consistent=None)
+                return _Exported(writer.count, expiring, is_consistent=None)
         writer.finish()
         bar.finish()
     # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
     is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
     if not is_consistent:
         session.output.warn("the cluster may have taken writes during the export, so the export may not be consistent")
-    return _Exported(writer.count, is_consistent)
+    return _Exported(writer.count, expiring, is_consistent)
+
+
+def _marker_of_expiring_keys(session: Session, prefix: bytes, committed: int) -> Callable[[KeyPage], KeyPage] | None:
+    """Return what marks the expiring keys of a page, or None if the export may go on without knowing them.
+
+    Raises:
+        CtlError: `refused` if the credential is limited to prefixes, and the rule is not overridden.
+    """
+    try:
+        return ExpiringKeys(session, prefix, committed=committed).mark
+    except CtlError as error:
+        if error.status != HTTPStatus.FORBIDDEN:
+            raise
+        if allowed_prefixes(error):  # a proxy that hides raftctl/ gets only the warning
+            why = "a credential that is limited to prefixes cannot tell which keys expire"
+            hint = "use a credential for all keys; if no exported key has a ttl, add --override ttl-known"
+            rule = unknown("ttl-known", why, "access to raftctl/ttl/", hint=hint, overridable=True)
+            enforce(with_overrides([rule], session.flags.override), "export keys")
+    session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are exported as permanent keys")
+    return None
 
 
 def _poll_commit_index(session: Session) -> int | None:
@@ -265,6 +301,8 @@ def import_keys(
         if not completeness.keys:
             session.output.warn(f"{name} has no keys; if it comes from an export, check that the export succeeded")
         remarks = _lines({"left unchanged": kept, _LEFT_OUT: reserved})
+        if completeness.expiring:
+            remarks.append(f"{counted(completeness.expiring, 'key')} {EXPIRING}")
         plan = Plan(
             name="import_keys",
             what=f"write {counted(changes.count, 'key')} in cluster {printable(cluster)}",

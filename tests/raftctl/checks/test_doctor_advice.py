@@ -162,6 +162,12 @@ def older_node(world: World) -> None:
     world.config.write_text(f"{world.config.read_text()}\n{site}")
 
 
+def expiring_beside_older_node(world: World) -> None:
+    older_node(world)
+    world.nodes[2]["version"] = "0.6.0"
+    world.keys[b"raftctl/ttl"] = (b"", 9)
+
+
 def died(world: World) -> None:
     assert world.killer.kills("drain 2 --yes", 8)
     world.killer.again()
@@ -324,6 +330,10 @@ CASES = {
         "an older node": older_node,
         "a deploy": lambda w: [status.update(application=f"v{node % 2}") for node, status in w.nodes.items()],
         "an older raftctl": lambda w: [status.update(version="99.0") for status in w.nodes.values()],
+    },
+    "expiry": {
+        "an older follower": expiring_beside_older_node,
+        "an older leader": lambda w: (expiring_beside_older_node(w), w.lead(2)),
     },
     "backup": {"none, though the context expects one": expects_backups},
     "certificates": {

@@ -48,6 +48,8 @@ REFUSED = [
     "kv put k v; kv put k w --if-absent",
     "kv put k v; kv put k w --if-revision 1",
     "kv put k v --if-revision 1",
+    "kv put k v --ttl 25h",
+    "kv put raftctl/k v --ttl 5s",
     "no quorum; kv put k v",
     "kv delete k --confirm prod",
     "kv put k v; kv delete k --if-revision 1",
@@ -103,6 +105,7 @@ REFUSED = [
 ]
 ACCEPTED = [
     "kv put k v --if-absent",
+    "kv put k v --ttl 5s",
     "kv put k v; kv delete k",
     "kv export --to keys",
     "support-bundle new/bundle",

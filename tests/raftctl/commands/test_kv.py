@@ -277,7 +277,7 @@ def test_only_one_page_is_read_ahead(many, raftctl, monkeypatch, output):
 
 
 def test_an_error_before_the_first_page_leaves_no_half_document(cluster, raftctl):
-    cluster.answers("/v1/kv", problem(403, "forbidden"), method="GET")
+    cluster.answers("/v1/kv", problem(403, "forbidden"), problem(403, "forbidden"), method="GET")  # records, then keys
     assert "" == raftctl("kv list -o json", code=12).out
 
 
