@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final, NamedTuple
 
-from raftctl.advice import FILE, NODE, REPORT, Advice, Command, Hint, N, Placeholder, see
+from raftctl.advice import FILE, KEY, NODE, REPORT, Advice, Command, Hint, N, Placeholder, see
 
 
 class Listed(enum.Enum):
@@ -98,6 +98,7 @@ class Entry(NamedTuple):
         has_own_nodes: The group works on nodes that it starts itself, so its help ignores the context's engine.
         explains: `raftctl explain` offers the command.
         changes: The command may change the cluster or a file, so its plans and results have `data.changed`.
+        runs_program: The last argument is another program's command line, which must follow `--`.
         needs: The rules that would refuse the command.
         etcd: What differs on etcd, or None if the command is refused there. A row that also has `instead` is
             refused itself, and its `etcd` only describes its group.
@@ -115,6 +116,7 @@ class Entry(NamedTuple):
     has_own_nodes: bool = False
     explains: bool = False
     changes: bool = False
+    runs_program: bool = False
     needs: Needs = Needs.NOTHING
     etcd: Works | None = None
     instead: Hint = ""
@@ -323,6 +325,11 @@ _OPERATE: Final = {
     "kv watch": Entry("kv_watch.watch", example="--prefix config/ --for 10s", instead="etcdctl watch, also with --prefix"),
     "kv export": _changing("kv_bulk.export", example="config/ --to config.jsonl"),
     "kv import": _changing("kv_bulk.import_keys", example="config.jsonl --dry-run"),
+    "lock": _changing(
+        "lock.lock", "Run a command on one machine at a time.", Listed.BY_NAME, example="jobs/report -- date",
+        uses={"To give up if the lock is held": "jobs/report --timeout 0 -- date"}, runs_program=True,
+        instead="etcdctl lock NAME COMMAND",
+    ),
     "backup": Entry(
         summary="Save, verify, read and restore backups.", etcd=Works("Save, verify and restore snapshots."),
         instead=_OF_SNAPSHOTS,
@@ -511,6 +518,13 @@ PREFERRED: Final = {
     "trigger purge-log": "purge-log",
 }
 """Maps the other spelling of each trigger to the one that hints, help and guides use. Both spellings work."""
+FOR_KEYS: Final = {
+    "watch": Advice(
+        "to follow a key", Command("kv watch", KEY), "or many keys", Command("kv watch", prefix=Placeholder("PREFIX"))
+    ),
+    "elect": Advice("to run a program on one machine at a time", Command("lock", help=True)),
+}
+"""These commands take a node, but have the names of other tools' commands that take a key. The advice is for those."""
 
 
 def subcommands(path: str) -> list[str]:

@@ -181,4 +181,6 @@ def timeout_meaning_of(function: Callable[..., None]) -> TimeoutMeaning:
 
 
 def _shown(seconds: float) -> str:
+    if seconds == math.inf:
+        return "unlimited"
     return f"{seconds / 60:g}m" if seconds >= 60 else f"{seconds:g}s"

@@ -38,6 +38,8 @@ class ExitCode(enum.IntEnum):
     NOT_FOUND = 13
     MISMATCH = 14
     DECLINED = 20
+    NOT_EXECUTABLE = 126
+    NO_COMMAND = 127
     INTERRUPTED = 130
 
 
@@ -90,6 +92,8 @@ _ERROR_CODES_BY_EXIT_CODE: Final = {
     ),
     ExitCode.MISMATCH: ("digest_mismatch", "damaged"),
     ExitCode.DECLINED: ("declined",),
+    ExitCode.NOT_EXECUTABLE: ("command_not_executable",),
+    ExitCode.NO_COMMAND: ("command_not_found",),
     ExitCode.INTERRUPTED: ("interrupted",),
 }
 """The codes of raftctl's own errors and of the nodes' errors. The `*(…)` groups only keep related codes on one line."""

@@ -78,7 +78,7 @@ class Session:
         self.settings = Settings(flags, config)
         self.output = Output(self.settings)
         self.changes = UnconfirmedChanges(self._mark_as_acted)
-        self.exit_code = ExitCode.DONE
+        self.exit_code: int = ExitCode.DONE
         self.command = "status"
         """The name of the command in the table of commands, such as `member add`."""
         self.typed: TypedCommand | None = None

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import Any, Final
 
@@ -53,13 +53,27 @@ def ignore_all() -> None:
         _handle(number, signal.SIG_IGN)
 
 
-def interrupt_on_sigterm() -> None:
-    """Treat SIGTERM like Ctrl-C, and ignore SIGHUP: a runbook is rolled back, and survives a closed
+def interrupt_on_sigterm(*, survives_hangup: bool = True) -> None:
+    """Treat SIGTERM like Ctrl-C, and by default ignore SIGHUP: a runbook is rolled back, and survives a closed
     terminal.
     """
     _handle(signal.SIGTERM, interrupt)
-    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+    if survives_hangup and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
         _handle(signal.SIGHUP, _ignore)
+
+
+@contextlib.contextmanager
+def handled_by(handler: Callable[[int], None], numbers: Iterable[int]) -> Iterator[None]:
+    """Give these signals to `handler` inside the block. A signal that is ignored, as under `nohup`, stays ignored."""
+    before = {number: signal.getsignal(number) for number in numbers}
+    for number, earlier in before.items():
+        if earlier is not signal.SIG_IGN:
+            _handle(number, lambda taken, _frame: handler(taken))
+    try:
+        yield
+    finally:
+        for number, earlier in before.items():
+            _handle(number, earlier)
 
 
 def _handle(number: int, handler: Any) -> None:

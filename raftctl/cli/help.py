@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final
 
+from typer import TyperException
 from typer.core import TyperCommand, TyperGroup, TyperOption
 
 from raftctl.cli.exit_codes import EXIT_CODES
@@ -78,6 +79,8 @@ class Command(TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         ctx.meta.setdefault(_COMMAND_LINE_KEY, tuple(args))
         _check_given_once(self.params, ctx, args)
+        if _runs_program(ctx):
+            _check_program_is_set_apart(self, ctx, args)
         return super().parse_args(ctx, args)
 
     def shell_complete(self, ctx: Any, incomplete: str) -> list[Any]:
@@ -115,9 +118,38 @@ def _check_given_once(options: Sequence[Any], ctx: Any, args: Sequence[str]) -> 
             ctx.fail(f"{option.opts[0]} takes one value, not {' and '.join(values)}")
 
 
+def _runs_program(ctx: Any) -> bool:
+    return _path(ctx) in COMMANDS and COMMANDS[_path(ctx)].runs_program
+
+
+def _check_program_is_set_apart(command: Any, ctx: Any, args: Sequence[str]) -> None:
+    """Refuse another program's command line unless all of it follows `--`.
+
+    Otherwise raftctl would take the options that it knows, such as `--dry-run` or `-e`, away from that program.
+    """
+    own_words = before_double_dash(args)
+    if ctx.resilient_parsing or any(word in ctx.help_option_names for word in own_words):
+        return
+    rule = "write -- before the command to run, and raftctl's options before the --"
+    try:
+        values, _rest, _order = command.make_parser(ctx).parse_args(list(own_words))
+    except TyperException as error:
+        if "--" in args:
+            raise
+        ctx.fail(f"{error.format_message()}; {rule}")
+    else:
+        if values.get("command"):
+            ctx.fail(rule)
+
+
+def before_double_dash(args: Sequence[str]) -> Sequence[str]:
+    """Return the words of a command line that may be options of raftctl."""
+    return args[: args.index("--")] if "--" in args else args
+
+
 def _values_of(names: Sequence[str], args: Sequence[str]) -> list[str]:
     """Return the values that an option has on a command line."""
-    words = args[: args.index("--")] if "--" in args else args
+    words = before_double_dash(args)
     values = []
     for position, word in enumerate(words):
         name, equals_sign, attached_value = word.partition("=")

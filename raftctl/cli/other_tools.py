@@ -6,6 +6,7 @@ from typing import Final
 
 from raft_engine.common.service_layout import SERVICE
 from raftctl.advice import FILE, HOST, KEY, NAME, NODE, RUN, URL, Advice, Command, OtherCommand, Placeholder, see
+from raftctl.command_table import FOR_KEYS
 
 _TYPED: Final = {
     Advice(see("kv get", KEY), "for the nodes", Command("status")): ("get",),
@@ -13,6 +14,15 @@ _TYPED: Final = {
     Advice(see("kv delete", KEY), "for a node", Command("member remove", NODE)): ("del", "delete", "remove"),
     see("kv list", Placeholder("PREFIX")): ("kv get --prefix",),
     see("kv list", count=True): ("kv count",),
+    Advice(
+        "for a key that expires",
+        Command("kv put", KEY, Placeholder("VALUE"), ttl="10s"),
+        "to hold a key while a program runs",
+        Command("lock", help=True),
+    ): ("lease", "session", "services", "kv put --lease", "kv put --acquire", "kv put --session"),
+    FOR_KEYS["watch"]: ("watch --prefix", "watch -t", "watch --type", "watch -k", "watch -p"),
+    see("kv watch", KEY, after=Placeholder("REVISION")): ("watch --rev", "kv watch --rev"),
+    Advice(FOR_KEYS["elect"], "to follow its holder", Command("kv watch", KEY)): ("elect --listen", "elect -l", "election"),
     see("cluster new", NAME, HOST): ("cluster create", "cluster init"),
     see("cert renew"): ("cluster renew",),
     Advice(see("status"), "or", Command("health"), "or", Command("verify digest")): ("endpoint", "check"),

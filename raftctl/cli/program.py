@@ -16,9 +16,9 @@ from raftctl import signals
 from raftctl.advice import Advice, see
 from raftctl.cli import completion
 from raftctl.cli.app import root
-from raftctl.cli.help import help_describes_etcd
+from raftctl.cli.help import before_double_dash, help_describes_etcd
 from raftctl.cli.other_tools import EQUIVALENTS
-from raftctl.command_table import COMMANDS, PREFERRED, instead_on_etcd, subcommands
+from raftctl.command_table import COMMANDS, FOR_KEYS, PREFERRED, instead_on_etcd, subcommands
 from raftctl.commands.invocation import Invocation
 from raftctl.config.etcd_user import masked
 from raftctl.config.settings import Flags, OutputFormat
@@ -27,6 +27,7 @@ from raftctl.output import streams
 
 _NO_SUCH: Final = re.compile(r"No such (?:command '|option: )([^'\s]*)")
 """Matches Typer's message about an unknown command or option, and captures the unknown word."""
+_EXTRA_ARGUMENT: Final = re.compile(r"Got unexpected extra argument")
 _JSON_WORDS: Final = frozenset({"json", "jsonl", "-ojson", "-ojsonl", "--output=json", "--output=jsonl"})
 _GUESS: Final = re.compile(r" (Did you mean|\(Possible options:).*")
 """Matches the suggestion that Typer appends to a message."""
@@ -105,7 +106,7 @@ def _usage_error(current: Invocation, error: typer.TyperException, arguments: Se
     """
     context = getattr(error, "ctx", None)
     message = error.format_message().replace("Value error, ", "")  # a prefix of the validator
-    wants_json = not _JSON_WORDS.isdisjoint(arguments)
+    wants_json = not _JSON_WORDS.isdisjoint(before_double_dash(arguments))
     if wants_json:
         current.begin(Flags(output=OutputFormat.JSON))  # the line is invalid, but asks for JSON
     guessed_command = _command_in(arguments)
@@ -148,12 +149,14 @@ def _see_help(path: str) -> Advice:
 
 def _command_in(arguments: Sequence[str]) -> str:
     """Return the longest command whose words are on a command line that could not be parsed, or ""."""
-    line = f" {' '.join(arguments)} "
+    line = f" {' '.join(before_double_dash(arguments))} "
     return max((path for path in COMMANDS if f" {path} " in line), key=len, default="")
 
 
 def _equivalent(path: str, message: str) -> Advice | None:
     """Return what to type instead, if the parser's message rejects a command or an option of another tool."""
+    if path in FOR_KEYS and _EXTRA_ARGUMENT.match(message):
+        return Advice(_see_help(path), FOR_KEYS[path])
     unknown = _NO_SUCH.search(message)
     return None if unknown is None else EQUIVALENTS.get(f"{path} {unknown[1]}".lstrip())
 

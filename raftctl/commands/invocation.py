@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from raftctl import signals
 from raftctl.advice import Advice, Command
-from raftctl.command_table import COMMANDS, Needs, Works, unsupported_options
+from raftctl.command_table import COMMANDS, FOR_KEYS, Needs, Works, unsupported_options
 from raftctl.config.settings import Engine, Flags
 from raftctl.config.warning import warnings_to
 from raftctl.deadline import timeout_meaning_of
@@ -86,7 +86,7 @@ class Invocation:
         def with_node_ids(value: object) -> object:
             if isinstance(value, list):
                 return list(map(with_node_ids, value))
-            return session.node_id(value) if isinstance(value, TypedNode) else value
+            return _node_id(session, path, value) if isinstance(value, TypedNode) else value
 
         with warnings_to(session.output.warn):
             given_options = [name for name, value in values.items() if value not in (None, False)]
@@ -95,6 +95,16 @@ class Invocation:
             session.output.note_second_try()
             session.update_context()
         signals.ignore_all()
+
+
+def _node_id(session: Session, path: str, typed: str) -> int:
+    """Return the id of a typed node. If the word is no node, it may be a key for another tool's command of this name."""
+    try:
+        return session.node_id(typed)
+    except CtlError as error:
+        if error.code == "usage" and session.settings.engine is not Engine.ETCD:
+            error.add_hint(FOR_KEYS.get(path, ""))
+        raise
 
 
 def _check_engine(session: Session, given: Sequence[str]) -> None:

@@ -16,7 +16,9 @@ from tests.operator.world import CLUSTER, KEYS
 NOT_SIMULATED = {
     "cluster apply": "works on machines; it is in the table of failure points",
     **dict.fromkeys(("compact", "defragment", "alarm clear", "snapshot save"), "for etcd only"),
-    **dict.fromkeys(("dev up", "dev status", "dev stop", "dev start", "dev down"), "starts and signals real processes"),
+    **dict.fromkeys(
+        ("dev up", "dev status", "dev stop", "dev start", "dev down", "lock"), "starts and signals real processes"
+    ),
     **dict.fromkeys(
         ("cluster new", "token create", "token revoke", "context export", "context import"), "writes local files"
     ),

@@ -69,6 +69,13 @@ def test_a_verb_of_another_tool_gets_a_pointer_and_no_guess(raftctl, typed):
     assert not re.search("Did you mean|Possible", error["message"])
 
 
+@pytest.mark.parametrize(
+    ("typed", "meant"), [("watch config/colour", "kv watch"), ("watch a b", "kv watch"), ("elect mailer web1", "lock")]
+)
+def test_a_key_in_place_of_a_node_gets_a_pointer(cluster, raftctl, typed, meant):
+    assert f"raftctl {meant} " in raftctl(typed, "-ojson", code=2).error["hint"]
+
+
 def test_help_fits_a_narrow_terminal(raftctl, monkeypatch):
     monkeypatch.setenv("COLUMNS", "60")
     assert max(map(len, raftctl("--help").out.splitlines()[:-1])) <= 60

@@ -53,6 +53,8 @@ def calls(monkeypatch):
 
 def line_with(path, parameter, value):
     words = line_of(path) | {parameter.name: [*option_name(parameter), *([] if is_flag(parameter) else [value])]}
+    if COMMANDS[path].runs_program:
+        words["command"] = ["--", *words.pop("command")]
     return [path, *(word for given in words.values() for word in given)]
 
 
@@ -67,7 +69,8 @@ def test_an_option_is_in_the_help_and_accepted_or_else_reported(raftctl, calls, 
         code = UNSUPPORTED.get(f"{engine} {path.removeprefix('explain ')} {name}")
         calls.clear()
         value = {"--role": "read"}.get(name, "1")
-        result = raftctl(*line_with(path, option, value), "--engine", engine, code=code or 0)
+        _path, *words = line_with(path, option, value)
+        result = raftctl(path, "--engine", engine, *words, code=code or 0)
         assert bool(calls) == (not code), name
         assert (f"{name} does not work on {engine}" in result.err) == (code is not None), name
         assert bool(re.search(rf"^  (-\S+, )*{name}\b", page, re.MULTILINE)) == (code is None), name

@@ -58,6 +58,9 @@ REFUSED = [
     "kv export --to file",
     "kv export --to missing/keys",
     "kv import file",
+    "kv put k v; lock k --timeout 0 -- true",
+    "no quorum; lock k -- true",
+    "lock k --confirm prod -- true",
     "backup save missing/",
     "backup verify other.raftbackup --record",
     "backup restore-keys other.raftbackup --all --confirm prod",
@@ -164,7 +167,7 @@ def files() -> dict[Path, bytes | None]:
 def test_a_dry_run_ends_as_its_command_and_changes_nothing(raftctl, prepare, case):
     line = prepare(case)
     before = files()
-    dry = raftctl(f"{line} --dry-run", code=None)
+    dry = raftctl(f"--dry-run {line}", code=None)
     assert files() == before
     real = raftctl(line, code=dry.code)
     assert bool(real.code) == (case in REFUSED), real.err

@@ -203,7 +203,7 @@ ON_ETCD = [
 ON_MACHINES = ["cluster apply"]
 """`tests/acceptance/test_cluster_apply.py` makes the second try of these commands."""
 NEVER_ASK = """
-    heartbeat, snapshot, snapshot save, support-bundle, kv put, kv export, backup save, recover plan, runs export,
+    heartbeat, snapshot, snapshot save, support-bundle, kv put, lock, kv export, backup save, recover plan, runs export,
     dev up, dev stop, dev start, dev down, cluster new, context use, context add, context refresh, context export,
     context import, context remove, cert ca, cert node, cert client, cert renew, token create, token revoke
 """

@@ -1,0 +1,154 @@
+"""lock: run a command while a key is held, so that it runs on one machine at a time."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Annotated, Final
+
+from raft_engine.common.ttl_keys import TTL_MAX_S
+from raftctl import signals
+from raftctl.actions.coordination_support import requiring_coordination
+from raftctl.actions.guarded_command import GuardedCommand, Stopped, check_can_start
+from raftctl.actions.key_lock import RETRY_AFTER_S, KeyLock
+from raftctl.actions.key_requests import read_key
+from raftctl.actions.lock_guard import PASSED_ON, TERMINATE_AT, now
+from raftctl.actions.roles import check_role
+from raftctl.advice import Advice, Command
+from raftctl.commands.options import argument, option
+from raftctl.config.durations import parse_duration
+from raftctl.deadline import timeout_means
+from raftctl.errors import CtlError, or_error, usage
+from raftctl.session import Session
+from raftctl.text import printable, typed_bytes
+
+_TTL_MIN_S: Final = 5.0
+"""A shorter ttl would not leave time to renew the lock after an election."""
+_DRY_RUN_S: Final = 10.0
+_UNFINISHED: Final = "check what the command has left unfinished"
+
+
+@timeout_means(math.inf, "How long to wait for the lock")
+def lock(
+    session: Session,
+    key: Annotated[str, argument("KEY", "The key that exists while the lock is held.")],
+    command: Annotated[list[str], argument("-- COMMAND...", "The program and its arguments.")],
+    ttl: Annotated[str, option("--ttl TIME", "How long the lock outlives its holder.")] = "15s",
+) -> None:
+    """Run a command on one machine at a time.
+
+    The command is ended before the lock can pass on, also if raftctl is killed or cut off. It gets a fencing token
+    in RAFTCTL_LOCK_REVISION. The exit code is the command's, or 6 if the lock is still held at --timeout, or 9 if the
+    lock was lost.
+    """
+    ttl_s = parse_duration(ttl, "--ttl")
+    _check_arguments(key, ttl_s)
+    if sys.platform != "linux":
+        raise CtlError("not_supported", "lock works only on Linux")
+    key_lock = KeyLock(session, key, ttl_s)
+    session.changes.check_with = Command("kv get", key)
+    signals.interrupt_on_sigterm(survives_hangup=False)
+    with requiring_coordination(session, "lock"):
+        check_can_start(command[0])
+        if session.flags.confirm is not None:
+            session.check_name(session.observe().cluster)
+        if session.flags.dry_run:
+            _show_plan(session, key_lock, key, command[0], ttl_s)
+            return
+        _acquire(key_lock)
+    session.engine.stay_with_cluster()  # the revision means nothing in a restored cluster
+    session.output.event("lock", {"key": key, "revision": key_lock.revision})
+    _run_and_release(session, key_lock, key, command, ttl_s)
+
+
+def _check_arguments(key: str, ttl_s: float) -> None:
+    if not _TTL_MIN_S <= ttl_s <= TTL_MAX_S:
+        raise usage("--ttl must be from 5s to 24h", "the lock is renewed, so the command may run longer than the ttl")
+    if not key:
+        raise usage("the key is empty")
+    if key.startswith("raftctl/"):
+        raise usage("the keys below raftctl/ are raftctl's own, and cannot be locks", "choose another key")
+
+
+def _show_plan(session: Session, key_lock: KeyLock, key: str, program: str, ttl_s: float) -> None:
+    """Check what the cluster would check. The plan names only the program, because its arguments may be secret."""
+    if not session.has_timeout:
+        session.timeout_meaning = session.timeout_meaning._replace(seconds=_DRY_RUN_S)
+        session.deadline.begin(_DRY_RUN_S)
+    is_held = read_key(session, typed_bytes(key)) is not None
+    leader = session.observe().leader_id
+    check_role(session, "write", [leader] if leader else [], f"take the lock {printable(key)}")
+    if is_held and session.timeout_s == 0:
+        raise key_lock.busy()
+    lines = [f"would hold the lock {printable(key)} with a ttl of {ttl_s:g} s, and run {printable(program)}"]
+    if is_held:
+        lines.append(f"would wait first: {key_lock.describe_holder()}")
+    data = {"key": key, "ttl_ms": round(ttl_s * 1000), "program": program, "held": is_held}
+    session.output.show("plan", data, lines, names=[key])
+
+
+def _acquire(key_lock: KeyLock) -> None:
+    try:
+        key_lock.acquire()
+    except (CtlError, KeyboardInterrupt):
+        key_lock.release()
+        raise
+
+
+def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Sequence[str], ttl_s: float) -> None:
+    """Run the command, and release the lock once none of its processes is left."""
+    variables = {"RAFTCTL_LOCK_KEY": key, "RAFTCTL_LOCK_REVISION": str(key_lock.revision)}
+    guarded = GuardedCommand(command, ttl_s)
+    with signals.handled_by(guarded.pass_on, PASSED_ON):
+        with closing(guarded):
+            outcome = or_error(_run, key_lock, guarded, key, variables)
+        key_lock.release()
+        signals.block_interrupts()  # the outcome is known
+    if isinstance(outcome, CtlError):
+        raise outcome
+    session.exit_code = outcome
+
+
+def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[str, str]) -> int:
+    """Start the command, renew the lock until the command has ended, and return its exit code.
+
+    No error of a renewal ends the attempts, because another node may answer differently. The guard decides when
+    time is up.
+
+    Raises:
+        CtlError: The command could not start, or was stopped.
+    """
+    guarded.start(variables, key_lock.renewed_at)
+    renew_at = key_lock.renewed_at + key_lock.renew_every_s
+    failure: CtlError | None = None
+    while (outcome := guarded.wait(until=renew_at)) is None:
+        is_renewed = or_error(key_lock.renew)
+        if isinstance(is_renewed, CtlError):
+            failure = is_renewed
+            renew_at = now() + RETRY_AFTER_S
+        elif is_renewed:
+            failure = None
+            guarded.extend(key_lock.renewed_at)
+            renew_at = key_lock.renewed_at + key_lock.renew_every_s
+        else:
+            guarded.stop()
+            renew_at = math.inf
+    if isinstance(outcome, Stopped):
+        raise _lost(key, outcome, failure, is_key_gone=key_lock.revision is None)
+    return outcome
+
+
+def _lost(key: str, why: Stopped, failure: CtlError | None, *, is_key_gone: bool) -> CtlError:
+    """Return the error for a command that was stopped. `failure` is the error of the last renewal, if that failed."""
+    message = f"the lock {printable(key)} was lost, and the command was stopped"
+    if why is Stopped.GUARD_DIED:
+        return CtlError("lock_lost", message, reasons=["the guard process was killed"], hint=_UNFINISHED)
+    if is_key_gone:
+        return CtlError("lock_lost", message, reasons=["its key was deleted or changed, or has expired"], hint=_UNFINISHED)
+    reasons = [f"no renewal was confirmed within {TERMINATE_AT * 100:.0f} % of the ttl"]
+    if failure is not None:
+        reasons.append(failure.message)
+    hint = Advice(_UNFINISHED, "to outlast longer outages, use a longer --ttl")
+    return CtlError("lock_lost", message, reasons=reasons, hint=hint)

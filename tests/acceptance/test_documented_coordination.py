@@ -1,0 +1,136 @@
+"""docs/coordination.md and its example, followed on the lived-in cluster with a token that is limited to a prefix."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.acceptance.cluster import DEADLINE_S, QUICK, ROOT, wait_until
+from tests.acceptance.lived_in import LivedIn
+from tests.acceptance.pages import Reader, reading, sections
+
+pytestmark = pytest.mark.full
+
+PAGE = "coordination.md"
+FOLLOW, REGISTER, ONCE = "Follow a configuration", "Register a service", "Run a cron job once"
+
+
+def install(path: Path, script: str) -> None:
+    path.parent.mkdir(exist_ok=True)
+    path.write_text(script)
+    path.chmod(0o755)
+
+
+def block(heading: str, language: str) -> str:
+    return re.search(rf"```{language}\n(.*?)```", sections(PAGE)[heading], re.DOTALL)[1]
+
+
+@pytest.fixture
+def shop(lived_in: LivedIn) -> Iterator[LivedIn]:
+    """The cluster as the application of the page reaches it: curl and raftctl have only the page's token."""
+    token = lived_in.directory / "shop.token"
+    if not token.exists():
+        Reader(lived_in, sections(PAGE)["Watches, expiring keys and locks"]).inline("token create")
+    header = f"Authorization: Bearer {token.read_text().strip()}"
+    for node in lived_in:
+        wait_until(lambda node=node: node.client.get("/v1/status", headers=[header.split(": ")]).is_success)
+    curl = f'curl --cacert {lived_in.ca} --noproxy "*" --fail-with-body -H "{header}"'
+    install(lived_in.directory / "bin/curl", f'#!/bin/sh\nPATH=${{PATH#*:}} exec {curl} "$@"\n')
+    context = lived_in.config.read_text()
+    lived_in.config.write_text(context.replace(str(lived_in.token), str(token)))
+    yield lived_in
+    lived_in.config.write_text(context)
+
+
+def urls_of(cluster: LivedIn) -> dict[str, object]:
+    return {f"http://127.0.0.1:910{node.node_id}": node.url for node in cluster}
+
+
+def test_follow_a_configuration(shop):
+    with reading(shop, PAGE, FOLLOW) as reader:
+        reader.words = urls_of(shop)
+        reader.next()
+        revision = reader.next().document["upto_revision"]
+        (item,) = reader.next().document["items"]
+        reader.words |= {"=11&": f"={revision}&", '"11"': f'"{item["revision"]}"', "--after 11": f"--after {revision}"}
+        while reader.left:
+            reader.next()
+
+
+def test_register_a_service(shop):
+    with reading(shop, PAGE, REGISTER) as reader:
+        reader.words = urls_of(shop)
+        revision = reader.next().document["revision"]
+        assert reader.next({'"13"': f'"{revision}"'}).document["revision"] == revision
+        reader.next()
+        reader.next({"--after 13": f"--after {revision}"})
+    assert shop[1].read("shop/instances/web1") is None
+
+
+def test_run_a_cron_job_once(shop):
+    with reading(shop, PAGE, ONCE) as reader:
+        reader.next()
+    programs = shop.directory / "bin"
+    install(programs / "raftctl", f'#!/bin/sh\nexec "{sys.executable}" -m raftctl "$@"\n')
+    install(programs / "report-once", block(ONCE, "sh"))
+    install(programs / "date", "#!/bin/sh\necho 2030-01-01\n")  # the test may run at midnight
+    # The first machine dies in the middle of the report.
+    first_dies = "if mkdir died 2>/dev/null; then kill -KILL $PPID; exit 1; fi"
+    install(programs / "make-report", f"#!/bin/sh\n{first_dies}\nenv >> reports\n")
+    path, job = block(ONCE, "text").splitlines()
+    environment = {
+        "PATH": path.removeprefix("PATH=").replace("/usr/local/bin", str(programs)),
+        "HOME": shop.environment()["HOME"],
+        "RAFTCTL_CONFIG": str(shop.config),
+    }
+    command = ["sh", "-c", job.split(maxsplit=5)[5]]
+    machines = [
+        subprocess.Popen(command, env=environment, cwd=shop.directory, stdin=subprocess.DEVNULL, start_new_session=True)
+        for _ in range(3)
+    ]
+    assert sorted(machine.wait(DEADLINE_S) for machine in machines) == [0, 0, 137]
+    reports = (shop.directory / "reports").read_text()
+    assert reports.count("RAFTCTL_LOCK_REVISION=") == 1
+    assert (shop.directory / "shop.token").read_text().strip() not in reports
+
+
+def test_the_line_of_the_service_can_run(shop):
+    line = re.search(r"^ExecStart=\S+ (.*)", block("Under systemd", "ini"), re.MULTILINE)[1]
+    shop.raftctl(*shlex.split(line.replace("/usr/local/bin/mailer", "true")))
+
+
+def test_the_example_follows_and_registers_through_the_loss_of_its_node(make_cluster):
+    cluster = make_cluster(**QUICK)
+    cluster.begin()
+    cluster.put("shop/config/colour", b"blue")
+    command = [sys.executable, ROOT / "examples/coordination.py", "web1", "10.0.1.1:8000", *(node.url for node in cluster)]
+    printed = cluster.directory / "printed"
+
+    def shows(configuration: dict[str, bytes]) -> None:
+        wait_until(lambda: printed.read_text().splitlines()[-1:] == [str(configuration)], f"it prints {configuration}")
+
+    def is_registered() -> bool:
+        return cluster[2].read("shop/instances/web1") == b"10.0.1.1:8000"
+
+    with (
+        printed.open("w") as output,
+        subprocess.Popen(command, stdout=output, env=cluster.environment(no_proxy="*")) as service,
+    ):
+        try:
+            shows({"shop/config/colour": b"blue"})
+            wait_until(is_registered)
+            cluster[1].kill()
+            cluster.put("shop/config/size", b"9")
+            cluster.raftctl("kv", "delete", "shop/config/colour")
+            shows({"shop/config/size": b"9"})
+            cluster.raftctl("kv", "delete", "shop/instances/web1")
+            wait_until(is_registered, "it registers again")
+        finally:
+            service.kill()
+    wait_until(lambda: not is_registered(), "the registration expires")

@@ -1,0 +1,172 @@
+"""The guard of `raftctl lock` ends its command in time, on real processes and without a cluster.
+
+A renewal that is dated back stands for the time that has passed, so no test waits for a ttl.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftctl.actions import lock_guard
+from raftctl.actions.guarded_command import GuardedCommand, Stopped, check_can_start
+from raftctl.actions.lock_guard import now
+from raftctl.errors import CtlError
+from tests.polling import DEADLINE_S, wait_until
+from tests.processes_of_command import has_ended, pid_in
+
+pytestmark = pytest.mark.slow
+
+TTL_S = 10_000.0
+STUBBORN = "trap 'echo >> term' TERM; echo $$ > pid; while :; do sleep 0.05; done"
+"""Notes each SIGTERM, and goes on."""
+
+
+@pytest.fixture
+def start(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    made = []
+
+    def started(*command: str, renewed_at: float | None = None, ttl_s: float = TTL_S) -> GuardedCommand:
+        made.append(GuardedCommand(command if len(command) > 1 else ["sh", "-c", *command], ttl_s))
+        made[-1].start({}, now() if renewed_at is None else renewed_at)
+        return made[-1]
+
+    yield started
+    for guarded in made:
+        if not guarded._is_closed:
+            guarded.close()
+
+
+def outcome_of(guarded: GuardedCommand):
+    return guarded.wait(until=now() + DEADLINE_S)
+
+
+def let_pass(guarded: GuardedCommand, share: float) -> None:
+    """Tell only the guard that this share of the ttl has passed."""
+    lock_guard.send(guarded._orders, "renewed", now() - share * TTL_S)
+
+
+@pytest.mark.parametrize(("line", "code"), [("true", 0), ("exit 42", 42), ("kill -KILL $$", 137)])
+def test_the_exit_code_is_reported(start, line, code):
+    assert outcome_of(start(line)) == code
+
+
+def test_sigterm_comes_at_70_percent(start):
+    guarded = start("trap 'echo > term; exit 0' TERM; echo $$ > pid; while :; do sleep 0.05; done")
+    pid_in(Path("pid"))
+    let_pass(guarded, 0.7)
+    assert outcome_of(guarded) is Stopped.LOCK_LOST
+    assert Path("term").exists()
+
+
+def test_nothing_comes_before_70_percent(start):
+    guarded = start("trap 'exit 7' USR1; echo $$ > pid; while :; do sleep 0.05; done")
+    pid_in(Path("pid"))
+    let_pass(guarded, 0.68)
+    guarded.pass_on(signal.SIGUSR1)
+    assert outcome_of(guarded) == 7
+
+
+def test_sigkill_comes_at_90_percent(start):
+    guarded = start(STUBBORN)
+    pid = pid_in(Path("pid"))
+    let_pass(guarded, 0.9)
+    assert outcome_of(guarded) is Stopped.LOCK_LOST
+    assert has_ended(pid)
+
+
+def test_a_late_renewal_does_not_take_back_sigterm(start):
+    guarded = start(STUBBORN)
+    pid_in(Path("pid"))
+    let_pass(guarded, 0.7)
+    wait_until(Path("term").exists)
+    guarded.extend(now())
+    guarded.pass_on(signal.SIGKILL)
+    assert outcome_of(guarded) is Stopped.LOCK_LOST
+
+
+def test_a_command_is_not_started_after_its_time(start):
+    assert outcome_of(start("echo > ran", renewed_at=now() - 0.7 * TTL_S)) is Stopped.LOCK_LOST
+    assert not Path("ran").exists()
+
+
+@pytest.mark.parametrize("wrapper", ["", "timeout 1000"], ids=["in its group", "in another group"])
+def test_leftover_processes_are_gone_when_the_end_is_reported(start, wrapper):
+    guarded = start(f"{wrapper} sh -c 'echo $$ > pid; exec sleep 1000' & until [ -s pid ]; do sleep 0.01; done")
+    assert outcome_of(guarded) == 0
+    assert has_ended(pid_in(Path("pid")))
+
+
+def test_the_group_dies_with_the_guard_even_if_raftctl_does_nothing(start):
+    guarded = start("sleep 1000 & echo $! > pid; wait")
+    pid = pid_in(Path("pid"))
+    guarded._guard.kill()
+    wait_until(lambda: has_ended(pid), "the kernel kills the group")
+    assert outcome_of(guarded) is Stopped.GUARD_DIED
+
+
+def test_raftctl_ends_the_other_groups_of_a_dead_guard(start):
+    guarded = start("timeout 1000 sh -c 'echo $$ > pid; exec sleep 1000'; true")
+    pid = pid_in(Path("pid"))
+    guarded._guard.kill()
+    assert outcome_of(guarded) is Stopped.GUARD_DIED
+    guarded.close()
+    assert has_ended(pid)
+
+
+def test_raftctl_does_the_work_of_a_frozen_guard(start):
+    guarded = start(STUBBORN)
+    pid = pid_in(Path("pid"))
+    guarded._guard.send_signal(signal.SIGSTOP)
+    guarded.extend(now() - 0.9 * TTL_S)
+    assert outcome_of(guarded) is Stopped.LOCK_LOST
+    guarded.close()
+    assert has_ended(pid)
+
+
+@pytest.mark.parametrize("number", lock_guard.PASSED_ON)
+def test_the_guard_outlives_a_signal_to_the_whole_service(start, number):
+    guarded = start("echo $$ > pid; until [ -e go ]; do sleep 0.01; done")
+    pid_in(Path("pid"))
+    guarded._guard.send_signal(number)
+    Path("go").touch()
+    assert outcome_of(guarded) == 0
+
+
+def test_the_command_inherits_open_files_but_none_of_the_guard(start, capfd):
+    with Path("inherited").open("w") as file:
+        os.set_inheritable(file.fileno(), True)
+        listing = ["find", "/proc/self/fd/", "-mindepth", "1", "-printf", r"%f\n"]
+        directly = subprocess.run(listing, close_fds=False, capture_output=True, text=True, check=True).stdout
+        assert outcome_of(start(*listing)) == 0
+        assert str(file.fileno()) in directly.split()
+    assert capfd.readouterr().out == directly
+
+
+def test_python_adds_no_locale_to_a_bare_environment():
+    program = "from raftctl.actions.lock_guard import *; print('LC_CTYPE' in original_environment())"
+    ran = subprocess.run(
+        [sys.executable, "-c", program], env={}, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=True
+    )
+    assert ran.stdout == "False\n"
+
+
+def test_a_script_without_an_interpreter_line_cannot_be_executed(start):
+    Path("script").write_text("true\n")
+    Path("script").chmod(0o755)
+    with pytest.raises(CtlError) as caught:
+        outcome_of(start("./script", "argument"))
+    assert caught.value.exit_code == 126
+
+
+@pytest.mark.parametrize(("program", "code"), [("no-such-program", 127), ("", 127), (__file__, 126), ("/", 126)])
+def test_a_program_that_cannot_start_is_found_beforehand(program, code):
+    with pytest.raises(CtlError) as caught:
+        check_can_start(program)
+    assert caught.value.exit_code == code

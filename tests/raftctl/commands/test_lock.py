@@ -1,0 +1,100 @@
+"""`raftctl lock` up to the start of its command. tests/acceptance/test_lock.py has the processes."""
+
+from __future__ import annotations
+
+import httpx
+import pytest
+
+from tests.raftctl.fake_cluster import problem
+
+pytestmark = pytest.mark.usefixtures("cluster")
+PATH = "/v1/kv/k"
+HELD = (b'{"holder": "ann@web1", "pid": 7, "id": "x"}', 5)
+
+
+def writes(cluster) -> list[str]:
+    return [method for method, *_ in cluster.mutations]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "k true",
+        "k true --dry-run",
+        "k echo -- true",
+        "k --",
+        "k --ttl 4s -- true",
+        "k --ttl 25h -- true",
+        "raftctl/lock -- true",
+    ],
+)
+def test_a_wrong_line_sends_nothing(raftctl, cluster, line):
+    raftctl(f"lock {line}", code=2)
+    assert cluster.requests == []
+
+
+def test_an_option_of_the_command_does_not_choose_the_format_of_an_error(raftctl):
+    assert raftctl("lock k --wrong -- kubectl get pods -o json", code=2).err.startswith("error: ")
+
+
+@pytest.mark.parametrize("how", ["", "--dry-run"])
+def test_a_missing_program_does_not_wait_for_the_lock(raftctl, cluster, how):
+    cluster.keys[b"k"] = HELD
+    assert raftctl(f"lock k {how} -o json -- no-such-program", code=127).error["code"] == "command_not_found"
+    assert cluster.mutations == []
+
+
+def test_a_dry_run_runs_nothing_and_shows_no_argument(raftctl, cluster, tmp_path):
+    result = raftctl(f"lock k --dry-run -o json -- touch {tmp_path}/secret")
+    assert result.data == {"key": "k", "ttl_ms": 15000, "program": "touch", "held": False, "changed": True}
+    assert not (tmp_path / "secret").exists()
+    assert cluster.mutations == []
+
+
+def test_a_dry_run_names_the_holder(raftctl, cluster):
+    cluster.keys[b"k"] = HELD
+    assert "ann@web1 (pid 7)" in raftctl("lock k --dry-run -- true").out
+
+
+@pytest.mark.parametrize("how", ["", "--dry-run"])
+def test_the_value_of_another_program_is_not_shown(raftctl, cluster, how):
+    cluster.keys[b"k"] = (b"a password", 5)
+    assert "password" not in raftctl(f"lock k --timeout 0 {how} -- true", code=6).err
+
+
+def test_etcd_and_older_nodes_are_refused(raftctl, cluster):
+    raftctl("lock k --engine etcd -- true", code=5)
+    cluster.nodes[2]["version"] = "0.6.0"
+    raftctl("lock k -- true", code=5)
+    assert cluster.mutations == []
+
+
+def test_a_cluster_that_never_answers_is_given_up_without_a_timeout(raftctl, cluster):
+    cluster.down = dict.fromkeys((1, 2, 3), httpx.ConnectError("refused"))
+    raftctl("lock k -- true", code=4)
+
+
+def test_a_waiter_outlasts_an_outage_but_not_its_credentials(raftctl, cluster):
+    cluster.keys[b"k"] = HELD
+    outage = [problem(503, "no_quorum")] * 60
+    cluster.answers(PATH, *outage, problem(401, "unauthorized"), method="GET")
+    raftctl("lock k -- true", code=12)
+
+
+def test_a_lock_that_expired_before_its_first_renewal_starts_nothing(raftctl, cluster, tmp_path):
+    cluster.answers(PATH, problem(412, "precondition_failed"), method="PATCH")
+    raftctl(f"lock k --timeout 0 -- touch {tmp_path}/ran", code=6)
+    assert not (tmp_path / "ran").exists()
+    assert writes(cluster) == ["PUT", "PATCH"]
+
+
+@pytest.mark.slow
+def test_a_failed_release_keeps_the_exit_code_of_the_command(raftctl, cluster):
+    cluster.answers(PATH, *[problem(503, "no_quorum")] * 100, method="DELETE")
+    assert "was not released" in raftctl("lock k -- sh -c", "exit 42", code=42).err
+
+
+@pytest.mark.slow
+def test_a_renewal_leaves_a_failed_node(raftctl, cluster):
+    cluster.answers(PATH, *[problem(500, "fatal")] * 100, method="PATCH", node=1)
+    raftctl("lock k -- true")
