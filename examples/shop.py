@@ -1,6 +1,6 @@
-"""The state that the processes of workers.py share. Each member runs it:
+"""The state that the processes of workers.py share. To serve it, run in this directory:
 
-raft-engine serve --config node.toml --state-machine shop:Shop
+raftctl dev up --state-machine shop:Shop
 """
 
 from raft_engine import Shared, command, query

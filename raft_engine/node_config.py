@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from raft_engine.common.class_setting import CLASS_SETTING, why_no_class_name
 from raft_engine.common.hosts import host_named, is_domain
 from raft_engine.common.node_toml import parse_node_toml
 from raft_engine.common.paths import expand
@@ -88,6 +89,8 @@ class NodeConfig(msgspec.Struct, frozen=True):
     forward_writes: bool = False
     dual_stack: bool | None = None
     """Whether a port on `[::]` also accepts IPv4. With None, it does so if it is protected."""
+    served_class: str | None = None
+    """`Shared` or `MODULE:CLASS`, if the file selects a class instead of the key-value store."""
 
     @property
     def exposure(self) -> Exposure:
@@ -179,6 +182,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         bootstrap=_bootstrap(document, node_id),
         raft=_raft(document),
         state_machine=_state_machine(document),
+        served_class=_served_class(document),
         snapshots_to_keep=_snapshots_to_keep(document),
         scrub_interval_s=_scrub_interval_s(document),
         forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) or False,
@@ -208,6 +212,7 @@ def settings_by_name(config: NodeConfig) -> dict[str, object]:
         "storage.snapshots_to_keep": config.snapshots_to_keep,
         "storage.scrub_interval_s": config.scrub_interval_s,
         "state_machine.kind": config.state_machine,
+        CLASS_SETTING: config.served_class,
         "kv.forward_writes": config.forward_writes,
         "security.tokens": config.tokens_file,
         "security.allowed_hosts": config.security.hosts,
@@ -324,8 +329,16 @@ def _state_machine(document: Mapping[str, object]) -> str:
     table = _table(document, "state_machine")
     kind = _optional(table, "state_machine.kind", str) or STATE_MACHINES[0]
     if kind not in STATE_MACHINES:
-        raise ConfigError(f"state_machine.kind must be {' or '.join(STATE_MACHINES)}, not {kind!r}")
+        meant = "" if why_no_class_name(kind) else f"; to serve a class, set {CLASS_SETTING}"
+        raise ConfigError(f"state_machine.kind must be {' or '.join(STATE_MACHINES)}, not {kind!r}{meant}")
     return kind
+
+
+def _served_class(document: Mapping[str, object]) -> str | None:
+    name = _optional(_table(document, "state_machine"), CLASS_SETTING, str)
+    if name is not None and (why := why_no_class_name(name)):
+        raise ConfigError(f"{CLASS_SETTING} {why}")
+    return name
 
 
 def _scrub_interval_s(document: Mapping[str, object]) -> int:

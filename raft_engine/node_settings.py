@@ -43,6 +43,11 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "state_machine.kind": Setting(
         'Where the key-value store keeps its data: `"disk"` or `"memory"`. Each node may choose differently.', '"disk"'
     ),
+    "state_machine.class": Setting(
+        'Serve `"Shared"` or your own `"MODULE:CLASS"` [instead of the key-value store](recipes.md#serve-a-class). '
+        "`state_machine.kind` and `[kv]` then have no effect. A node with data refuses another class.",
+        "the key-value store",
+    ),
     "kv.forward_writes": Setting(
         "Pass writes of keys on to the leader instead of replying 421, so that clients can use a load balancer.", "false"
     ),

@@ -12,17 +12,22 @@ saves it (`Sandbox._editing`). If raftctl dies before it has saved a pid, the ne
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from raft_engine.common.class_setting import CLASS_OPTION, SHARED
+from raft_engine.common.node_toml import parse_node_toml
+from raft_engine.common.text import read_text
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import LogId
 from raftctl.config.environment import variable, without_secrets
@@ -70,11 +75,19 @@ class NodeProcess(msgspec.Struct):
 
 
 class State(msgspec.Struct):
-    """The saved state of a local cluster. `tls` says whether the nodes have certificates."""
+    """The saved state of a local cluster.
+
+    Attributes:
+        tls: Whether the nodes have certificates.
+        served_class: The class with which the cluster was created, or None for the key-value store.
+        working_directory: Where the nodes run, so that they find the module of that class at every start.
+    """
 
     cluster: str
     nodes: dict[int, NodeProcess]
     tls: bool = False
+    served_class: str | None = None
+    working_directory: str | None = None
 
 
 def sandbox_path(directory: Path | None) -> Path:
@@ -132,21 +145,34 @@ class Sandbox:
         return sandbox
 
     @classmethod
-    def create(cls, directory: Path, count: int, base_port: int, *, tls: bool = False, dry_run: bool = False) -> Sandbox:
+    def create(
+        cls,
+        directory: Path,
+        count: int,
+        base_port: int,
+        *,
+        tls: bool = False,
+        served_class: str | None = None,
+        dry_run: bool = False,
+    ) -> Sandbox:
         """Write the configuration of all nodes.
 
         Args:
             tls: Whether to also create certificates for the nodes and for a client.
+            served_class: The class that the nodes serve instead of the key-value store.
             dry_run: Whether to make only the checks.
 
         Raises:
-            CtlError: Ports or directory cannot be used.
+            CtlError: Ports, directory or class cannot be used.
         """
         if sys.platform != "linux":
             raise usage("a local cluster needs Linux", "run this command in a Linux container or virtual machine")
         nodes = _nodes_at_ports(count, base_port)
-        sandbox = cls(directory, State(CLUSTER, nodes, tls))
+        working_directory = None if served_class in {None, SHARED} else str(Path.cwd())
+        sandbox = cls(directory, State(CLUSTER, nodes, tls, served_class, working_directory))
         sandbox.check_ports(nodes)
+        if served_class is not None:
+            _check_class(served_class)
         try:
             if directory.exists() and any(directory.iterdir()):
                 raise CtlError(
@@ -221,12 +247,14 @@ class Sandbox:
         return True
 
     def _spawn(self, number: int) -> subprocess.Popen[bytes]:
+        place = self.state.working_directory
         with self.log_path(number).open("ab") as log:
             return subprocess.Popen(  # noqa: S603 (this very Python, our own module)
                 [sys.executable, "-m", "raft_engine", "serve", "--config", str(self._config(number))],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                cwd=place if place and Path(place).is_dir() else None,
                 start_new_session=True,
                 env=_AS_IN_PRODUCTION | without_secrets(),
             )
@@ -348,6 +376,15 @@ class Sandbox:
             raise CtlError("node_not_found", f"the local cluster in {self.directory} has no node {number}")
 
     @property
+    def served_class(self) -> str | None:
+        """The class that the nodes serve, or None for the key-value store. It may have been renamed in node.toml."""
+        try:
+            name: str | None = parse_node_toml(read_text(self._config(1))).get("state_machine", {}).get("class")
+        except (OSError, ValueError, AttributeError):
+            return self.state.served_class
+        return name
+
+    @property
     def base_port(self) -> int:
         return int(self.state.nodes[1].management.rpartition(":")[2])
 
@@ -404,10 +441,12 @@ class Sandbox:
             f'{other} = {{ management = "{self.url(other)}", raft = "{peer.raft}" }}'
             for other, peer in self.state.nodes.items()
         )
+        served = self.state.served_class
         return (
             f'cluster = "{self.state.cluster}"\nnode_id = {number}\ndata_dir = "data"\n\n'
             f'[listen]\nmanagement = "{node.management}"\nraft = "{node.raft}"\n\n[bootstrap.members]\n{members}\n'
             + (_TLS.format(number=number) if self.state.tls else "")
+            + (f"\n[state_machine]\nclass = {json.dumps(served, ensure_ascii=False)}\n" if served else "")
         )
 
     @contextlib.contextmanager
@@ -424,6 +463,23 @@ class Sandbox:
 
     def _save(self) -> None:
         replace_file(self.directory / _STATE_FILE, msgspec.json.format(msgspec.json.encode(self.state)))
+
+
+def _check_class(name: str) -> None:
+    """Let the engine load a class, so that a mistyped name leaves no cluster behind.
+
+    Raises:
+        CtlError: `usage` if the class cannot be served.
+    """
+    with tempfile.TemporaryDirectory() as directory:
+        config = Path(directory, "node.toml")
+        listen = 'listen = {management = "127.0.0.1:9101", raft = "127.0.0.1:9201"}'
+        config.write_text(f'cluster = "{CLUSTER}"\nnode_id = 1\ndata_dir = "data"\n{listen}\n', "utf-8")
+        command = [sys.executable, "-m", "raft_engine", "check-config", "--config", str(config), f"{CLASS_OPTION}={name}"]
+        done = subprocess.run(command, input="", capture_output=True, text=True, check=False, env=without_secrets())  # noqa: S603 (our own module)
+    if done.returncode != 0:
+        why = done.stderr.strip().rpartition("\n")[2].removeprefix("raft-engine: error: ")
+        raise usage(why or f"the class {name} cannot be checked")
 
 
 def _nodes_at_ports(count: int, base_port: int) -> dict[int, NodeProcess]:

@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from raft_engine import __version__
+from raft_engine.common.class_setting import CLASS_SETTING
 from raft_engine.common.installer.settings import PER_NODE
 from raft_engine.config import Config
 from raft_engine.node_settings import SETTINGS
@@ -81,13 +82,15 @@ def _settings() -> Schema:
     """Return the keys of node.toml that a release may set, each with the type of its default."""
     defaults = {f"raft.{key}": value for key, value in msgspec.to_builtins(Config()).items() if key not in _UNSAFE}
     defaults |= {f"raft.{one.name}": float(one.default) for one in msgspec.structs.fields(Config) if one.type is float}
-    defaults |= {name: tomllib.loads(f"x = {one.default}")["x"] for name, one in SETTINGS.items() if name.startswith(_OPEN)}
+    in_toml = {name: one.default for name, one in SETTINGS.items() if name.startswith(_OPEN)} | {CLASS_SETTING: '""'}
+    defaults |= {name: tomllib.loads(f"x = {default}")["x"] for name, default in in_toml.items()}
     sections: dict[str, dict[str, Schema]] = {}
     for name, default in defaults.items():
         if name in PER_NODE:  # all pods get the same settings
             continue
         section, key = name.split(".")
         sections.setdefault(section, {})[key] = {"type": _TYPES[type(default)]}
+    sections["state_machine"]["class"] = _text("Shared|[^:/ ]+:[^:/ ]+")  # no guard checks a first installation
     return _some_keys(**{section: _some_keys(**keys) for section, keys in sections.items()})
 
 

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (8bb0ad0480cb). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (4768d79c8697). docs/kubernetes.md says how to use your copy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: raft}

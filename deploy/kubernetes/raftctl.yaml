@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (4dc1f3c9daa2). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (216863118a9b). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -63,6 +63,7 @@ data:
     import os
     import ssl
     import subprocess
+    import tomllib
     from dataclasses import dataclass
     from http import HTTPStatus
     from pathlib import Path
@@ -94,8 +95,20 @@ data:
             """The ConfigMap that records that the cluster was formed. Helm does not own it, so it outlives the release."""
             return f"{self.name}-formed"
   
+        @property
+        def served_class(self) -> str:
+            """The class that the nodes serve, or "" for the key-value store."""
+            return str(tomllib.loads(self.settings).get("state_machine", {}).get("class", ""))
+  
         def host(self, node_id: int) -> str:
             return f"{self.name}-{node_id - 1}.{self.name}"
+  
+  
+    def id_of_class(name: str) -> str:
+        """Return the name that a class of this image has in backups. A renamed class keeps it."""
+        from raft_engine.service.served_class import state_kind_named
+  
+        return state_kind_named(name).name
   
   
     def this_release() -> Release:
@@ -173,7 +186,7 @@ data:
     from pathlib import Path
     from typing import Final
   
-    from release import Kubernetes, Release, error_of, log_in, nodes, this_release
+    from release import Kubernetes, Release, error_of, id_of_class, log_in, nodes, this_release
   
     NODES_MAX: Final = 9
     """The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
@@ -189,7 +202,10 @@ data:
             create_secrets(release, kubernetes)
         if release.init:
             form(release, kubernetes)
-        kubernetes.create("configmaps", release.marker, release.name, {"cluster": release.cluster})
+        record = {"cluster": release.cluster}
+        if release.served_class:
+            record |= {"class": release.served_class, "class-id": id_of_class(release.served_class)}
+        kubernetes.create("configmaps", release.marker, release.name, record)
   
   
     def create_secrets(release: Release, kubernetes: Kubernetes) -> None:

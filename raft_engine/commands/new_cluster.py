@@ -33,7 +33,7 @@ from raft_engine.commands.exit_codes import DAMAGED, DONE
 from raft_engine.commands.messages import say, say_left_out
 from raft_engine.commands.options import add_flag, add_option
 from raft_engine.commands.path_arguments import file_or_pipe, written_path
-from raft_engine.commands.serve import add_config
+from raft_engine.commands.serve import add_class, add_config
 from raft_engine.commands.wipe import report_unconfirmed, said_yes
 from raft_engine.common.deployment import command_line, here
 from raft_engine.common.recovery_plan import RecoveryPlan
@@ -56,7 +56,7 @@ from raft_engine.lifecycle.new_cluster import (
 )
 from raft_engine.node_config import NodeConfig, load_node_config
 from raft_engine.server.certificate_watch import load_or_refuse
-from raft_engine.service.served_class import state_kind_named
+from raft_engine.service.served_class import check_same_class, chosen_class, state_kind_named
 from raft_engine.storage.backup_format import LeftOut
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.identity import Identity
@@ -82,7 +82,7 @@ def add_options(command: argparse.ArgumentParser) -> None:
     text = "carry out this plan, which raftctl recover plan wrote (- reads standard input)"
     add_option(what, "--plan FILE", text, type=written_path)
     add_option(what, "--join CLUSTER_ID", "move the old data aside, and wait to be added to the cluster with this id")
-    add_option(command, "--state-machine MODULE:CLASS", "the replicated class, if the node runs with serve --state-machine")
+    add_class(command)
     add_flag(
         command, "--replace", "with --from: stop the old cluster's nodes if they return (by default both clusters may run)"
     )
@@ -109,7 +109,8 @@ def run(options: argparse.Namespace) -> int:
     config = load_node_config(options.config)
     site = Site(config.data_dir, config.cluster, config.node_id, config.advertise)
     plan = None if options.plan is None else load_plan(options.plan)
-    kind = KEY_VALUE_STATE if options.state_machine is None else state_kind_named(options.state_machine)
+    choice = chosen_class(config, options.state_machine)
+    kind = KEY_VALUE_STATE if choice is None else state_kind_named(*choice)
     # Locking also completes an earlier command that was interrupted. That may leave nothing to do.
     with locked(site, joins=options.join or "") as directory:
         identity = directory.identity
@@ -123,6 +124,8 @@ def run(options: argparse.Namespace) -> int:
         replace_data: Callable[[], _Replaced]
         if plan is not None:
             check_plan(site, plan, identity)
+            if choice is not None and site.node_id == plan.chosen:
+                check_same_class(site.directory, choice)
             replace_data = partial(_follow, site, kind, plan, identity)
         elif options.join is not None:
             members = members_of(options.join, site.directory, identity, _tls_of(config))

@@ -33,7 +33,7 @@ class _Command(NamedTuple):
 _COMMANDS: Final = (
     _Command("serve", serve.SUMMARY, serve.run, serve.add_options),
     _Command("install", install.SUMMARY, install.run, install.add_options),
-    _Command("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_config),
+    _Command("check-config", serve.CHECK_SUMMARY, serve.run_check, serve.add_check_options),
     _Command("inspect", inspect.SUMMARY, inspect.run, inspect.add_options, wipe.check_usage),
     _Command("backup", backup.SUMMARY, backup.run, backup.add_options),
     _Command("wipe", wipe.SUMMARY, wipe.run, wipe.add_options, wipe.check_usage),

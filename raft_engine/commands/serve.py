@@ -37,7 +37,10 @@ _DISK_FULL: Final = ("ENOSPC", "EDQUOT", "SQLITE_FULL")
 
 def add_options(command: argparse.ArgumentParser) -> None:
     add_config(command)
-    text = "serve this class instead of the key-value store (Shared provides counters, queues and locks)"
+    text = (
+        "serve this class instead of the key-value store (Shared provides counters, queues and locks); "
+        "state_machine.class in node.toml does the same, and the two must not differ"
+    )
     add_option(command, "--state-machine MODULE:CLASS", text)
     add_option(command, "--log-level", "default: info", default="info", choices=["debug", "info", "warning", "error"])
     add_option(command, "--log-format", "json writes one object per line (default: text)", default="text", choices=FORMATS)
@@ -55,6 +58,18 @@ def add_options(command: argparse.ArgumentParser) -> None:
         "so that raftctl can rebuild the node (also: RAFT_ENGINE_STAY_ON_DAMAGE=1)",
         default=os.environ.get("RAFT_ENGINE_STAY_ON_DAMAGE") == "1",
     )
+
+
+def add_check_options(command: argparse.ArgumentParser) -> None:
+    add_config(command)
+    add_class(command)
+    text = "check the state machine against the data in this directory (default: data_dir)"
+    add_option(command, "--data DIR", text, type=written_path)
+
+
+def add_class(command: argparse.ArgumentParser) -> None:
+    text = "the class, if the node runs with serve --state-machine (default: state_machine.class in node.toml)"
+    add_option(command, "--state-machine MODULE:CLASS", text)
 
 
 def add_config(command: argparse.ArgumentParser) -> None:
@@ -109,33 +124,31 @@ def run_check(options: argparse.Namespace) -> int:
 
     - An address in use causes only a warning, because this node may be running.
     - A directory with an application's data causes only a note, because `serve --state-machine` can open it.
+      It is an error if the last start had `state_machine.class`.
     - Data that is found at another path causes only a warning.
     """
     from raft_engine.commands.addresses import check_apart, why_not
     from raft_engine.commands.directory import check_usable, why_not_new
     from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
-    from raft_engine.lifecycle.kind_guard import check_kind
     from raft_engine.node_config import why_not_reached
     from raft_engine.server.address_warnings import address_warnings
     from raft_engine.server.certificate_alarms import alarms_of, why_misnamed
     from raft_engine.server.certificate_watch import load_or_refuse
-    from raft_engine.types.machine_kind import MachineKind
 
     config = load_node_config(options.config)
     check_apart(options.config, config.listen_management, config.listen_raft, dual_stack=config.dual_stack)
     loaded_tls = load_or_refuse(config.tls, config.node_id)
     try:
         check_usable(config)
+        note = _check_state_machine(config, options)
     except (StorageError, StorageFailed) as error:
         say(f"error: {error}")
         return DIRECTORY  # one code for service managers: see `exit_codes`
     print(
         f"node {config.node_id} of cluster {config.cluster!r}: {options.config} is good, its directory is {config.data_dir}"
     )
-    try:
-        check_kind(config.data_dir, MachineKind.KEY_VALUE)
-    except WrongDirectory as error:
-        print(f"note: {error.message}, so serve alone refuses it; {error.hint}")
+    if note:
+        print(f"note: {note}")
     _warn(*asyncio.run(address_warnings(config, config.bootstrap or {}, has_file=True)))
     _warn(why_not_reached(config), why_misnamed(loaded_tls, config.advertise.management))
     print(*_about_ports(config), sep="\n")
@@ -145,6 +158,30 @@ def run_check(options: argparse.Namespace) -> int:
     _warn(why_not("listen.management", config.listen_management, config.management_ipv4))
     _warn(why_not("listen.raft", config.listen_raft, config.raft_ipv4))
     return DONE
+
+
+def _check_state_machine(config: NodeConfig, options: argparse.Namespace) -> str:
+    """Check that the selected state machine may use the node's data, and return a note or "".
+
+    Raises:
+        ConfigError: The class cannot be used.
+        WrongDirectory: The data belongs to another state machine.
+    """
+    from raft_engine.lifecycle.class_guard import check_setting_stays
+    from raft_engine.lifecycle.kind_guard import check_kind
+    from raft_engine.service.served_class import check_data, chosen_class
+    from raft_engine.types.machine_kind import MachineKind
+
+    data = options.data or config.data_dir
+    if choice := chosen_class(config, options.state_machine):
+        check_data(data, choice)
+        return f"the node serves {choice.name} instead of the key-value store"
+    check_setting_stays(data)
+    try:
+        check_kind(data, MachineKind.KEY_VALUE)
+    except WrongDirectory as error:
+        return f"{error.message}, so serve alone refuses it; {error.hint}"
+    return ""
 
 
 def _warn(*problems: str | None) -> None:
@@ -178,13 +215,14 @@ def _about_ports(config: NodeConfig) -> list[str]:
 
 async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     """Run the node until it ends. Return whether it ended because its engine failed."""
+    from raft_engine.commands.next_start import NextStart
     from raft_engine.server.key_value_host import KeyValueHost
     from raft_engine.server.node import Node
     from raft_engine.server.settings_file import SettingsFile
-    from raft_engine.service.served_class import ServedHost
+    from raft_engine.service.served_class import ServedHost, chosen_class
 
-    name: str | None = options.state_machine
-    host = KeyValueHost() if name is None else ServedHost(name)
+    choice = chosen_class(config, options.state_machine)
+    host = KeyValueHost() if choice is None else ServedHost(*choice)
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -195,7 +233,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
         host,
         ending,
         starts_engine=not options.stopped,
-        settings_file=SettingsFile(options.config),
+        settings_file=SettingsFile(options.config, NextStart(options.config, config, options.state_machine).check),
         ends_on_failure=options.exit_on_failure,
         stays_on_damage=options.stay_on_damage,
         stays_on_full_disk=os.environ.get("RAFT_ENGINE_STAY_ON_FULL_DISK") == "1",

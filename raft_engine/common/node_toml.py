@@ -1,6 +1,6 @@
 """The one reader of node.toml, for the node, raftctl and the installer.
 
-The file is TOML, with one exception. `raftctl cluster new` copies `[raft]`, `[storage]` and `[kv]` from the other machines
+The file is TOML, with one exception. `raftctl cluster new` copies tables such as `[raft]` from the other machines
 into the file of a further machine, and a set-up script may append the same table. So a table below the comment `INHERITED`
 may be written once more, and the later values win.
 """
@@ -13,7 +13,7 @@ from typing import Any, Final
 from raft_engine.common.text import parse_toml
 
 INHERITED: Final = "# Inherited from the other machines. A later table of this name overrides these values."
-_TABLES: Final = ("raft", "storage", "kv")
+_TABLES: Final = ("raft", "storage", "kv", "state_machine")
 
 
 def parse_node_toml(text: str, name: str = "node.toml") -> dict[str, Any]:

@@ -34,6 +34,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from raft_engine.common.class_setting import CLASS_OPTION, CLASS_SETTING
 from raft_engine.errors import StorageError, WrongDirectory
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.disk_store import newest_file
@@ -188,11 +189,13 @@ def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> 
 def _wrong_directory(path: Path, log_kind: str, served_class: str) -> WrongDirectory:
     if log_kind == APPLICATION:
         owner = _WORDS[APPLICATION]
-        name = served_class or "MODULE:CLASS (for example, Shared), or open the directory with the application"
-        hint = f"add --state-machine {name}"
+        name = served_class or "MODULE:CLASS"
+        hint = f'set {CLASS_SETTING} = "{name}" in node.toml, or add {CLASS_OPTION} {name}'
+        if not served_class:
+            hint += " (for example, Shared), or open the directory with the application"
     else:
         owner = _WORDS[STORE]
-        hint = "give the application its own directory; to serve the store, leave out --state-machine"
+        hint = f"give the application its own directory and cluster; to serve the store, leave out {CLASS_SETTING} and {CLASS_OPTION}"
     return WrongDirectory(f"this directory has the data of {owner}", path=str(path), hint=hint)
 
 

@@ -16,6 +16,7 @@ from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
+from raft_engine.lifecycle.class_guard import record_class
 from raft_engine.management.forwarded_keys import KeyForwarder, take_forwarded
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.server.expiring import Expirer
@@ -55,6 +56,7 @@ class KeyValueHost(Host):
         # If this directory was first opened with a replicated class, but nothing was written, remove that class's file.
         with suppress(OSError):
             (self.node.data_dir.state_machine_path / CLASS_FILE).unlink()
+        record_class(self.node.data_dir.path, None)
         store = self._open_store()
         store._on_bad_command = guard.on_bad_command  # noqa: SLF001 (not for applications, which may subclass the store)
         store._change_window = ChangeWindow(store.last_applied.index)  # noqa: SLF001

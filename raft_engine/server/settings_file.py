@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from raft_engine.common.class_setting import CLASS_SETTING
 from raft_engine.common.deployment import command_line
 from raft_engine.common.node_toml import parse_node_toml
 from raft_engine.common.text import read_text
@@ -26,15 +28,22 @@ from raft_engine.types.metrics import Alarm
 logger = logging.getLogger("raft_engine.node")
 
 _INVALID: Final = "settings_invalid"
-_OF_PROCESS: Final = ("cluster", "node_id", "data_dir", "listen_management")
-"""The settings that change only with a restart of the process."""
+_OF_PROCESS: Final = {
+    "cluster": "cluster",
+    "node_id": "node_id",
+    "data_dir": "data_dir",
+    "listen_management": "listen.management",
+    "served_class": CLASS_SETTING,
+}
+"""The settings that change only with a restart of the process, by their fields in `NodeConfig`."""
 
 
 class SettingsFile:
-    """Reads one file repeatedly."""
+    """Reads one file repeatedly. `check_start` raises `ConfigError` for valid settings that a start would still refuse."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, check_start: Callable[[NodeConfig], Awaitable[None]] | None = None) -> None:
         self._path = path
+        self._check_start = check_start
         self.watch = FileWatch()
         self.alarms: tuple[Alarm, ...] = ()
         self._in_use_since_refusal: NodeConfig | None = None
@@ -107,18 +116,21 @@ class SettingsFile:
     async def _load_or_warn(self) -> NodeConfig | None:
         """Return the settings, or None if the file is invalid. An alarm then says why."""
         try:
-            return await self.watch.read([self._path], lambda: _load_with_safe_error(self._path))
+            in_file = await self.watch.read([self._path], lambda: _load_with_safe_error(self._path))
+            if self._check_start is not None:
+                await self._check_start(in_file)
         except ConfigError as error:
             detail = f"the next start would be refused: {error}; the engine keeps its earlier settings"
             self._warn(Alarm(_INVALID, detail, command_line("raft-engine check-config --config", self._path)))
             return None
+        return in_file
 
     def _clear_alarm(self) -> None:
         self._in_use_since_refusal = None
         self.alarms = ()
 
     def _warn_of_restart(self, changed: list[str], present: NodeConfig) -> None:
-        names = " and ".join(name.replace("listen_", "listen.") for name in changed)
+        names = " and ".join(changed)
         detail = f"{names} in {self._path} changed, which requires a restart of the process; the engine keeps all earlier settings"
         self._warn(Alarm("settings_need_process", detail, "restart the process, or revert the change", present.node_id))
 
@@ -130,7 +142,7 @@ class SettingsFile:
 
 def _needing_process_restart(in_file: NodeConfig, present: NodeConfig) -> list[str]:
     """Return the names of the changed settings that need a restart of the process."""
-    return [name for name in _OF_PROCESS if getattr(in_file, name) != getattr(present, name)]
+    return [name for field, name in _OF_PROCESS.items() if getattr(in_file, field) != getattr(present, field)]
 
 
 def _load_with_safe_error(path: Path) -> NodeConfig:

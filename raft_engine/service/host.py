@@ -1,4 +1,4 @@
-"""An application's class as the state machine of a node, for `open_raft` and `raft-engine serve --state-machine`."""
+"""An application's class as the state machine of a node, for `open_raft` and `raft-engine serve`."""
 
 from __future__ import annotations
 

@@ -45,6 +45,8 @@ def apply(
     Each machine gets its settings, certificates and tokens, and runs its node under systemd. If the cluster
     is new, raftctl initialises it. Where necessary, nodes restart one at a time. The machines of
     removed nodes are disabled. The command may be repeated.
+
+    To serve Shared or your own class, set state_machine.class in each node.toml.
     """
     with reporting(session):
         _refuse_etcd(session)

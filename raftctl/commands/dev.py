@@ -46,6 +46,9 @@ def up(
         int, option("--base-port PORT", "HTTP port of node 1. Each further node adds 1; raft ports are 100 higher.")
     ] = BASE_PORT,
     tls: Annotated[bool, option("--tls", "Create certificates, and require TLS.")] = False,
+    state_machine: Annotated[
+        str | None, option("--state-machine CLASS", "Serve Shared or MODULE:CLASS, not the key-value store.")
+    ] = None,
 ) -> None:
     """Start a cluster on this machine, and add a context named dev.
 
@@ -56,8 +59,11 @@ def up(
     # Without the lock, two commands could both create the cluster, or each find the ports in use by the other.
     with exclusive(path, dry_run=dry_run):
         is_new = not (path / "sandbox.json").exists()
-        sandbox = Sandbox.create(path, nodes, base_port, tls=tls, dry_run=dry_run) if is_new else Sandbox.load(path)
-        _check_fits_options(sandbox, nodes, base_port, directory, tls=tls)
+        if is_new:
+            sandbox = Sandbox.create(path, nodes, base_port, tls=tls, served_class=state_machine, dry_run=dry_run)
+        else:
+            sandbox = Sandbox.load(path)
+        _check_fits_options(sandbox, nodes, base_port, directory, tls=tls, served_class=state_machine)
         sandbox.check_ports([number for number in sandbox.state.nodes if not sandbox.running(number)])
         is_current = _write_context(sandbox, dry_run=dry_run)
         if session.settings.context_name != CONTEXT:
@@ -69,7 +75,7 @@ def up(
     session.output.note(f"{_started_text(started, nodes)} in {path}; waiting for a leader")
     observed = _wait_until_healthy(session, sandbox)
     ClusterIdentity(CONTEXT).learn({node.management: node.status for node in observed.nodes if node.status is not None})
-    _show_cluster(session, observed, path, is_current=is_current, changed=bool(started))
+    _show_cluster(session, observed, sandbox, is_current=is_current, changed=bool(started))
 
 
 def _start_stopped_nodes(sandbox: Sandbox) -> list[int]:
@@ -82,12 +88,12 @@ def _start_stopped_nodes(sandbox: Sandbox) -> list[int]:
     return started
 
 
-def _show_cluster(session: Session, observed: Observation, path: Path, *, is_current: bool, changed: bool) -> None:
+def _show_cluster(session: Session, observed: Observation, sandbox: Sandbox, *, is_current: bool, changed: bool) -> None:
     """Print the result of `dev up`. `is_current` says whether the context of the local cluster is the current one."""
     context_line = f"context {CONTEXT} is current" if is_current else _not_current()
     page_line = f"status page: {observed.nodes[0].management}/"
     data = {
-        "directory": str(path),
+        "directory": str(sandbox.directory),
         "context": CONTEXT,
         "current": is_current,
         "changed": changed,
@@ -101,10 +107,14 @@ def _show_cluster(session: Session, observed: Observation, path: Path, *, is_cur
         page_line,
         context_line,
     ]
+    if served_class := sandbox.served_class:
+        view.append(session.output.prose(f"the nodes serve {served_class}, so use raft_engine.connect instead of keys"))
     session.output.show("dev", data, view, names=[node.node_id for node in observed.nodes])
 
 
-def _check_fits_options(sandbox: Sandbox, nodes: int, base_port: int, directory: Path | None, *, tls: bool) -> None:
+def _check_fits_options(
+    sandbox: Sandbox, nodes: int, base_port: int, directory: Path | None, *, tls: bool, served_class: str | None
+) -> None:
     """Refuse options that an existing local cluster does not have. `directory` is the value of `--dir`."""
     cluster = f"the local cluster in {sandbox.directory}"
     remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
@@ -114,6 +124,9 @@ def _check_fits_options(sandbox: Sandbox, nodes: int, base_port: int, directory:
         raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
     if tls and not sandbox.state.tls:
         raise CtlError("config", f"{cluster} has no certificates", hint=remove)
+    if served_class is not None and served_class != sandbox.served_class:
+        message = f"{cluster} serves {sandbox.served_class or 'the key-value store'}, not {served_class}"
+        raise CtlError("config", message, hint=Advice("choose another --dir for a second cluster", remove))
     if len(sandbox.state.nodes) != nodes:
         raise CtlError("config", f"{cluster} has {len(sandbox.state.nodes)} nodes, not {nodes}", hint=remove)
 

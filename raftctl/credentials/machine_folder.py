@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 import tomlkit
 
+from raft_engine.common.class_setting import CLASS_SETTING
 from raft_engine.common.hosts import is_loopback
 from raft_engine.common.installer.settings import PER_NODE, TUNING, parse_settings, with_settings
 from raft_engine.common.node_toml import as_plain_toml, marked_as_inherited, parse_node_toml
@@ -151,7 +152,7 @@ def with_addresses(toml_text: str, machine: Machine) -> str:
 
 
 def with_tuning(toml_text: str, others: Iterable[Path]) -> str:
-    """Return the text of a node.toml with the tuning settings of the other machines' directories.
+    """Return the text of a node.toml with the tuning settings and the class of the other machines' directories.
 
     If those differ, the value from the most recently modified file is used.
     """
@@ -159,7 +160,8 @@ def with_tuning(toml_text: str, others: Iterable[Path]) -> str:
     oldest_first = sorted((folder / SETTINGS_FILE for folder in others if machine_in(folder)), key=os.path.getmtime)
     for path in oldest_first:
         theirs = parse_settings(read_text(path))
-        values |= {name: value for name, value in theirs.items() if name.startswith(TUNING) and name not in PER_NODE}
+        shared = [name for name in theirs if name.startswith((*TUNING, CLASS_SETTING)) and name not in PER_NODE]
+        values |= {name: theirs[name] for name in shared}
     return marked_as_inherited(with_settings(toml_text, values))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import importlib
+import io
 import json
 import os
 import shutil
@@ -58,6 +59,7 @@ class Host:
         self.is_running, self.journal, self.inspected = False, [], {"problems": []}
         self.broken, self.damage, self.last_command = set(), [], ()
         """`broken` has the environments that do not start, and `damage` is what the current version finds in the data."""
+        self.exec_start = ""
         self.fatal_text = "\0"
         """The node does not start while its node.toml has this text."""
         self.etc, self.data = self.root / "etc/raft", self.root / "var/lib/raft"
@@ -94,6 +96,15 @@ class Host:
                     check_apart(path, config.listen_management, config.listen_raft)
                 except ConfigError as invalid:
                     error = str(invalid)
+            case [_, "check-config", *options]:
+                with (
+                    contextlib.chdir(cwd),
+                    contextlib.redirect_stdout(io.StringIO()),
+                    contextlib.redirect_stderr(io.StringIO()) as said,
+                ):
+                    error = said.getvalue() if main(["check-config", *map(str, options)]) else ""
+            case ["systemctl", "show", *_, "ExecStart", _]:
+                output = self.exec_start
             case ["systemctl", "show", *_, name, unit]:
                 starts = self.calls.count("start")
                 known = {"ActiveState": "active" * self.is_running, "UnitFileState": "enabled" * (unit in self.enabled)}

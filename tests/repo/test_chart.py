@@ -229,3 +229,12 @@ def test_a_release_needs_a_name_that_its_objects_can_have(release):
 def test_the_schema_allows_a_fraction_where_the_node_does():
     sections = json.loads((CHART / "values.schema.json").read_text())["properties"]["settings"]["properties"]
     assert sections["raft"]["properties"]["api_batch_linger_ms"] == {"type": "number"}
+
+
+@pytest.mark.slow
+def test_a_class_reaches_the_nodes_and_the_jobs():
+    objects = render({"settings": {"state_machine": {"class": "shop.state:Shop"}}})
+    assert tomllib.loads(settings_of(objects))["state_machine"] == {"class": "shop.state:Shop"}
+    assert "shop.state:Shop" in json.dumps(objects["Job/raft-guard"])
+    assert "class" not in settings_of(render({}))
+    assert helm_template({"settings": {"state_machine": {"class": "shop.Shop"}}}).returncode != 0

@@ -15,6 +15,7 @@ from types import ModuleType
 import pytest
 
 from raft_engine.common.certificates import read_certificates
+from tests.service.served_classes import RENAMED, SHOP
 
 CHART = Path(__file__).resolve().parents[2] / "deploy/helm/raft"
 MARKER = ("configmaps", "raft-formed")
@@ -221,6 +222,34 @@ def test_the_guard_refuses_what_could_cost_the_quorum(
     cluster.roles = roles
     cluster.is_healthy = is_healthy
     reason = guard.why_refused(dataclasses.replace(release, **values), objects)
+    assert refusal in reason if refusal else reason == ""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("formed", "wanted", "refusal"),
+    [
+        ("", "", ""),
+        ("Shared", "Shared", ""),
+        ("Shared", "raft_engine.recipes:Shared", ""),
+        (SHOP, RENAMED, ""),
+        (RENAMED, SHOP, ""),
+        ("", "Shared", "--set settings.state_machine.class=null"),
+        ("Shared", "", "--set settings.state_machine.class=Shared"),
+        (SHOP, "Shared", 'backup_kind = "tests.service.served_classes.Shop"'),
+    ],
+)
+def test_the_guard_keeps_the_class_that_the_cluster_was_formed_with(
+    setup, release, cluster, monkeypatch, formed, wanted, refusal
+):
+    def serving(name):
+        return dataclasses.replace(release, paused=True, settings=f'[state_machine]\nclass = "{name}"' if name else "")
+
+    setup.set_up(serving(formed), objects := Objects())
+    objects["statefulsets", "raft"] = running(3)["statefulsets", "raft"]
+    guard = job("guard", cluster, monkeypatch)
+    monkeypatch.setattr(guard, "accepts_settings", lambda _release: True)
+    reason = guard.why_refused(serving(wanted), objects)
     assert refusal in reason if refusal else reason == ""
 
 

@@ -22,6 +22,7 @@ resources:
   requests: {cpu: 500m, memory: 256Mi}
 
 # Sections and keys of node.toml, as in `raft: {election_timeout_max_ms: 1000}`.
+# `state_machine: {class: Shared}` serves locks and queues instead of keys. Choose that at the first installation.
 settings:
   kv:
     forward_writes: true

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (c3c2997f93df). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (cd50e3481e6d). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim

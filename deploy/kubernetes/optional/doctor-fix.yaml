@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (392071ab5c4d). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (825c4b61f844). docs/kubernetes.md says how to use your copy.
 # Lets the cluster heal itself: see docs/rejoin.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob

@@ -11,7 +11,7 @@ request is the one whose copy is being applied. A machine's *present* settings a
 
 from typing import Final
 
-_SHARED: Final = ("durable", "service_layout", "hosts", "token_lines", "text", "node_toml")
+_SHARED: Final = ("durable", "service_layout", "hosts", "token_lines", "text", "node_toml", "class_setting")
 _OWN: Final = (
     "differences",
     "machine",
@@ -24,6 +24,7 @@ _OWN: Final = (
     "clients",
     "credentials",
     "data",
+    "served_class",
     "due_settings",
     "timers",
     "rollback",

@@ -154,6 +154,14 @@ def why_data_is_elsewhere(request: Request, target: Path) -> str:
     return ""
 
 
+def data_of(request: Request, settings: Settings) -> Path | None:
+    """Return the directory with the data that the node would start on, or None if it has none."""
+    with suppress(InstallError):  # `put_data` refuses another node's data
+        target = directory_of(settings)
+        return target if _has_data(request, target) else _find_foreground_data(request, _callers_data_directory(request))
+    return None
+
+
 def put_access(target: Path, changes: Changes) -> None:
     """Add the changes after which the service may write to this directory.
 

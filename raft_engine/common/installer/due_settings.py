@@ -28,6 +28,7 @@ from raft_engine.common.installer.differences import shown
 from raft_engine.common.installer.machine import Changes, InstallError, Report, Request, text_of
 from raft_engine.common.installer.origins import origins_after, replaced_settings
 from raft_engine.common.installer.record import Record
+from raft_engine.common.installer.served_class import options_for_class
 from raft_engine.common.installer.service import Service
 from raft_engine.common.installer.settings import (
     RELOADED,
@@ -99,7 +100,11 @@ def _why_refused(request: Request, settings: Settings, software: Software) -> st
     """Return why the intended software would not start with these settings, or ""."""
     if not software.starts:  # broken software cannot check any settings
         return ""
-    return why_invalid(settings, intended(request, settings), software.built)
+    try:
+        options = options_for_class(request, settings, software.built)
+    except InstallError as error:
+        return str(error)
+    return why_invalid(settings, intended(request, settings), software.built, options)
 
 
 def _check_requested(request: Request, requested: Settings, software: Software) -> None:

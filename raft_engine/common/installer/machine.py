@@ -44,7 +44,8 @@ class Request:
         files: The texts of the node's files, by their names in the node directory. An absent file stays as it is.
         directory: The node directory on the machine, which may hold `data`. By default, it is in the caller's home.
         environment: The software's Python environment, relative to /opt. If it is empty, the software stays.
-        wheels: The files from which to build that environment, in Base64. A single wheel needs a package index.
+        wheels: The files from which to build that environment, in Base64. Without the wheels of the
+            dependencies, it needs a package index.
         timers: For each timer by name, True to enable it or False to disable it. One that is absent stays as it is.
         endpoints: The URLs at which the timers' raftctl reaches the cluster.
         approved: The `Report.replaces` of a confirmed plan. Nothing is changed if anything else would be replaced.

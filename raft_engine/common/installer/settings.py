@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -128,8 +128,13 @@ def put_settings(present: Settings, settings: Settings, changes: Changes) -> Non
         changes.put(SETTINGS_FILE, with_settings(text_of(SETTINGS_FILE), settings))
 
 
-def why_invalid(settings: Settings, credentials: Mapping[str, str], environment: Path) -> str:
-    """Return why the version in `environment` would not start, or "". `credentials` has the text of each setting's file."""
+def why_invalid(settings: Settings, credentials: Mapping[str, str], environment: Path, options: Sequence[str] = ()) -> str:
+    """Return why the version in `environment` would not start, or "".
+
+    Args:
+        credentials: The text of each setting's file.
+        options: Further options of `check-config`.
+    """
     with tempfile.TemporaryDirectory(prefix="raft-", dir=ROOT / "run") as directory:
         # In the trial directory, each credential is a file that is named after its setting.
         credential_paths = {name: name for name in credentials if name in settings}
@@ -140,7 +145,7 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
             Path(directory, name).touch(0o600)
             Path(directory, name).write_text(text, "utf-8")
         try:  # with a relative path, the error does not name this temporary directory
-            run(environment / "bin/raft-engine", "check-config", "--config", Path("node.toml"), cwd=directory)
+            run(environment / "bin/raft-engine", "check-config", "--config", Path("node.toml"), *options, cwd=directory)
         except (InstallError, OSError) as error:
             return str(error)
     return ""

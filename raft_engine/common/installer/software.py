@@ -5,10 +5,12 @@ from __future__ import annotations
 import base64
 import importlib.util
 import platform
+import re
 import shutil
 import site
 import sys
 import sysconfig
+import zipfile
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -217,10 +219,25 @@ def _pip_arguments(request: Request, wheels: Path) -> list[str]:
     """Return the arguments of `pip install` for the request's wheels, which are in the directory `wheels`."""
     options = ["--no-compile"] if request.dry_run else []
     options += ["--no-cache-dir", "--disable-pip-version-check", "--retries=1"]
-    if len(request.wheels) > 1:
-        return [*options, "--no-index", f"--find-links={wheels}", "raftctl"]
-    # A single wheel gets its dependencies from a package index.
-    return options + [str(wheel) for wheel in wheels.iterdir()]
+    applications = [name for name in request.wheels if _depends_on_raftctl(wheels / name)]
+    projects = sorted({name.partition("-")[0] for name in applications})  # pip picks the latest wheel that fits
+    others = [name for name in request.wheels if name not in applications]
+    if len(others) > 1:
+        return [*options, "--no-index", f"--find-links={wheels}", "raftctl", *projects]
+    # Without other wheels, the dependencies come from a package index. Paths keep it from supplying these packages.
+    return options + [str(wheels / name) for name in request.wheels]
+
+
+def _depends_on_raftctl(wheel: Path) -> bool:
+    """Return whether a wheel is an application's package, which may have the class that the node serves."""
+    if wheel.name.startswith("raftctl-"):
+        return False
+    try:
+        with zipfile.ZipFile(wheel) as archive:
+            about = b"".join(archive.read(name) for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
+    except zipfile.BadZipFile:  # pip reports that, if it needs the wheel
+        return False
+    return re.search(rb"(?im)^Requires-Dist: *raftctl(?![\w.-])", about) is not None
 
 
 def require_space(path: Path, needed: int) -> None:

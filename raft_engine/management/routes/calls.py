@@ -199,6 +199,6 @@ def _application(call: Call) -> Application:
     call.context.check_expectation(call.body.expect)
     application = call.context.node.application
     if application is None:
-        hint = "to use connect, start the nodes with: raft-engine serve --config FILE --state-machine Shared"
+        hint = 'connect needs a cluster of its own, whose nodes have state_machine.class = "Shared" in node.toml'
         raise ProblemError("not_supported", "this node's state machine is not a Replicated class", hint=hint)
     return application

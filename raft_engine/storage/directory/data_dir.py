@@ -83,7 +83,7 @@ logger = logging.getLogger("raft_engine.storage")
 
 STATE_MACHINE_DIRECTORY: Final = "sm"
 CLASS_FILE: Final = "served-class"
-"""The file in the state machine's directory that holds the value of --state-machine."""
+"""The file in the state machine's directory that holds the name of the class that `serve` runs."""
 KEYS_FILE: Final = "raftctl-keys"
 """The file in the state machine's directory that holds raftctl's keys, if an application stores its
 own state.

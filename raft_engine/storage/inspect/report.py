@@ -583,7 +583,7 @@ class _Inspection:
         ]
 
     def served_class(self) -> str | None:
-        """Return the value of `serve --state-machine` at the last start, if there was one and it is readable."""
+        """Return the class that `serve` ran at the last start, if there was one and it is readable."""
         try:
             name = self._files.read_whole(self._path / STATE_MACHINE_DIRECTORY / CLASS_FILE).decode().strip()
         except (OSError, StorageError, UnicodeError):

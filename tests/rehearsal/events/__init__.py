@@ -67,6 +67,7 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "renew": credentials.renew,
     "two-operators": team.diverged_copies,
     "wrong-setting": mistakes.wrong_setting,
+    "wrong-class": mistakes.wrong_class,
     "broken-version": mistakes.broken_version,
     "remove": machines.remove,
     "reboot": machines.reboot,

@@ -25,6 +25,16 @@ def wrong_setting(cluster: Cluster) -> str:
     return f"node {node} was rolled back"
 
 
+def wrong_class(cluster: Cluster) -> str:
+    before = _installed(cluster)
+    with _edited(cluster, r"\Z", '\n[state_machine]\nclass = "Shared"\n'):
+        error = str(cluster.operator.error(APPLY, code=5))
+    require("has the data of the key-value store" in error, f"the refusal does not name the data: {error}")
+    require(_installed(cluster) == before, "a refused class has reached a machine")
+    _require_nothing_left(cluster)
+    return "refused before any restart"
+
+
 def broken_version(cluster: Cluster) -> str:
     write_broken_wheels(cluster.operator.home / "broken-wheels")
     node = _fail_on_one_node(cluster, upgrade_command("broken-wheels"), cause=MISSING_MODULE)

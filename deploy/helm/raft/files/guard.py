@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from release import Kubernetes, Release, log_in, nodes, succeeds, this_release
+from release import Kubernetes, Release, id_of_class, log_in, nodes, succeeds, this_release
 
 VOTERS_MIN: Final = 3
 """Fewer voters have no quorum while one of them restarts."""
@@ -31,6 +31,8 @@ def why_refused(release: Release, kubernetes: Kubernetes) -> str:
     pods = kubernetes.get("statefulsets", release.name)
     if marker and marker["data"]["cluster"] != release.cluster:
         return why_name_must_stay(release, marker["data"]["cluster"])
+    if marker and (why := why_class_must_stay(release, marker["data"])):
+        return why
     if marker is None or pods is None:
         return ""  # there is no quorum to lose
     if release.paused and release.replicas >= pods["spec"]["replicas"]:
@@ -48,6 +50,21 @@ def why_name_must_stay(release: Release, name: str) -> str:
         f"The cluster {name} cannot be renamed to {release.cluster}. "
         f"To keep its name and your other values, add --reset-then-reuse-values --set cluster={name}."
     )
+
+
+def why_class_must_stay(release: Release, formed: dict[str, str]) -> str:
+    """Compare with the class that the cluster was formed with, and not with the pods, which may have a wrong one."""
+    name, wanted = formed.get("class", ""), release.served_class
+    if name == wanted or (name and wanted and id_of_class(wanted) == formed["class-id"]):
+        return ""
+    store = "the key-value store"
+    reason = (
+        f"The cluster has the data of {name or store}, not of {wanted or store}. To keep it and your other values, "
+        f"add --reset-then-reuse-values --set settings.state_machine.class={name or 'null'}."
+    )
+    if name and wanted:
+        reason += f' If the class was only renamed or extended, set backup_kind = "{formed["class-id"]}" in it.'
+    return f"{reason} Another state machine needs another release."
 
 
 def why_pods_must_stay(release: Release, kubernetes: Kubernetes) -> str:

@@ -7,6 +7,7 @@ import json
 import os
 import ssl
 import subprocess
+import tomllib
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -38,8 +39,20 @@ class Release:
         """The ConfigMap that records that the cluster was formed. Helm does not own it, so it outlives the release."""
         return f"{self.name}-formed"
 
+    @property
+    def served_class(self) -> str:
+        """The class that the nodes serve, or "" for the key-value store."""
+        return str(tomllib.loads(self.settings).get("state_machine", {}).get("class", ""))
+
     def host(self, node_id: int) -> str:
         return f"{self.name}-{node_id - 1}.{self.name}"
+
+
+def id_of_class(name: str) -> str:
+    """Return the name that a class of this image has in backups. A renamed class keeps it."""
+    from raft_engine.service.served_class import state_kind_named
+
+    return state_kind_named(name).name
 
 
 def this_release() -> Release:

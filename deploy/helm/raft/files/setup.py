@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-from release import Kubernetes, Release, error_of, log_in, nodes, this_release
+from release import Kubernetes, Release, error_of, id_of_class, log_in, nodes, this_release
 
 NODES_MAX: Final = 9
 """The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
@@ -30,7 +30,10 @@ def set_up(release: Release, kubernetes: Kubernetes) -> None:
         create_secrets(release, kubernetes)
     if release.init:
         form(release, kubernetes)
-    kubernetes.create("configmaps", release.marker, release.name, {"cluster": release.cluster})
+    record = {"cluster": release.cluster}
+    if release.served_class:
+        record |= {"class": release.served_class, "class-id": id_of_class(release.served_class)}
+    kubernetes.create("configmaps", release.marker, release.name, record)
 
 
 def create_secrets(release: Release, kubernetes: Kubernetes) -> None:
