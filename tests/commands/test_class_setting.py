@@ -96,6 +96,12 @@ def test_a_node_moves_between_the_option_and_the_setting(select):
     assert check(select(None)) == 0
 
 
+def test_inspect_knows_the_record_of_the_class(select, capsys):
+    run_once(select("Shared"))
+    assert main(["inspect", "--config", str(select("Shared"))]) == 0
+    assert "not part of" not in capsys.readouterr().out
+
+
 def test_the_option_alone_only_warns_of_another_class(select, caplog):
     run_once(select(None), "Shared")
     run_once(select(None), SHOP)
