@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import http.client
 import json
+import select
 import shutil
 import subprocess
 import sys
@@ -64,6 +65,8 @@ class Operated(System):
     def poll(self, number: int, path: str) -> Any:
         """GET JSON over a connection that stays open, which costs both sides little CPU time. May raise OSError."""
         connection = self._connections[number]
+        if connection.sock is not None and select.select([connection.sock], [], [], 0)[0]:
+            connection.close()  # the node has ended an idle connection, so the request opens a new one
         try:
             connection.request("GET", path)
             reply = connection.getresponse()
