@@ -324,7 +324,7 @@ class Rejoin(Rebuild):
             return "the wipe begins"
         if self.params.discards:
             return "the old data is deleted"
-        return "the node has received new data"
+        return "the restarted node has received new data"
 
     def steps(self) -> Sequence[Step]:
         node = self._target
@@ -336,9 +336,12 @@ class Rejoin(Rebuild):
             title=f"Transfer leadership from node {node} to another voter",
             do=lambda run: hand_over(run, node).summary,
         )
+        checks = preflight(
+            lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._compare_and_copy
+        )
         return [
             *([transfer] if state.transfers else []),
-            preflight(lambda _run, observed: rejoin_rules(observed, node, None, discards=discards), self._compare_and_copy),
+            msgspec.structs.replace(checks, title="Compare the voters' data, and copy it ahead if that saves time"),
             Step(
                 name="stop",
                 title=f"Stop node {node} {how_by(driver)}",
@@ -354,7 +357,7 @@ class Rejoin(Rebuild):
             ),
             Step(
                 name="protect",
-                title=f"Write a barrier to the other voters, and let node {node} come back empty",
+                title=f"Check that the other voters have every write, and let node {node} return",
                 rules=self._rules_to_stop,
                 do=self._protect,
                 undo=self._undo_protect,
