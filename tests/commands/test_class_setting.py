@@ -8,6 +8,7 @@ import io
 import shutil
 import sys
 import zipfile
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +18,7 @@ from raft_engine.common.installer import software
 from raft_engine.common.installer.machine import InstallError, Request
 from raft_engine.common.installer.settings import parse_settings
 from raft_engine.errors import WrongDirectory
+from raft_engine.lifecycle.class_guard import Served, last_served, record_class
 from raft_engine.node_config import load_node_config
 from raft_engine.server.settings_file import SettingsFile
 from raftctl.credentials.machine_folder import Machine, settings_of, with_tuning
@@ -100,6 +102,15 @@ def test_inspect_knows_the_record_of_the_class(select, capsys):
     run_once(select("Shared"))
     assert main(["inspect", "--config", str(select("Shared"))]) == 0
     assert "not part of" not in capsys.readouterr().out
+
+
+def test_the_record_of_the_class_keeps_its_format(tmp_path):
+    golden = Path(__file__).parent / "golden" / "class-1"
+    served = Served("shop.state:Store", "shop.Shop")
+    assert last_served(golden) == served
+    (tmp_path / "log").mkdir()
+    record_class(tmp_path, served)
+    assert (tmp_path / "log/class").read_bytes() == (golden / "log/class").read_bytes()
 
 
 def test_the_option_alone_only_warns_of_another_class(select, caplog):
