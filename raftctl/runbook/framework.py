@@ -396,6 +396,8 @@ class Run:
         self._guarded = _Guarded(what="", rules=None)
         self.sources: Collection[int] = ()
         """The nodes whose data this process has accepted as the source of a rebuild."""
+        self.copied_upto: int | None = None
+        """The last entry of the early copy that this process has seen completed."""
         state_type: type[State] = get_type_hints(type(runbook))["state"]
         self.state = state_of(progress.facts, state_type)
         runbook.state = self.state

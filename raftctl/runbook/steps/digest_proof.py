@@ -128,13 +128,15 @@ def _compare_installed(run: Run, target: int) -> Proof | None:
     observed = run.client.observe()
     status = observed.status(target)
     leader = observed.leader
-    # After the installation of a snapshot, the log is purged exactly up to that snapshot.
-    if status is None or status.snapshot is None or status.snapshot != status.purged:
+    if status is None or status.snapshot is None or leader is None or leader.node_id == target:
         return None
-    if leader is None or leader.node_id == target:
+    # After the installation of a snapshot, the log is purged exactly up to that snapshot. Beside a writer, the node soon
+    # takes a snapshot of its own, and only an early copy still tells which entry to ask for.
+    index = status.snapshot.index if status.snapshot == status.purged else run.copied_upto
+    if index is None:
         return None
     try:
-        digests = digests_at(run, [leader.node_id, target], status.snapshot.index)
+        digests = digests_at(run, [leader.node_id, target], index)
     except CtlError as error:
         if error.code == "lock_lost":
             raise

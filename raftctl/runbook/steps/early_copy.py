@@ -96,6 +96,7 @@ class EarlyCopy:
             self.discard()
             return ""
         self._ask()  # the stop, the wipe and the start get the whole lease
+        self._run.copied_upto = self._index
         return f"node {self._target} has a copy of it ({human_bytes(outcome.size_bytes)})"
 
     def _wait(self) -> EarlyCopyStatus | str:

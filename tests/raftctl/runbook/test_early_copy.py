@@ -64,6 +64,13 @@ def test_the_node_is_stopped_once_its_copy_is_ready_and_that_copy_counts_as_free
     assert ("POST", 1, "/v1/digest/prepare", {"side": "source", "early_copy": True}) in cluster.mutations
 
 
+def test_the_copy_proves_the_data_although_the_node_has_taken_a_snapshot_since(cluster, raftctl):
+    cluster.hooks.append(lambda _r: cluster.copy_at_stop and cluster.nodes[3].update(snapshot=log_id(90), purged=log_id(60)))
+    raftctl(LINE)
+    marks = [body for _method, _node, path, body in cluster.mutations if path == "/v1/barrier" and body.get("digest")]
+    assert len(marks) == 1  # a second one would make both nodes read all their data again
+
+
 @pytest.mark.slow
 def test_a_long_copy_keeps_its_lease_and_the_lock(cluster, raftctl):
     revisions = set()
