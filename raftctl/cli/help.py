@@ -140,6 +140,8 @@ def _check_program_is_set_apart(command: Any, ctx: Any, args: Sequence[str]) -> 
     else:
         if values.get("command"):
             ctx.fail(rule)
+        if "--" in args and not isinstance(values.get("key"), str):  # the program's name would be taken for the key
+            ctx.fail("write KEY before the --")
 
 
 def before_double_dash(args: Sequence[str]) -> Sequence[str]:

@@ -23,6 +23,8 @@ def writes(cluster) -> list[str]:
         "k true --dry-run",
         "k echo -- true",
         "k --",
+        "-- nice true",
+        "--ttl 5s -- nice true",
         "k --ttl 4s -- true",
         "k --ttl 25h -- true",
         "raftctl/lock -- true",
