@@ -8,7 +8,7 @@ from typing import Annotated
 
 from raftctl.actions.coordination_support import requiring_coordination
 from raftctl.actions.key_watch import KeyWatch
-from raftctl.advice import KEY, Command
+from raftctl.advice import KEY, Advice, Command
 from raftctl.cluster.models import KeyChange
 from raftctl.commands.kv import item_data
 from raftctl.commands.options import argument, option
@@ -40,6 +40,8 @@ def watch(
     if start is None or (key is not None and prefix is not None):
         raise usage("give either a key or --prefix", Command("kv watch", KEY))
     for_s = math.inf if seconds is None else parse_duration(seconds, "--for")
+    if key is not None and key.endswith("/"):
+        session.output.note(Advice("This follows one key. For all keys that begin with it", Command("kv watch", prefix=key)))
     with requiring_coordination(session, "kv watch"):
         followed = KeyWatch(session, typed_bytes(start), is_prefix=prefix is not None, for_s=for_s)
         try:

@@ -121,3 +121,8 @@ def test_older_nodes_are_refused(cluster, raftctl, polls):
 @pytest.mark.parametrize("words", ["", "k --prefix a/", "k --for soon"])
 def test_a_wrong_command_line_is_refused(raftctl, words):
     raftctl(f"kv watch {words}", code=2)
+
+
+def test_a_key_that_looks_like_a_prefix_gets_a_note(cluster, raftctl):
+    cluster.answers(CHANGES, reply(21, ("put", "a/", 21)), method="GET")
+    assert "kv watch --prefix a/" in raftctl("kv watch a/ --after 20 --count 1").err
