@@ -6,7 +6,6 @@ class, and Python would keep the module after the operator has corrected it.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from typing import Final
 
 from raft_engine.commands.exit_codes import DIRECTORY, DONE, FAILED
 from raft_engine.common.class_setting import CLASS_OPTION
+from raft_engine.common.threads import in_thread
 from raft_engine.errors import ConfigError
 from raft_engine.node_config import NodeConfig
 from raft_engine.service.served_class import chosen_class
@@ -73,7 +73,7 @@ async def _run(command: list[str]) -> tuple[int, str]:
         command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, errors="replace"
     )
     try:
-        _, errors = await asyncio.to_thread(process.communicate, timeout=_LIMIT_S)
+        _, errors = await in_thread(process.communicate, timeout=_LIMIT_S)
     finally:
         process.kill()
     return process.returncode, errors
