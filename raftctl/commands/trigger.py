@@ -26,7 +26,6 @@ from raftctl.config.node_number import parse_number
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
 from raftctl.output.prompt import is_interactive
-from raftctl.runbook.lock import current_run
 from raftctl.session import Session
 
 
@@ -87,6 +86,8 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
 
 def _follow_priorities(session: Session, observed: Observation) -> None:
     """Transfer leadership to a fit voter that outranks the leader. Otherwise keep the leader, and say why."""
+    from raftctl.runbook.lock import current_run  # noqa: PLC0415 (it loads the runbooks)
+
     preferred = preference(observed, current_run(session, observed))
     if preferred is None:
         if not session.flags.yes:  # with --yes, as from cron, keeping the preferred leader is the whole job
