@@ -43,7 +43,8 @@ def follow(cluster: Cluster, prefix: str) -> Iterator[dict[str, bytes]]:
     while True:
         start = cluster.ask("GET", "/v1/changes", params={"prefix": prefix})  # take the revision before the list
         revision = start.json()["upto_revision"]
-        items, after = {}, ""
+        items: dict[str, Any] = {}
+        after = ""
         while after is not None:
             page = cluster.ask("GET", "/v1/kv", params={"prefix": prefix, "after": after}).json()
             items |= {item["key"]: item for item in page["items"]}
