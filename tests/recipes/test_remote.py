@@ -288,7 +288,7 @@ async def test_without_a_member_nothing_is_done():
 
 async def test_a_node_without_a_replicated_class_says_so(start):
     _, urls = await start(machine=Counter)
-    with pytest.raises(ConfigError, match="--state-machine Shared"):
+    with pytest.raises(ConfigError, match='class = "Shared"'):
         await connect(Shop, urls).names()
 
 

@@ -231,7 +231,7 @@ def test_the_schema_allows_a_fraction_where_the_node_does():
     assert sections["raft"]["properties"]["api_batch_linger_ms"] == {"type": "number"}
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_a_class_reaches_the_nodes_and_the_jobs():
     objects = render({"settings": {"state_machine": {"class": "shop.state:Shop"}}})
     assert tomllib.loads(settings_of(objects))["state_machine"] == {"class": "shop.state:Shop"}
