@@ -43,7 +43,7 @@ FOLLOWED = {
     "troubleshooting.md": ["inspect"],
     "security.md": [
         *("Give a colleague access", "Revoke a client's certificate"),
-        *("Tokens and roles", "Rotate a credential", "Renew a certificate"),
+        *("Tokens and roles", "Limit a client to prefixes", "Rotate a credential", "Renew a certificate"),
     ],
 }
 """The sections on colleagues, rotation, moving, upgrades and timers are followed in test_documented_setup.py.
@@ -291,6 +291,20 @@ def test_tokens(cluster: LivedIn):
         page.type("raftctl kv put by shop --token-file shop.token")
         while page.left:
             page.next()
+    until_shop_gets(401)
+
+    for file in (shop, *cluster.ca.parent.glob("client-billing.*")):
+        file.unlink(missing_ok=True)
+    with reading(cluster, "security.md", "Limit a client to prefixes") as page:
+        page.left.remove("raftctl cluster apply")
+        while page.left:
+            page.next()
+        until_shop_gets(200)
+        page.type("raftctl kv put shop/by shop --token-file shop.token")
+        headers = {"authorization": f"Bearer {shop.read_text().strip()}"}
+        assert {node.client.get("/v1/kv/by", headers=headers).status_code for node in cluster} == {403}
+        page.type("raftctl token revoke shop")
+        page.type("raftctl token revoke billing")
     until_shop_gets(401)
 
 
