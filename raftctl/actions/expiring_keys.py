@@ -31,6 +31,11 @@ def expiring_revisions(rows: Iterable[tuple[bytes, bytes, int]]) -> Iterator[tup
             yield record.key, record.key_revision(revision)
 
 
+def mark_as_unknown(page: KeyPage) -> KeyPage:
+    """Stand in for `ExpiringKeys.mark` if the credential may not read the records."""
+    return msgspec.structs.replace(page, is_expiry_unknown=True)
+
+
 class ExpiringKeys:
     """The expiring keys with a prefix. Creating this object lists the records, which must precede the listing of keys.
 

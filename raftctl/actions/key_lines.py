@@ -11,8 +11,9 @@ input may be a pipe, and may be larger than memory. The format is described in d
 Files without the tabs, such as the output of `jq`, are read as they are. `kv import` reads lines in any
 order, in UTF-8 or UTF-16, and skips empty ones. If a line has both the base64 and the text form of a
 field, the base64 form is used. The lines of `kv list -o jsonl` are accepted too, and their `revision` is
-ignored. Those that have `"expiring": true` are skipped. Any other field is an error, and so is a key with two
-different values. A line has at most 8,388,608 characters.
+ignored. Those that have `"expiring": true` are skipped, and those with `"expiring": null` are counted, because their
+key may have a ttl. Any other field is an error, and so is a key with two different values.
+A line has at most 8,388,608 characters.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     value: str | None = None
     value_base64: bytes | None = None
     revision: int | str | None = None
-    expiring: bool = False
+    expiring: bool | None = False
     data: _Line | None = None
     schema: str = ""
     kind: str = ""
@@ -72,12 +73,14 @@ class Completeness(msgspec.Struct):
         begun: The number of lines that begin an export.
         ended: The number of lines that end an export.
         expiring: The number of lines that were skipped, because their key had a ttl.
+        unknown_ttl: The number of lines from a listing that could not tell whether their key had a ttl.
     """
 
     keys: int = 0
     begun: int = 0
     ended: int = 0
     expiring: int = 0
+    unknown_ttl: int = 0
 
     @property
     def is_cut(self) -> bool:
@@ -156,6 +159,8 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
             if line.expiring:
                 seen.expiring += 1
                 continue
+            if line.expiring is None:
+                seen.unknown_ttl += 1
             is_new = database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount
             if not is_new:
                 _check_repeated_key(database, key, value, name, number)

@@ -708,7 +708,7 @@ class KeyPage(msgspec.Struct, frozen=True):
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
     least the entries up to `applied`, which is 0 if the node does not report it. `expiring` has the keys with a ttl,
-    once `ExpiringKeys` has marked the page.
+    once `ExpiringKeys` has marked the page. `is_expiry_unknown` says that any key of the page may have one.
     """
 
     rows: list[tuple[bytes, bytes, int]] = []
@@ -717,6 +717,7 @@ class KeyPage(msgspec.Struct, frozen=True):
     next: bytes | None = None
     applied: int = 0
     expiring: frozenset[bytes] = frozenset()
+    is_expiry_unknown: bool = False
 
 
 class Deletion(msgspec.Struct, frozen=True, rename={"kept": "kept_base64", "next": "next_base64"}):

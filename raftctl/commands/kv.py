@@ -14,10 +14,10 @@ from typing import Annotated
 
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raftctl.actions.coordination_support import requiring_coordination
-from raftctl.actions.expiring_keys import ExpiringKeys
+from raftctl.actions.expiring_keys import ExpiringKeys, mark_as_unknown
 from raftctl.actions.key_changes import OWN_PREFIX
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
-from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
+from raftctl.actions.key_requests import allowed_prefixes, count_keys, pages, read_key, until_decided
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.cluster.models import KeyPage, WriteReply
@@ -142,7 +142,8 @@ def list_keys(
     """List keys and values, in byte order.
 
     With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
-    moment. In JSON, a key with a ttl has "expiring": true.
+    moment. In JSON, a key with a ttl has "expiring": true. A credential that is limited to prefixes
+    cannot tell, so its keys have "expiring": null.
     """
     _check_consistency(consistency)
     if count and limit is not None:
@@ -193,13 +194,16 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
 
 
 def _marker_of_expiring_keys(session: Session, prefix: str, consistency: str) -> Callable[[KeyPage], KeyPage] | None:
-    """Return what marks the expiring keys of a page, which `kv import` skips, or None if the credential cannot tell."""
+    """Return what marks the expiring keys of a page, which `kv import` skips, or None if a proxy hides the records."""
     try:
         return ExpiringKeys(session, typed_bytes(prefix), consistency=consistency).mark
     except CtlError as error:
         if error.status != HTTPStatus.FORBIDDEN:
             raise
-        return None
+        if allowed_prefixes(error):
+            return mark_as_unknown
+    session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are listed as permanent keys")
+    return None
 
 
 def _page(page: KeyPage, *, for_people: bool) -> Page:
@@ -209,16 +213,18 @@ def _page(page: KeyPage, *, for_people: bool) -> Page:
         values = _escaped_texts([value for _key, value, _revision in rows])
         revisions = [str(revision) for _key, _value, revision in rows]
         return Page(rows=list(zip(keys, revisions, values, strict=True)))
+    if page.is_expiry_unknown:
+        return Page([item_data(*row, is_expiring=None) for row in rows])
     return Page([item_data(*row, is_expiring=row[0] in page.expiring) for row in rows])
 
 
-def item_data(key: bytes, value: bytes, revision: int, *, is_expiring: bool = False) -> dict[str, object]:
-    """Return a key with its value and revision, as JSON output has it."""
+def item_data(key: bytes, value: bytes, revision: int, *, is_expiring: bool | None = False) -> dict[str, object]:
+    """Return a key with its value and revision, as JSON output has it. `is_expiring` is None if it is unknown."""
     item = _data(key.decode("utf-8", "replace"), value, revision)
     if _text_if_utf8(key) is None:
         item["key_base64"] = _base64(key)
-    if is_expiring:
-        item["expiring"] = True
+    if is_expiring is not False:
+        item["expiring"] = is_expiring
     return item
 
 

@@ -309,7 +309,7 @@ def import_keys(
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
-            findings=[_whole_export(completeness)],
+            findings=[_whole_export(completeness), *_ttl_known(completeness)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
@@ -375,6 +375,15 @@ def _whole_export(completeness: Completeness) -> Finding:
     )
     hint = "export the keys again; if you have filtered the file, or want this part anyway, add --override whole-export"
     return finding("whole-export", not completeness.is_cut, measured, "a complete export", hint=hint, overridable=True)
+
+
+def _ttl_known(completeness: Completeness) -> list[Finding]:
+    """Return the rule that no key of the file may have had a ttl, if the file leaves that open."""
+    if not completeness.unknown_ttl:
+        return []
+    why = f"the credential that listed {counted(completeness.unknown_ttl, 'key')} could not tell which of them expire"
+    hint = "list the keys with a credential for all keys; to import them as permanent keys, add --override ttl-known"
+    return [unknown("ttl-known", why, "a listing that marks expiring keys", hint=hint, overridable=True)]
 
 
 class _ClusterKeys:

@@ -119,7 +119,17 @@ def test_an_export_with_a_limited_credential_needs_an_override(keys, limited, ra
 
 
 def test_a_limited_credential_still_lists_keys_as_json(keys, limited, raftctl):
-    assert len(raftctl("kv list a/ -o json").data["items"]) == 3
+    assert [item["expiring"] for item in raftctl("kv list a/ -o json").data["items"]] == [None] * 3
+
+
+def test_an_import_of_a_limited_listing_needs_an_override(keys, limited, raftctl, tmp_path):
+    file = tmp_path / "listing"
+    file.write_text(raftctl("kv list a/ -o jsonl").out)
+    keys.clear()
+    assert "ttl-known" in raftctl(f"kv import {file} --yes", code=None).err
+    assert not keys
+    raftctl(f"kv import {file} --yes --override ttl-known")
+    assert keys.keys() == {b"a/overwritten", b"a/plain", b"a/renewed"}
 
 
 def test_an_import_of_a_listing_skips_expiring_keys(keys, raftctl, tmp_path):
