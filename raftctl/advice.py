@@ -127,12 +127,9 @@ class TypedCommand(Command):
     """The command line that is being run, with all its options.
 
     Attributes:
-        has_trailing_words: The parser takes every word after the first argument as an argument, so options must
-            come first.
         needs: What the printed line lacks, and the reader must supply again, such as "the same input".
     """
 
-    has_trailing_words = False
     needs: tuple[str, ...] = ()
 
     def with_options(self, /, **options: object) -> Self:
@@ -143,13 +140,6 @@ class TypedCommand(Command):
     def on_cluster(self, options: Mapping[str, object]) -> Self:  # noqa: ARG002
         """Return the command itself, which already chooses its cluster."""
         return self
-
-    @property
-    def argv(self) -> list[str]:
-        if not self.has_trailing_words:
-            return super().argv
-        without_arguments = self._copy_with(arguments=(), has_trailing_words=False)
-        return [*without_arguments.argv, "--", *map(str, self.arguments)]
 
 
 class EngineCommand(Command):

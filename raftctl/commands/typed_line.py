@@ -51,7 +51,6 @@ def command_to_repeat(ctx: typer.Context, path: str, values: Mapping[str, Any], 
 
     command = TypedCommand(PREFERRED.get(path, path), *_masked([*arguments, *ctx.args]), **after)
     command.cluster_options = before
-    command.has_trailing_words = bool(command.arguments) and not ctx.allow_interspersed_args
     words = [*command.arguments, *before.values(), *after.values()]
     if _has_placeholder(words):
         command.needs += ("your secrets",)

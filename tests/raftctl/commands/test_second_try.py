@@ -10,18 +10,15 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
 import httpx
 import pytest
-import typer
 
 import raftctl as package
 from raft_engine.common.recovery_plan import decode_plan
 from raft_engine.common.start_position import cluster_id_of
 from raftctl.command_table import COMMANDS
-from raftctl.commands.typed_line import command_to_repeat
-from raftctl.config.settings import Flags
 from raftctl.runbook.journal import read_runs
 from tests.acceptance.etcd_cluster import CALM, EtcdCluster, needs_etcd
 from tests.messages import advised
@@ -321,17 +318,6 @@ def test_options_are_added_before_an_argument_that_looks_like_one(cluster, raftc
     Path("-keys").write_text('{"key": "a", "value": "b"}\n')
     raftctl(second_try(raftctl, "kv import -- -keys").removeprefix("raftctl "))
     assert cluster.keys[b"a"][0] == b"b"
-
-
-def test_options_are_added_before_a_trailing_command():
-    app = typer.Typer(add_completion=False)
-
-    @app.command(context_settings={"allow_interspersed_args": False})
-    def run(words: Annotated[list[str], typer.Argument()]): ...
-
-    context = typer.main.get_command(app).make_context("run", ["name", "sleep", "1"])
-    typed = command_to_repeat(context, "run", context.params, Flags())
-    assert str(typed.with_options(yes=True)) == "raftctl run --yes -- name sleep 1"
 
 
 @pytest.mark.slow
