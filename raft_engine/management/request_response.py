@@ -17,6 +17,7 @@ from urllib.parse import unquote_to_bytes
 
 import msgspec
 
+from raft_engine.common.quantities import seconds
 from raft_engine.common.text import UnreadableTextError, decode
 from raft_engine.management.access import Security, host_name
 from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
@@ -39,13 +40,12 @@ EVENT_STREAM: Final = b"text/event-stream"
 JSON_BODY_BYTES_MAX: Final = 1024 * 1024
 WAIT_S_MAX: Final = 600.0
 """The longest time that a request may wait."""
+_WAIT_MAX: Final = f"{WAIT_S_MAX / 60:g}m"
 DEFAULT_WAIT_S: Final = 5.0
 AFTER_REDIRECT: Final = (
     "curl --location-trusted sends the token along; with other clients, send the request directly to the leader"
 )
 
-_DURATION: Final = re.compile(rb"(\d{1,9}(?:\.\d{1,6})?)(ms|s|m)")
-_UNIT_S: Final = {b"ms": 0.001, b"s": 1.0, b"m": 60.0}
 _BROKEN_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 """A % that two hex digits do not follow."""
 _IDEMPOTENCY_KEY: Final = re.compile(rb"(?! )[\x20-\x7e]{1,255}(?<! )")
@@ -221,20 +221,21 @@ def printable(text: str) -> str:
 
 
 def parse_duration(value: bytes, name: str) -> float:
-    """Return the seconds of `5s`, `500ms`, `2m` or `0`.
+    """Return the seconds of a time to wait, such as `500ms`, `1m30s` or `5`.
 
     Raises:
         ProblemError: The value is not a duration, or is too long.
     """
-    if value == b"0":
-        return 0.0
-    match = _DURATION.fullmatch(value)
-    if match is None:
-        raise malformed(f"{name}={printable(value.decode('latin-1'))} is not a duration", "write 500ms, 5s, 2m or 0")
-    seconds = float(match[1]) * _UNIT_S[match[2]]
-    if seconds > WAIT_S_MAX:
-        raise malformed(f"{name} is longer than {WAIT_S_MAX:.0f}s", "use a shorter wait, and repeat the request")
-    return seconds
+    text = value.decode("latin-1")
+    try:
+        wait_s = seconds(text)
+    except ValueError as error:
+        hint = f"write a time from 0 to {_WAIT_MAX}, such as {name}=500ms or {name}=30s"
+        raise malformed(f"{name}={printable(text)} is not a duration", hint) from error
+    if wait_s > WAIT_S_MAX:
+        hint = f"write {name}={_WAIT_MAX} or less, and repeat the request"
+        raise malformed(f"{name}={printable(text)} is longer than {_WAIT_MAX}", hint)
+    return wait_s
 
 
 def parse_count(value: bytes, name: str, least: int, most: int) -> int:

@@ -309,7 +309,7 @@ async def test_a_page_has_at_least_one_item(client, monkeypatch):
         {"after": "a", "after_base64": "YQ=="},
         {"consistency": "eventual"},
         {"unheard": "1"},
-        {"timeout": "5"},
+        {"timeout": "soon"},
     ],
 )
 async def test_a_list_that_is_not_understood_is_400(client, params):
@@ -439,12 +439,12 @@ async def test_head_is_like_get(client, path):
     assert (await client.head(path)).status_code == 200
 
 
-@pytest.mark.parametrize("params", [{"timeout": "5"}, {"timeout": "1h"}, {"consistency": ""}, {"x": "1"}])
+@pytest.mark.parametrize("params", [{"timeout": "soon"}, {"timeout": "1h"}, {"consistency": ""}, {"x": "1"}])
 async def test_a_read_that_is_not_understood_is_400(client, params):
     assert (await client.get("/v1/kv/k", params=params)).status_code == 400
 
 
-@pytest.mark.parametrize("params", [{"timeout": "5"}, {"timeout": "-1s"}, {"forward": "x"}, {"x": "1"}, {"wait": "5s"}])
+@pytest.mark.parametrize("params", [{"timeout": "soon"}, {"timeout": "-1s"}, {"forward": "x"}, {"x": "1"}, {"wait": "5s"}])
 async def test_a_write_that_is_not_understood_is_400_and_nothing_is_written(node, client, params):
     for reply in await every_write(client, params=params):
         assert reply.status_code == 400

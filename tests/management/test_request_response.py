@@ -18,6 +18,7 @@ from raft_engine.management.request_response import (
     read_query,
     unescape,
 )
+from raft_engine.management.routes.kv_expiry import read_ttl_ms
 from tests.management.asgi import part, receiving
 
 
@@ -36,14 +37,20 @@ def test_durations_have_a_unit(text, seconds):
     assert seconds == pytest.approx(parse_duration(text, "wait"))
 
 
+@pytest.mark.parametrize("text", [b"2", b"1m30s", b"0.1h", b"5min"])
+def test_a_wait_is_written_like_a_ttl(text):
+    assert parse_duration(text, "wait") * 1000 == read_ttl_ms({"ttl": text}, b"key")
+
+
 @pytest.mark.parametrize(
     "text",
-    [b"", b"5", b"-1s", b"s", b"5h", b"1e3s", b" 5s", b"5s ", b"\xff", b"601s", b"11m", b"5S", b"nan", b"9" * 50 + b"s"],
+    [b"", b"601", b"-1s", b"s", b"5h", b"1e3s", b"\xff", b"601s", b"11m", b"nan", b"9" * 50 + b"s"],
 )
-def test_other_durations_are_refused_naming_the_parameter(text):
+def test_other_durations_are_refused_with_the_parameter_and_its_limit(text):
     with pytest.raises(ProblemError, match="wait") as refused:
         parse_duration(text, "wait")
     assert refused.value.status == 400
+    assert "10m" in refused.value.hint
 
 
 @given(st.binary(max_size=40))

@@ -936,7 +936,7 @@ async def test_an_unknown_query_parameter_is_400_and_named(client, row):
 async def test_a_bad_wait_is_400_and_nothing_happens(node, client, row):
     body = {"upto": 1, "to": 2, "enable_tick": False, "members": MEMBERS, "id": 4, "voters": [1], **MEMBERS["1"]}
     wanted = {name: body[name] for name in body if row.request is not None and name in row.request.__struct_fields__}
-    reply = await client.request(row.method, at(row), params={"wait": "5"}, json=wanted)
+    reply = await client.request(row.method, at(row), params={"wait": "soon"}, json=wanted)
     assert (reply.status_code, node.calls, node.raft.trigger.calls) == (400, [], [])
 
 
