@@ -169,6 +169,13 @@ async def test_a_node_without_the_store_refuses_polls(client, node, path):
     assert problem(await client.get(path)) == (501, "not_supported")
 
 
+@pytest.mark.parametrize("application", [None, object()], ids=["state machine", "class"])
+async def test_only_the_refusal_of_a_served_class_advises_connect(client, node, application):
+    node.has_store, node.application = False, application
+    hint = (await client.put("/v1/kv/jobs/report?ttl=15s")).json()["hint"]
+    assert ("connect(Shared, endpoints).lock(" in hint) == (application is not None)
+
+
 # --- gaps -----------------------------------------------------------------------------------------
 
 

@@ -113,6 +113,9 @@ _ROUTE_OF: Final = {_COLLECTION_PATH: COLLECTION, CHANGES.encode(): CHANGES}
 """The routes whose path has no key."""
 _ITEM_PREFIX: Final = _COLLECTION_PATH + b"/"
 _KEY_AT: Final = len(_ITEM_PREFIX)
+_USE_CONNECT: Final = (
+    "call its class with the library's connect; Shared has dicts, watches and locks: connect(Shared, endpoints).lock(NAME)"
+)
 
 OPERATIONS_BODY_BYTES_MAX: Final = 8 * 1024 * 1024
 """The size limit of a body for POST /v1/kv. It allows a few values of maximum size, or the maximum
@@ -169,7 +172,8 @@ class KeyValueRoutes:
         caller = self._context.admit(scope, role, _reach_of_item if route is ITEM else _reach_of_collection)
         if not self._context.node.has_store and not is_operators(unescape(raw_path[_KEY_AT:], "the key")):
             detail = "this service has its own state machine instead of the key-value store"
-            raise ProblemError("not_supported", detail, hint="use the service's own interface")
+            hint = "use the service's own interface" if self._context.node.application is None else _USE_CONNECT
+            raise ProblemError("not_supported", detail, hint=hint)
         if fields.x_raft_command is not None and role >= Role.WRITE:
             await self._audit_if_operator(scope, fields, caller)
 
