@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
+import logging
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FunctionType, ModuleType
@@ -20,12 +21,16 @@ from raft_engine.recipes.versions.replaying import MissingAttribute
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
 from raft_engine.testing.hash_seeds import with_two_hash_seeds
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
+from raft_engine.testing.revived_data import Redeploy, blocking_client, copy_of, redeploy
 from raft_engine.types.reply import Reply
 
 __all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
 
 RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
+_CLEAR_FLAGS: Final = "clear the flag with a command, and call that command in before_rollback (docs/classes.md#roll-back)"
+
+logger = logging.getLogger("raft_engine.recipes")
 
 Make = Callable[[], Replicated]
 _Examples = Mapping[str, Sequence[Any]]
@@ -148,6 +153,7 @@ def check_upgrade(
     new: Make,
     *,
     examples: Mapping[str, Sequence[Any]] | None = None,
+    before_rollback: Callable[[Any], object] | None = None,
     seed: int = 0,
     runs: int = 5,
     calls: int = 20,
@@ -160,20 +166,27 @@ def check_upgrade(
     versions make calls, and one node is rolled back once more. That node may refuse to start, but
     must not lose data.
 
+    Finally, the cluster is rolled back with the flags that the new clients have set, and is upgraded
+    again after further calls. If an attribute behind a flag has missed changes, the check fails when
+    that shows in a query of the old version, and otherwise logs a warning.
+
     Args:
         old: The class that runs, or a function that returns a new object of it.
         new: The next version of the class, or a function that returns a new object of that version.
         examples: The values to draw for parameters and fields of these names.
+        before_rollback: Clears the flags of the new version, as you would before a rollback. It gets
+            a client of the new version, whose calls block.
         seed: The same seed gives the same calls.
         runs: How often to begin with an empty state.
         calls: The number of calls after each step.
 
     Raises:
-        AssertionError: The nodes differ, a node stops, or a client of the old version is refused.
-            The message says what differs, and names the last steps.
+        AssertionError: The nodes differ, a node stops, a client of the old version is refused, or
+            outdated data returns. The message says what differs, and names the last steps.
         TypeError: A class is refused, or a parameter needs `examples`.
     """
     made_by(new)  # raises the TypeError for a wrong argument now; a restart would turn it into an AssertionError
+    outdated: set[str] = set()
     for run in range(runs):
         test = _Run({1: old, 2: old, 3: old}, f"{seed}/{run}")
         old_client = _Client(old(), examples or {})
@@ -185,6 +198,13 @@ def check_upgrade(
         test.roll_out(new, "is upgraded again", both_clients, calls)
         test.roll_back_one_node(old, new, both_clients, calls)
         test.compare(1, 2, 3)
+        outdated.update(test.roll_back_and_deploy_again(old, new, old_client, before_rollback, calls))
+    if outdated:
+        logger.warning(
+            "after a rollback, the next deploy brings back %s without the changes in between (hint: %s)",
+            ", ".join(sorted(outdated)),
+            "if that matters, " + _CLEAR_FLAGS,
+        )
 
 
 def _upgraded_examples(old_client: _Client, upgraded_node: Replicated) -> _Examples:
@@ -238,6 +258,47 @@ class _Run:
             self.history.append("node 3 is rolled back after clients of the new version have called")
             self.make_calls(clients, calls)
             self.restart(3, new, "node 3 is upgraded again")
+
+    def roll_back_and_deploy_again(
+        self, old: Make, new: Make, old_client: _Client, before_rollback: Callable[[Any], object] | None, calls: int
+    ) -> list[str]:
+        """Check that a deploy after a rollback brings no outdated data into queries. Return the outdated attributes."""
+        cluster = copy_of(self.cluster, new)
+        if before_rollback is not None:
+            before_rollback(blocking_client(cluster, new))
+        drawn = [call for _ in range(2 * calls) if (call := self._draw_call(old_client.machine, old_client.examples))]
+        commands = [(request, text) for request, text in drawn if isinstance(request.method, Command)]
+        queries = [(request, text) for request, text in drawn if not isinstance(request.method, Command)]
+        # Later calls may hide the loss, as when they empty a stock. So the shortest rollbacks are tried too.
+        outdated: set[str] = set()
+        for count in sorted({min(2, len(commands)), len(commands)}):
+            try:
+                nodes = redeploy(cluster, old, new, [request.data for request, _ in commands[:count]])
+            except Damaged:  # the old version refuses what the new clients have written, so there is no rollback
+                break
+            if nodes is not None:
+                steps = [
+                    "all nodes are rolled back",
+                    *(text for _, text in commands[:count]),
+                    "all nodes are upgraded again",
+                ]
+                self._check_queries(nodes, queries, [*self.history, *steps])
+                outdated.update(nodes.outdated)
+        return sorted(outdated)
+
+    def _check_queries(self, nodes: Redeploy, queries: list[tuple[Request, str]], history: list[str]) -> None:
+        """Check that each query answers as it would with the flags off, or as it would with current data."""
+        for request, text in queries:
+            revived, cleared, updated = (
+                node.raft_outcome(request.data) for node in (nodes.revived, nodes.cleared, nodes.updated)
+            )
+            if _comparable(revived) not in (_comparable(cleared), _comparable(updated)):
+                raise self.failed(
+                    f"the deploy after a rollback changes the result of {text} from {_as_seen_by_caller(request, cleared)!r:.200} "
+                    f"to {_as_seen_by_caller(request, revived)!r:.200}, because it brings back {', '.join(nodes.outdated)} "
+                    f"without the changes in between; {_CLEAR_FLAGS}",
+                    history,
+                )
 
     def make_calls(self, clients: list[_Client], calls: int) -> None:
         """Make random calls from any of `clients`."""
