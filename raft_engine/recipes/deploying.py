@@ -5,17 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, overload
 
+import msgspec
+
 from raft_engine.recipes.definition.calls import Command
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.replicated import Replicated
 from raft_engine.recipes.stored.state import TRACKED
 from raft_engine.recipes.versions.announcing import EXPECTATION
+from raft_engine.recipes.versions.returning import flags_of
 
 
-def _expect(_machine: Replicated, program: bytes | None) -> None:
+def _expect(_machine: Replicated, program: bytes | None, flags: bytes | None = None) -> None:
     """Define the signature of the call that `prepare_deploy` sends. Members handle that call themselves.
 
     It is not a method of `Replicated`, because a further command there would change the id of every program.
+    Members before 0.7.0 ignore `flags`.
     """
 
 
@@ -31,9 +35,12 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     """Make the cluster write only entries that another version of the class can apply.
 
     Call this before you roll back, or remove an attribute that affects only itself. The cluster then
-    behaves as if one member ran `version` already: commands see the initial values of the attributes
-    that `version` lacks, and cannot change them. That lasts until you cancel it, or a member starts
-    with other attributes, commands or types. An edit inside a method may not end it.
+    behaves as if one member ran `version` already: commands and queries see the initial values of the
+    attributes that `version` lacks, and cannot change them. That lasts until you cancel it, or a member
+    starts with other attributes, commands or types. An edit inside a method may not end it.
+
+    The attributes keep their values, which return with the next deploy. So clear the flags of the newer
+    version before you prepare a rollback.
 
     Args:
         app: The object of a member, or one that `connect` has returned.
@@ -46,6 +53,10 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
     Raises:
         NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
         Rejected: `version` has never run in this cluster, and lacks an attribute that has changed and
-            that may affect another attribute or the outcome of a command.
+            that may affect another attribute or the outcome of a command. Or `version` reads a flag
+            that the members have retired.
     """
-    return app.raft_send(_EXPECT, None if version is None else version().raft_state.full_program.encoded)
+    if version is None:
+        return app.raft_send(_EXPECT, None)
+    state = version().raft_state
+    return app.raft_send(_EXPECT, state.full_program.encoded, msgspec.msgpack.encode(flags_of(state)))

@@ -195,10 +195,14 @@ class MemberClient:
         if isinstance(raft, ServiceRaft):
             raft.before_shutdown = lambda: leaving.before_shutdown(handle)
 
+    def _members(self) -> Collection[int]:
+        members: Collection[int] = self.handle.metrics().membership.membership.nodes
+        return members
+
     @property
     def all_know_sessions(self) -> bool:
         """Whether every member knows version 2 of the entries."""
-        return self._machine.raft_codec.state.all_know_sessions(self.handle.metrics().membership.membership.nodes)
+        return self._machine.raft_codec.state.all_know_sessions(self._members())
 
     def watch(self, request: Request, unless: bytes | None, wait_s: float) -> Any:
         """Run a query. While its encoded result equals `unless`, hold the reply back for up to `wait_s`."""
@@ -262,8 +266,12 @@ class MemberClient:
         return self.handle.run(read)
 
     def read(self, function: Callable[[Any], Any]) -> Any:
+        # The members matter only during a deploy, and asking for them may cost a switch to the engine's thread.
+        state = self._machine.raft_codec.state
+        members = self._members() if state.has_other_programs else None
+
         def read_copy(machine: Any) -> Any:
-            return detached(machine.raft_reading(function), machine)
+            return detached(machine.raft_reading(function, members or state.programs.of_members), machine)
 
         return self.handle.read(_off_the_loop(self._machine, read_copy))
 

@@ -92,9 +92,10 @@ from raft_engine.recipes.versions.announcing import (
     Report,
 )
 from raft_engine.recipes.versions.first_values import Announcement, Deployment, record
-from raft_engine.recipes.versions.removing import check_removal, readers
+from raft_engine.recipes.versions.removing import readers
 from raft_engine.recipes.versions.replaying import Replay
-from raft_engine.recipes.versions.set_aside import set_aside
+from raft_engine.recipes.versions.set_aside import hidden_from_queries, set_aside
+from raft_engine.recipes.versions.starting import check_version
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.types.deploys import SetAside
 from raft_engine.types.entry import Entry, EntryKind
@@ -361,11 +362,18 @@ class Replicated(ServedMachine):
 
         return self._raft_context.copy().run(run)
 
-    def raft_reading(self, function: Callable[[Any], Any]) -> Any:
-        """Return `function(self)`. Queries that the function calls run directly."""
+    def raft_reading(self, function: Callable[[Any], Any], members: Collection[int] = ()) -> Any:
+        """Return `function(self)`. Queries that the function calls run directly.
+
+        The function sees the initial values of the attributes that are set aside among `members`.
+        """
+        hidden_attributes = hidden_from_queries(self.raft_state, members)
         self.raft_readers.add(get_ident())
         try:
-            return function(self)
+            if not hidden_attributes:
+                return function(self)
+            with self.raft_state.tracker.query(hidden_attributes):
+                return function(self)
         finally:
             self.raft_readers.discard(get_ident())
 
@@ -398,10 +406,10 @@ class Replicated(ServedMachine):
             except Exception as error:
                 raise _query_refusal(error) from error
         run = functools.partial(method.run, typed=typed)
-        return self._raft_answer_query(call, run, in_callers_context=keeps_plain_calls)
+        return self._raft_answer_query(call, run, members, in_callers_context=keeps_plain_calls)
 
     def _raft_answer_query(
-        self, call: Call | ExactCall, run: Callable[[Any], Any], *, in_callers_context: bool
+        self, call: Call | ExactCall, run: Callable[[Any], Any], members: Collection[int], *, in_callers_context: bool
     ) -> Reply | Failure:
         """Run an accepted query, and return its encoded result or its error."""
         if isinstance(call, ExactCall):
@@ -415,7 +423,10 @@ class Replicated(ServedMachine):
         try:
             # A watched query judges leases only by their recorded ages, on which all nodes agree.
             leases.ignores_clock = option == WATCHED and self.raft_state.is_recorded
-            result = self.raft_reading(run) if in_callers_context else self._raft_in_context(self.raft_reading, run)
+            if in_callers_context:
+                result = self.raft_reading(run, members)
+            else:
+                result = self._raft_in_context(self.raft_reading, run, members)
             if is_exact_call:
                 with contextlib.suppress(TypeError):  # the plain form below may still hold the result
                     return Reply(self.raft_codec.encode_result(result, by_columns=option == WANTS_COLUMNS))
@@ -457,7 +468,7 @@ class Replicated(ServedMachine):
         return readers(self.raft_state)
 
     async def _raft_check_removal(self, raft: Any) -> None:
-        await check_removal(self.raft_state, raft)
+        await check_version(self.raft_state, raft)
 
     def raft_is_upgrading(self) -> bool:
         state_version = self.raft_versions.get(CLUSTER)

@@ -10,7 +10,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterable, Iterator
 
-from raft_engine.errors import Fatal, Panicked, SnapshotDeferred, StorageError
+from raft_engine.errors import Fatal, Panicked, RaftError, SnapshotDeferred, StorageError
 from raft_engine.storage.interface import NeedsThread
 from raft_engine.types.log_id import LogId
 
@@ -30,7 +30,9 @@ def panic_if_machines_own(error: Exception, what: Callable[[], str]) -> None:
     """
     if not isinstance(error, _UNWRAPPED_ERRORS):
         message = f"the state machine raised {type(error).__name__} on {what()}: {error}"
-        raise Panicked(f"{message}; its state may be wrong, so the node stops") from error
+        message += "; its state may be wrong, so the node stops"
+        hint = getattr(error, "hint", "") if isinstance(error, RaftError) else ""
+        raise Panicked(f"{message}; hint: {hint}" if hint else message) from error
 
 
 @contextlib.contextmanager

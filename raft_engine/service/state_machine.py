@@ -557,7 +557,7 @@ class ServedMachine:
 
     @abstractmethod
     async def _raft_check_removal(self, raft: Any) -> None:
-        """Stop the engine and raise `ConfigError` if the class lacks an attribute that other members need."""
+        """Stop the engine and raise `ConfigError` if this version of the class cannot run beside the other members."""
 
     @abstractmethod
     def raft_is_upgrading(self) -> bool:

@@ -215,9 +215,9 @@ class MemoryClient:
                 if _is_watched_query(request):
                     # Such a query judges leases by their recorded ages, so it sees no expiry until those are written.
                     self._cluster.note_time(self._node)
-                return as_reply(self._cluster.nodes[self._node].raft_outcome(request.data))
+                return as_reply(self._cluster.nodes[self._node].raft_outcome(request.data, self._cluster.nodes))
 
         return self.style.run(poll())
 
     def read(self, function: Callable[[Any], Any]) -> Any:
-        return self._run(lambda machine: detached(machine.raft_reading(function), machine))
+        return self._run(lambda machine: detached(machine.raft_reading(function, self._cluster.nodes), machine))

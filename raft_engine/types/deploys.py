@@ -40,3 +40,8 @@ class Needs(msgspec.Struct, frozen=True):
 
     program: str = ""
     readers: dict[str, list[str]] | None = None
+
+    @property
+    def interface_id(self) -> str:
+        """The id of the interface of the class that the member runs."""
+        return self.program.partition("/")[0]

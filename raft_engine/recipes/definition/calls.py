@@ -59,6 +59,11 @@ class UnknownCall(RaftError):
     """A log entry was written by a version of the application that has different commands."""
 
     __module__ = "raft_engine.recipes.calls"  # see released_paths.py
+    hint = (
+        "if the other nodes already run this node's version, let the leader send its snapshot instead of that entry: "
+        "run `raftctl purge-log --all --snapshot --upto snapshot`, and then a new `raftctl rejoin-node` for this node"
+    )
+    """What to do if the error has stopped a node. The engine adds this to its own error."""
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):

@@ -555,8 +555,32 @@ class Programs(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         """Return the programs that a command must fit, by member, and the expected one under `EXPECTED`.
         A member that has announced none is still joining, and is left out.
         """
-        announced = {node: self.by_id[program_id] for node, program_id in self.of_members.items() if node in members}
+        announced = self.running(members)
         return announced if self.expected is None else announced | {EXPECTED: self.expected}
+
+    def running(self, members: Collection[int]) -> dict[int, Program]:
+        """Return the program that each of these members has last announced."""
+        return {node: self.by_id[program_id] for node, program_id in self.of_members.items() if node in members}
+
+    @functools.cached_property
+    def ids_in_force(self) -> set[str]:
+        """The ids of the programs in force, which may include those of former members."""
+        return {*self.of_members.values(), *([] if self.expected is None else [self.expected.id])}
+
+    @functools.cached_property
+    def _history(self) -> list[str]:
+        """The `declarations_id` of each recorded program, in the order in which the programs first ran."""
+        return [program.declarations_id for program in self.by_id.values()]
+
+    def has_run(self, program: Program) -> bool:
+        """Return whether a member has announced a class with the declarations of `program`."""
+        return program.declarations_id in self._history
+
+    def came_after(self, later: Program, earlier: Program) -> bool:
+        """Return whether both classes have run, and `earlier` ran before the first run of `later`."""
+        if not (self.has_run(later) and self.has_run(earlier)):
+            return False
+        return self._history.index(later.declarations_id) > self._history.index(earlier.declarations_id)
 
     def shared_id(self, own: Program, code: str) -> str:
         """Return the id under which a node compares its state with the others.

@@ -27,7 +27,7 @@ If commands use an attribute that cannot be stored, a snapshot fails unless leav
 loses no data. A *local* attribute, which the class lists in `raft_local`, is never state.
 
 An attribute that some member's class lacks is *set aside* for a command: the command sees its first
-value, and its changes to the attribute are undone (see `Tracker.command`).
+value, and its changes to the attribute are undone (see `Tracker.command`). A query sees the first value too.
 """
 
 from __future__ import annotations
@@ -342,6 +342,30 @@ class Tracker:
             self._warn(name, "is missing on another member, so commands see its first value and cannot change it")
         self._real_values[name] = self._value(name)
         self.assign({name: self.first_value(name)})
+
+    # -- queries -----------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def query(self, aside: Collection[str]) -> Iterator[None]:
+        """Let a query see the first values of the attributes that are set aside, as a command would.
+
+        Only one node runs a query, so this must leave no trace. It therefore bypasses the class's `__setattr__`.
+        """
+        names = self.used.intersection(aside).difference(self.unstorable)
+        first_values = {name: self.first_value(name) for name in names}
+        real_values = {name: self._value(name) for name in names}
+        try:
+            self._put(first_values)
+            yield
+        finally:
+            self._put(real_values)
+
+    def _put(self, values: dict[str, Any]) -> None:
+        for name, value in values.items():
+            if value is ABSENT:
+                self._vars.pop(name, None)
+            else:
+                object.__setattr__(self._machine, name, value)
 
     # -- snapshots ---------------------------------------------------------------------------------
 

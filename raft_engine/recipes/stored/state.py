@@ -223,6 +223,11 @@ class State:
         """The description of this version of the class, in the form that the cluster uses."""
         return self.full_program if self.versions.get(CLUSTER, 0) >= TRACKED else self.interface
 
+    @property
+    def has_other_programs(self) -> bool:
+        """Whether a recorded member or `prepare_deploy` has another program than this node."""
+        return not self.programs.ids_in_force <= {self.program.id}
+
     def renamed(self, shape: Shape) -> Any:
         """Return the class that has replaced a class of a recorded program, or None."""
         current_name = self.programs.name_in(self.program, shape.name or "")

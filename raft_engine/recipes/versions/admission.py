@@ -42,6 +42,7 @@ from raft_engine.recipes.definition.program import EXPECTED, Program
 from raft_engine.recipes.stored.state import CLUSTER, TRACKED, State
 from raft_engine.recipes.versions.announcing import EXPECTATION, Expectation, entry_of
 from raft_engine.recipes.versions.removing import check_prepared
+from raft_engine.recipes.versions.returning import Flag, check_rollback
 
 KEEPS_PLAIN: Final = "the cluster keeps the calls of raft_engine 0.3.0 until all members pass exact_calls=True"
 _MIXED: Final = "the members run different versions of the class"
@@ -106,7 +107,7 @@ def _entry_for_call(codec: Codec, data: bytes, members: Collection[int], now_ms:
 
     # The call has arrived in the exact form.
     if call.name in (EXPECTATION, RESET.name):
-        return _built_in_entry(state, call, now_ms)
+        return _built_in_entry(state, call, members, now_ms)
     if not state.is_recorded:
         raise PlainOnly(f"{call.name.lstrip('_')} needs a later raft_engine on every member")
     if state.keeps_plain_calls:
@@ -224,24 +225,28 @@ def _admit_despite_plain_calls(state: State, call: ExactCall) -> ExactCall:
     return msgspec.structs.replace(call, wants_plain=True)
 
 
-def _built_in_entry(state: State, call: ExactCall, now_ms: int) -> bytes:
+def _built_in_entry(state: State, call: ExactCall, members: Collection[int], now_ms: int) -> bytes:
     """Return the entry for `prepare_deploy` or for a reset of the time. Neither is a command of the class."""
     if state.version < TRACKED:
         raise NotYetSupported(f"{call.name.lstrip('-')} needs a later raft_engine on every member")
     if call.name == EXPECTATION:
-        return _expectation(state, call)
+        return _expectation(state, call, members)
     return entry_of(RESET.name, TimeReset(now_ms))
 
 
-def _expectation(state: State, call: ExactCall) -> bytes:
+def _expectation(state: State, call: ExactCall, members: Collection[int]) -> bytes:
     """Return the entry for a call of `prepare_deploy`."""
-    data = Neutral(call, state).arguments.get("program")
+    arguments = Neutral(call, state).arguments
+    data = arguments.get("program")
+    flag_data = arguments.get("flags")  # a caller before 0.7.0 sends none
     try:
         program = None if data is None else msgspec.msgpack.decode(data, type=Program)
+        flags = {} if flag_data is None else msgspec.msgpack.decode(flag_data, type=dict[str, Flag])
         entry = entry_of(EXPECTATION, Expectation(program))
     except (msgspec.MsgspecError, TypeError, RecursionError, UnicodeError) as error:
         raise Rejected(f"the argument of prepare_deploy does not describe a class: {error}") from error
     if program is not None:
+        check_rollback(state, members, program, flags)
         check_prepared(state, program)
     return entry
 

@@ -53,8 +53,9 @@ from raft_engine.recipes.definition.program import Program, Programs
 from raft_engine.recipes.stored.leases import Lease, TimeNote
 from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
 from raft_engine.recipes.versions.first_values import Announcement, Deployment, unsettled_values
-from raft_engine.recipes.versions.removing import check_removal
+from raft_engine.recipes.versions.replaying import may_fail_from_start
 from raft_engine.recipes.versions.set_aside import set_aside
+from raft_engine.recipes.versions.starting import check_version
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.deploys import SetAside
@@ -217,14 +218,14 @@ def _programs_differ(state: State, members: Collection[int]) -> bool:
 
 
 async def _check_may_announce(state: State, raft: ServiceRaft) -> None:
-    """If this node's version removes attributes, ask the other members whether they object.
+    """If this node's version removes attributes or brings some back, ask the other members whether they object.
 
     Some of them may stay silent, but the version is not announced without the leader's answer.
 
     Raises:
         Refused: Some member is silent, and it is the leader or no leader is known.
     """
-    silent = await check_removal(state, raft)
+    silent = await check_version(state, raft, warns=True)
     if not silent:
         return
     leader = raft.current_leader
@@ -281,6 +282,7 @@ class Announcer:
                     time_note, scan_s = await raft.look(self._forget_and_scan)
                 await self._write_time_note(raft, time_note)
                 await self._snapshot_if_wanted(raft)
+                await self._prevent_full_replay(raft)
                 was_scan_slow = BUSY_PAUSE * scan_s > PAUSE_S
                 pause_s = max(PAUSE_S, BUSY_PAUSE * scan_s)
                 await self._pause(raft, pause_s)
@@ -340,6 +342,17 @@ class Announcer:
         if self._state.wants_snapshot:
             self._state.wants_snapshot = False
             await raft.trigger.snapshot()
+
+    async def _prevent_full_replay(self, raft: ServiceRaft) -> None:
+        """Purge the first entry, if an empty node might not be able to replay this node's whole log.
+
+        As the leader, this node then sends its snapshot to a rebuilt or added node. That node thus starts from the same
+        snapshot and entries as this node would after a restart. The first entry is no call, so the log keeps all calls.
+        """
+        metrics = raft.metrics()
+        is_log_whole = metrics.snapshot.index > 0 and metrics.purged.index == 0
+        if is_log_whole and may_fail_from_start(self._state, members_of(raft)):
+            await raft.trigger.purge_log(1, wait_s=PAUSE_S)
 
     def forget_results(self) -> None:
         """Drop the results that no caller waits for any longer. Call this while no entry is applied.

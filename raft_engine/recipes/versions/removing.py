@@ -11,7 +11,7 @@ restarts without this attribute. Nodes 1 and 2 then use the old prices.
 may have the same program, so the log cannot tell them apart. Nor can the members stop setting attributes
 aside, because members of 0.5.0 would go on doing so.
 
-**Design.** Before a node serves or announces such a version, it asks the other members what they need.
+**Design.** Before a node serves or announces such a version, it asks the other members what they need (starting.py).
 Only a member that still runs with the attribute can object. So a single node, or a cluster that is
 restarted as a whole, is never refused. To allow a rollback, the application announces the earlier version
 with `prepare_deploy` first.
@@ -19,25 +19,20 @@ with `prepare_deploy` first.
 
 from __future__ import annotations
 
-import asyncio
+import logging
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
-import msgspec
-
-from raft_engine.api.engine_view import outline_of
-from raft_engine.errors import ConfigError, Fatal, RaftError, Rejected
+from raft_engine.errors import Rejected
 from raft_engine.recipes.definition.program import Program
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.state import State
-from raft_engine.service.handle import ServiceRaft
-from raft_engine.types.deploys import ASK_NEEDS, Needs
-from raft_engine.types.ids import NodeId
-from raft_engine.types.membership import NodeAddress
-from raft_engine.types.unreadable import UNREADABLE
+from raft_engine.types.deploys import Needs
 
 _RETIRE: Final = "to remove the attribute, first deploy a version that does not use it (docs/classes.md#retire-a-flag)"
 _ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first (docs/classes.md#roll-back)"
+
+logger = logging.getLogger("raft_engine.recipes")
 
 
 class _Conflict(NamedTuple):
@@ -56,8 +51,13 @@ def readers(state: State, among: Collection[str] | None = None) -> dict[str, lis
     """Return the commands that read each attribute (`Needs.readers`), for all attributes or those `among` some names.
 
     An attribute that still has its first value is left out, because setting it aside changes nothing.
-    So is a read that affects only the attribute itself.
     """
+    differs_from_first_value = state.tracker.is_hidden_by_setting_aside
+    return {name: commands for name, commands in commands_reading(state, among).items() if differs_from_first_value(name)}
+
+
+def commands_reading(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
+    """Return the same as `readers`, whatever values the attributes have. A read that affects only its attribute is left out."""
     all_commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
     by_attribute: dict[str, list[str]] = {}
     for command in all_commands:
@@ -65,8 +65,7 @@ def readers(state: State, among: Collection[str] | None = None) -> dict[str, lis
         for name in attributes_read:
             if among is None or name in among:
                 by_attribute.setdefault(name, []).append(command)
-    differs_from_first_value = state.tracker.is_hidden_by_setting_aside
-    return {name: commands for name, commands in by_attribute.items() if differs_from_first_value(name)}
+    return by_attribute
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:
@@ -117,61 +116,31 @@ def _first_changed(state: State, removed: Collection[str], node: int, needs: Nee
     this node holds a value for it (`State.foreign`).
     """
     program = state.programs.in_force([node]).get(node)
-    state_machine_name = needs.program  # a text that begins with the id of the interface
-    running_interface_id = state_machine_name.partition("/")[0]
-    if program is None or program.interface_id != running_interface_id:
+    if program is None or program.interface_id != needs.interface_id:
         return None
     changed = sorted(program.changed_attributes.intersection(removed, state.foreign))
     return _Conflict(changed[0], reader=None) if changed else None
 
 
 def check_prepared(state: State, version: Program) -> None:
-    """Check the argument of `prepare_deploy`.
+    """Check the argument of `prepare_deploy`, and warn of a flag that a rollback leaves set.
 
     Raises:
         Rejected: The version is no rollback, and lacks an attribute that commands read.
     """
-    is_rollback = any(earlier.declarations_id == version.declarations_id for earlier in state.programs.by_id.values())
-    if is_rollback:
-        return
     removed = state.program.missing_in(version)
     conflict = _first_read(readers(state, removed), removed, version)
-    if conflict is not None:
+    if conflict is None:
+        return
+    if not state.programs.has_run(version):
         raise Rejected(
             "the version given to prepare_deploy has never run in this cluster, "
             f"and lacks the attribute {conflict.attribute}, which {conflict.use}; "
             f"{_RETIRE}; to drop the feature too, first set the attribute back to its initial value"
         )
-
-
-async def check_removal(state: State, raft: ServiceRaft) -> Collection[int]:
-    """Stop this node's engine if a member objects to its version. Return the members that gave no answer.
-
-    Raises:
-        ConfigError: The engine was stopped.
-    """
-    members = outline_of(raft).membership.membership.nodes
-    removed = removed_attributes(state, members)
-    if not removed:
-        return ()
-    silent = []
-    questions = [asyncio.create_task(_ask(raft, node, address)) for node, address in members.items() if node != raft.node_id]
-    try:
-        for question in asyncio.as_completed(questions):
-            node, needs = await question
-            if needs is None:
-                silent.append(node)
-            elif reason := objection(state, removed, node, needs):
-                raft.fail(Fatal(reason))  # a failed engine takes no snapshot of what this version has applied
-                raise ConfigError(reason)
-    finally:
-        for task in questions:
-            task.cancel()
-    return silent
-
-
-async def _ask(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> tuple[int, Needs | None]:
-    try:
-        return node, msgspec.json.decode(await raft.ask_member(node, address, ASK_NEEDS), type=Needs)
-    except (RaftError, *UNREADABLE):
-        return node, None
+    logger.warning(
+        "the attribute %s, which %s, keeps its value during the rollback, and takes effect again with the next deploy (hint: %s)",
+        conflict.attribute,
+        conflict.use,
+        "if it is a flag, call prepare_deploy(app, None), clear the flag, and prepare again (docs/classes.md#roll-back)",
+    )

@@ -33,6 +33,20 @@ class MissingAttribute(UnknownCall):
     __module__ = "raft_engine.recipes.replaying"  # see released_paths.py
 
 
+def may_fail_from_start(state: State, members: Collection[int]) -> bool:
+    """Return whether the log may have entries of a former version that this version or the prepared one cannot apply."""
+    programs = state.programs
+    running_ids = {program.id for program in programs.running(members).values()}
+    recorded = programs.by_id.values()
+    pairs = [(writer, state.program) for writer in recorded if writer.id not in running_ids]
+    if programs.expected is not None:
+        pairs += [(writer, programs.expected) for writer in recorded]
+    return any(
+        programs.came_after(writer, reader) or writer.missing_in(reader) or writer.commands.keys() - reader.commands.keys()
+        for writer, reader in pairs
+    )
+
+
 class Replay:
     """Checks the entries of one node."""
 
@@ -114,8 +128,8 @@ class Replay:
         if lost and state.version >= TRACKED:
             raise MissingAttribute(
                 f"entry {index} ({call.name}) may change the attribute {min(lost)}, which {state.owner} lacks here; "
-                "every node needs a snapshot after the last change to that attribute, so retire it in two deploys, "
-                "or call prepare_deploy() if you roll back (docs/classes.md); "
+                "this version can start only from a snapshot after the last such entry, "
+                "which a rollback or a removal takes after prepare_deploy() (docs/classes.md); "
                 f"{OTHER_VERSION}"
             )
         self._warn(call, index, f"{state.owner} lacks the attribute {min(lost or lacking)} here")

@@ -1,7 +1,7 @@
 """Reports the attributes that admission.py sets aside during a deploy or after `prepare_deploy`.
 
-An attribute is *set aside* while some member's version of the class lacks it. Commands then see its
-initial value, and their changes to it are discarded.
+An attribute is *set aside* while some member's version of the class lacks it. Commands and queries then
+see its initial value, and changes to it are discarded.
 
 The report follows the programs in the log, so it includes members that are down. It is not an alarm,
 because a released raftctl fails `health` for any alarm that it does not know, which would stall rolling deploys.
@@ -15,6 +15,15 @@ from raft_engine.common.wording import node_list
 from raft_engine.recipes.definition.program import EXPECTED, Program
 from raft_engine.recipes.stored.state import State
 from raft_engine.types.deploys import SetAside
+
+
+def hidden_from_queries(state: State, members: Collection[int]) -> Collection[str]:
+    """Return this node's attributes that the next command would see with their initial values."""
+    if not state.has_other_programs:  # the usual case
+        return ()
+    # A single node announces its version before its first command, so its recorded program does not count.
+    in_force = state.programs.in_force(members if len(members) > 1 else ())
+    return {name for program in in_force.values() for name in state.program.missing_in(program)}
 
 
 def set_aside(state: State, members: Collection[int]) -> SetAside | None:

@@ -178,9 +178,8 @@ def _check_node(observed: Observation, target: int, incarnation: str) -> None:
     """Check that the node has not failed, and still runs on the data directory with this incarnation."""
     status = observed.status(target)
     if status is not None and status.fatal is not None:
-        raise CtlError(
-            "needs_attention", f"node {target} failed: {status.failure}", hint=Advice("to find the fix", Command("doctor"))
-        )
+        hint = Advice(status.remedy, "to find the fix", Command("doctor"))
+        raise CtlError("needs_attention", f"node {target} failed: {status.failure}", hint=hint)
     if status is not None and status.incarnation != incarnation:
         message = f"node {target} came back with another data directory, so its vote is lost"
         raise CtlError("needs_attention", message, hint=Advice("to find the fix", Command("doctor")))

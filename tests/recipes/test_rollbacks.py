@@ -1,0 +1,309 @@
+"""What follows a rollback: recipes/versions/returning.py, starting.py, set_aside.py, testing/revived_data.py."""
+
+from __future__ import annotations
+
+import pytest
+
+from raft_engine import Awaited, ConfigError, Rejected, Replicated, command, prepare_deploy, query
+from raft_engine.recipes import deploying
+from raft_engine.recipes.versions import returning
+from raft_engine.recipes.versions.replaying import may_fail_from_start
+from raft_engine.testing.memory_cluster import MemoryCluster
+from raft_engine.testing.replicated import check_upgrade
+from raft_engine.types.deploys import Needs
+from tests.polling import until
+from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, REFUND, version
+
+NODES = (1, 2)
+PLAIN: list[tuple[str, str]] = []
+UNREAD = [*FEE, *FEE_FOR_GOOD]
+UNUSED = [*UNREAD, NO_FEE_FLAG[1]]
+RETIRED = [*UNREAD, *NO_FEE_FLAG]
+FIXED = [("#methods", REFUND)]
+RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
+
+
+class Stock(Replicated):
+    stock: int = 100
+
+    @command
+    def sell(self, count: int) -> None:
+        self.stock -= count
+
+    @query
+    def left(self) -> int:
+        return self.stock
+
+
+class Sites(Stock):
+    by_site: dict[str, int]
+    has_sites: bool
+
+    @command
+    def sell(self, count: int) -> None:
+        self.stock -= count
+        if self.has_sites:
+            self.by_site["main"] -= count
+
+    @command
+    def use_sites(self, is_on: bool = True) -> None:
+        self.has_sites = is_on
+        self.by_site = {"main": self.stock}
+
+    @query
+    def left(self) -> int:
+        return sum(self.by_site.values()) if self.has_sites else self.stock
+
+
+class AsyncSites(Sites, Awaited): ...
+
+
+class Numbered(Stock):
+    """The counter behind its flag misses the sales of a rollback, which does no harm."""
+
+    is_numbered: bool
+    number: int
+
+    @command
+    def sell(self, count: int) -> None:
+        self.stock -= count
+        self.number += self.is_numbered
+
+    @command
+    def begin_numbers(self) -> None:
+        self.is_numbered = True
+
+
+class Reserving(Stock):
+    """Its flag changes a query, but guards no data."""
+
+    has_reserve: bool
+
+    @command
+    def keep_reserve(self) -> None:
+        self.has_reserve = True
+
+    @query
+    def left(self) -> int:
+        return self.stock - self.has_reserve
+
+
+class Counting(Stock):
+    """An existing command fills its attribute without a flag, so every deploy leaves a gap."""
+
+    sales: int
+
+    @command
+    def sell(self, count: int) -> None:
+        self.stock -= count
+        self.sales += 1
+
+    @query
+    def left(self) -> int:
+        return self.stock + 1000 * self.sales
+
+
+def deploy(cluster, cls, nodes=NODES):
+    for node in nodes:
+        cluster.restart(node, cls, cluster.snapshot(node))
+
+
+def with_sites():
+    cluster = MemoryCluster(dict.fromkeys(NODES, Stock))
+    deploy(cluster, Sites)
+    app = cluster.client(Sites)
+    app.use_sites()
+    return cluster, app
+
+
+def test_queries_agree_with_commands_about_an_attribute_that_is_set_aside():
+    cluster, app = with_sites()
+    prepare_deploy(app, Stock)
+    app.sell(10)
+    assert (90, 90) == (app.left(), app.look(lambda stock: stock.left()))
+    deploy(cluster, Stock, [2])
+    app.sell(10)
+    assert (80, 80) == (app.left(), app.look(lambda stock: stock.left()))
+    assert (True, {"main": 100}) == (cluster.nodes[1].has_sites, cluster.nodes[1].by_site)
+    del cluster.nodes[2]  # a removed member does not count
+    assert app.look(lambda stock: stock.has_sites)
+
+
+def test_a_failing_query_leaves_the_stored_values():
+    cluster, app = with_sites()
+    prepare_deploy(app, Stock)
+    with pytest.raises(KeyError):
+        app.look(lambda stock: stock.by_site["main"])
+    assert {"main": 100} == cluster.nodes[1].by_site
+
+
+def test_a_single_node_hides_nothing_until_it_has_announced_its_version():
+    cluster, _ = with_sites()
+    deploy(cluster, Stock)
+    assert cluster.restarted(Sites, cluster.snapshot(1)).raft_reading(lambda stock: stock.has_sites, [1])
+
+
+@pytest.mark.parametrize("is_cleared", [False, True])
+def test_a_rollback_warns_of_a_flag_that_is_still_set(is_cleared, caplog):
+    _, app = with_sites()
+    app.use_sites(not is_cleared)
+    prepare_deploy(app, Stock)
+    assert is_cleared != ("has_sites" in caplog.text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("new", [Sites, AsyncSites])
+def test_the_check_finds_outdated_data_unless_the_flag_is_cleared(new, caplog):
+    with pytest.raises(AssertionError, match=r"left\(\) from .* brings back by_site .*before_rollback"):
+        check_upgrade(Stock, new)
+    check_upgrade(Stock, new, before_rollback=lambda stock: stock.use_sites(is_on=False))
+    assert "brings back" not in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("new", "warns"), [(Numbered, True), (Reserving, False), (Counting, False)])
+def test_the_check_passes_a_flag_that_returns_without_harm(new, warns, caplog):
+    check_upgrade(Stock, new)
+    assert warns == ("brings back" in caplog.text)
+
+
+def after(*history, is_set=True):
+    """Return a cluster that has run these edits of the template. The flag is set as soon as it exists."""
+    cluster = MemoryCluster(dict.fromkeys(NODES, version(*history[0]).Served))
+    for edits in history:
+        module = version(*edits)
+        deploy(cluster, module.Served)
+        cluster.client(module.Served).book(module.Booking(seat="1A"))
+        if edits is FEE and is_set:
+            cluster.client(module.Served).enable_has_fee()
+    return cluster
+
+
+def objection_to(edits, cluster, running=None):
+    state = cluster.restarted(version(*edits).Served, cluster.snapshot(1)).raft_state
+    needs = Needs(f"{(running or cluster.nodes[2]).raft_program()}/values")
+    return returning.objection(state, returning.returning_readers(state, NODES), 2, needs)
+
+
+@pytest.mark.parametrize(
+    ("history", "starting"),
+    [
+        pytest.param([FEE, UNUSED, RETIRED], FEE, id="as the guide says"),
+        pytest.param([FEE, UNREAD, RETIRED], FEE, id="the first deploy keeps the setter"),
+        pytest.param([PLAIN, FEE, UNUSED, PLAIN], FEE, id="the last version looks like the first"),
+        pytest.param([FEE, UNUSED, RETIRED], [*FEE, *FIXED], id="the old code with an addition"),
+    ],
+)
+def test_a_version_that_reads_a_retired_flag_is_refused(history, starting):
+    assert "has_fee, which node 2 has retired" in objection_to(starting, after(*history))
+    assert "" == objection_to(starting, after(*history, is_set=False))
+
+
+@pytest.mark.parametrize(
+    ("history", "starting"),
+    [
+        pytest.param([FEE, UNUSED, RETIRED], UNUSED, id="one version back"),
+        pytest.param([FEE, UNREAD, RETIRED], UNREAD, id="one version back, with the setter"),
+        pytest.param([FEE, UNUSED, RETIRED, UNUSED], FEE, id="one version at a time"),
+        pytest.param([PLAIN, FEE, PLAIN], FEE, id="a deploy after a rollback"),
+        pytest.param([PLAIN, FEE, PLAIN, FIXED], FEE, id="a deploy after a rollback and a fix"),
+        pytest.param([RECEIPTS, PLAIN], RECEIPTS, id="an attribute that affects only itself"),
+    ],
+)
+def test_other_versions_may_start(history, starting):
+    assert "" == objection_to(starting, after(*history))
+
+
+def test_a_member_whose_version_has_changed_meanwhile_does_not_object():
+    assert "" == objection_to(FEE, after(FEE, UNUSED, RETIRED), running=version(*UNUSED).Served())
+
+
+def test_a_member_that_announces_the_same_version_during_the_question_does_not_object():
+    cluster = after(FEE, UNUSED, RETIRED, FEE)
+    needs = Needs(f"{cluster.nodes[2].raft_program()}/values")
+    assert "" == returning.objection(cluster.nodes[1].raft_state, {"has_fee": "book"}, 2, needs)
+
+
+def test_a_rollback_that_has_begun_can_be_finished():
+    cluster = after(FEE, UNUSED, RETIRED)
+    deploy(cluster, version(*FEE).Served, [1])
+    assert "" == objection_to(FEE, cluster)
+
+
+def test_a_rollback_past_a_retired_flag_cannot_be_prepared():
+    cluster = after(FEE, UNUSED, RETIRED)
+    flagged, unused = version(*FEE).Served, version(*UNUSED).Served
+    app = cluster.client(flagged)
+    with pytest.raises(Rejected, match=r"has_fee.*one version at a time"):
+        prepare_deploy(app, flagged)
+    assert cluster.nodes[1].raft_state.programs.expected is None
+    app.raft_send(deploying._EXPECT, flagged().raft_state.full_program.encoded)  # as an earlier release sends it
+    for cls in (unused, flagged):
+        prepare_deploy(app, cls)
+        deploy(cluster, cls)
+
+
+@pytest.mark.parametrize(("is_set", "nodes"), [(False, 2), (True, 1)], ids=["the flag is off", "a single node"])
+def test_it_can_be_prepared_if_no_nodes_can_differ(is_set, nodes):
+    cluster = after(FEE, UNUSED, RETIRED, is_set=is_set)
+    cluster.nodes = dict([*cluster.nodes.items()][:nodes])
+    prepare_deploy(cluster.client(version().Served), version(*FEE).Served)
+
+
+async def restart_all(services, edits):
+    cls = version(*edits).Served
+    await services.stop()
+    await services.start(state_machine=cls)
+    for raft in services.rafts.values():
+        await raft.state_machine.reserve("1A")
+
+
+@pytest.mark.slow
+async def test_a_node_is_refused_beside_members_that_have_retired_its_flag_but_a_whole_restart_is_not(started):
+    services = await started(3, machine=version(*FEE).Served)
+    await until(lambda: 3 == len(services.rafts[1].state_machine.raft_state.programs.of_members))
+    await services.rafts[1].state_machine.enable_has_fee()
+    for edits in (UNUSED, RETIRED):
+        await restart_all(services, edits)
+    await services.rafts[1].state_machine.unpaid()  # so that its last snapshot has every announcement
+    await services.stop(1)
+    with pytest.raises(ConfigError, match=r"has_fee.*one version at a time"):
+        await services.open(1, state_machine=version(*FEE).Served)
+    await services.start(1, state_machine=version(*RETIRED).Served)
+    await restart_all(services, FEE)
+    assert await services.rafts[3].state_machine.look(lambda app: app.has_fee)
+
+
+@pytest.mark.slow
+async def test_a_deploy_after_a_rollback_warns_of_a_flag_that_returns(started, caplog):
+    services = await started(1, machine=Sites)
+    await services.rafts[1].state_machine.use_sites()
+    for cls in (Stock, Sites):
+        assert "the earlier value" not in caplog.text
+        await services.stop()
+        await services.start(state_machine=cls)
+        await services.rafts[1].state_machine.sell(1)
+    assert "the earlier value of has_sites" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("history", "may_fail"),
+    [
+        pytest.param([PLAIN, RECEIPTS], False, id="a new attribute"),
+        pytest.param([PLAIN, FIXED], False, id="a new command"),
+        pytest.param([PLAIN, RECEIPTS, PLAIN, RECEIPTS], False, id="deployed again"),
+        pytest.param([PLAIN, ALLOWED["a new parameter"], PLAIN], True, id="a rollback"),
+        pytest.param([RECEIPTS, PLAIN], True, id="a removed attribute"),
+        pytest.param([FIXED, PLAIN], True, id="a removed command"),
+    ],
+)
+def test_only_a_rollback_or_a_removal_keeps_an_empty_node_from_the_whole_log(history, may_fail):
+    assert may_fail == may_fail_from_start(after(*history).nodes[1].raft_state, NODES)
+
+
+def test_a_prepared_rollback_counts_but_a_deploy_under_way_does_not():
+    cluster = after(PLAIN)
+    deploy(cluster, version(*RECEIPTS).Served, [2])
+    assert [False, False] == [may_fail_from_start(node.raft_state, NODES) for node in cluster.nodes.values()]
+    prepare_deploy(cluster.client(version().Served), version().Served)
+    assert may_fail_from_start(cluster.nodes[2].raft_state, NODES)
