@@ -61,7 +61,7 @@ from typing import Any, Final, NamedTuple, Self, cast
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
-from raft_engine.recipes.calling.leaving import UNRELEASED, withdraw
+from raft_engine.recipes.calling.leaving import ENDING, UNRELEASED, withdraw
 from raft_engine.recipes.calling.waiting import RETRY_S, Place, Watch, Watcher, deadline_after, ttl_in_ms
 from raft_engine.recipes.definition.calls import NotYetSupported
 from raft_engine.recipes.definition.styles import Owner_co, Recipe, styled
@@ -412,7 +412,11 @@ class Holder:
         """Leave in the background, because the cluster may not be answering."""
         self.is_over = True
         UNRELEASED.add(self)
-        self._style.start(self.leave(), f"lock-{self.name}")
+        leaving = self.leave()
+        try:
+            self._style.start(leaving, f"lock-{self.name}")
+        except RuntimeError:  # Python 3.12 starts no thread during the exit, at whose end leaving.py tries again
+            leaving.close()
 
     async def release(self) -> bool:
         """Do what `leave` does, even if the caller is interrupted meanwhile."""
@@ -621,7 +625,7 @@ class SharedLock(Recipe[Owner_co]):
         self._is_entered = False
         if holder.is_inherited:  # the lock belongs to the parent process
             return
-        if holder.is_over and sys.is_finalizing():  # leaving.py releases the lock at exit
+        if holder.is_over and (ENDING.is_set() or sys.is_finalizing()):  # leaving.py releases the lock at exit
             return
         with self._place_in_line:  # at the end of this block, the next user of this object gets its turn
             was_held = holder.is_held

@@ -194,6 +194,7 @@ class MemberClient:
         raft = handle.raft if isinstance(handle, SyncRaft) else handle
         if isinstance(raft, ServiceRaft):
             raft.before_shutdown = lambda: leaving.before_shutdown(handle)
+            raft.postpone_shutdown = lambda shutdown: leaving.postpone_shutdown(handle, shutdown)
 
     def _members(self) -> Collection[int]:
         members: Collection[int] = self.handle.metrics().membership.membership.nodes

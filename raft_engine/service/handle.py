@@ -79,6 +79,8 @@ class ServiceRaft(Raft):
         """The thread that runs only this engine, if there is one."""
         self.before_shutdown: Callable[[], Awaitable[None]] | None = None
         """Called while the engine can still write. The recipes use it to release their locks."""
+        self.postpone_shutdown: Callable[[Callable[[], None]], bool] = lambda _shutdown: False
+        """Gets the shutdown that is due at the program's exit, and returns whether the recipes will call it later."""
 
         # `ApplicationHost` sets the following attributes before the application gets the handle.
         self.forwarder: Forwarder

@@ -144,10 +144,13 @@ class SyncRaft:
         atexit.unregister(self._at_exit)
 
     def _at_exit(self) -> None:
-        if os.getpid() == self._process:
-            # An error is harmless here, because no acknowledged write depends on a clean shutdown.
-            with contextlib.suppress(RaftError, RuntimeError):
-                self.shutdown()
+        if os.getpid() == self._process and not self.raft.postpone_shutdown(self._shut_down_quietly):
+            self._shut_down_quietly()
+
+    def _shut_down_quietly(self) -> None:
+        # An error is harmless here, because no acknowledged write depends on a clean shutdown.
+        with contextlib.suppress(RaftError, RuntimeError):
+            self.shutdown()
 
     def __enter__(self) -> Self:
         return self

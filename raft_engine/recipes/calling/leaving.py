@@ -10,9 +10,11 @@ import asyncio
 import atexit
 import contextlib
 import logging
+import os
+import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from raft_engine.api.call_style import AWAITED, BLOCKING
@@ -45,6 +47,9 @@ class Use(Protocol):
 
 UNRELEASED: Final[set[Use]] = set()
 """The uses that may hold a lock, or a place in a lock's queue."""
+ENDING: Final = threading.Event()
+"""Is set when the process begins to release its locks, after the last exit handler."""
+_POSTPONED_SHUTDOWNS: Final[list[Callable[[], None]]] = []
 
 
 async def withdraw(use: Use) -> None:
@@ -79,10 +84,9 @@ async def _withdraw_despite_cancellation(use: Use) -> None:
 
 async def before_shutdown(handle: object) -> None:
     """Withdraw the waiters of a member, and finish its releases, while its engine can still write."""
-    member_uses = [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
     ended: list[Use] = []
     still_holding: set[Use] = set()
-    for use in member_uses:
+    for use in _uses_of(handle):
         was_waiting = use.dismiss()
         if was_waiting or use.is_over:
             ended.append(use)
@@ -95,12 +99,62 @@ async def before_shutdown(handle: object) -> None:
             await in_daemon_thread(lambda: _release(ended), "raft-leave")
 
 
-@atexit.register
+def _uses_of(handle: object) -> list[Use]:
+    return [use for use in UNRELEASED.copy() if getattr(use.client, "handle", None) is handle]
+
+
+def postpone_shutdown(handle: object, shutdown: Callable[[], None]) -> bool:
+    """Take over a member's shutdown at the exit, if the member must renew a lock while a child works. Return whether it must."""
+    if not (_uses_of(handle) and _has_running_child()):
+        return False
+    _POSTPONED_SHUTDOWNS.append(shutdown)
+    return True
+
+
+def _has_running_child() -> bool:
+    """Return whether a process that this one has started with `multiprocessing` still runs."""
+    process = sys.modules.get("multiprocessing.process")
+    if process is None:
+        return False
+    # After `os.fork`, the list also has the children of the parent, which never seem to end.
+    return any(getattr(child, "_parent_pid", os.getpid()) == os.getpid() for child in process.active_children())
+
+
+class _LastExitHandler:
+    """Calls `_at_exit` after all other exit handlers, in whichever order they were registered.
+
+    Those handlers may still need a lock. The handler of `multiprocessing`, in particular, waits for the children.
+    `atexit` has no priorities, but it drops its handlers only when all have run, and before the interpreter is torn down.
+    """
+
+    _is_exiting = False
+    """A forked child may drop the handlers of its parent without running them."""
+
+    def __call__(self) -> None:
+        self._is_exiting = True
+
+    def __del__(self) -> None:
+        if self._is_exiting:
+            _at_exit()
+
+
+atexit.register(_LastExitHandler())
+
+
 def _at_exit() -> None:
-    """Release everything except the locks of threads that still run.
+    """Release the locks of this process, and stop the members that have stayed for them.
 
     The end of an event loop would be too early, because a program may hold a lock beyond it.
     """
+    ENDING.set()
+    if not _has_running_child():  # a child is left if Ctrl-C has ended the wait for it, for example
+        _release(_ended_with_process())
+    while _POSTPONED_SHUTDOWNS:
+        _POSTPONED_SHUTDOWNS.pop(0)()
+
+
+def _ended_with_process() -> list[Use]:
+    """Dismiss the waiters of this process. Return all its uses, except for the locks of threads that still run."""
     other_threads = {*threading.enumerate()} - {threading.current_thread()}
     process_uses = [use for use in UNRELEASED.copy() if not use.is_inherited]
     ended: list[Use] = []
@@ -108,7 +162,7 @@ def _at_exit() -> None:
         was_waiting = use.dismiss()
         if was_waiting or use.is_over or use.thread not in other_threads:
             ended.append(use)
-    _release(ended)
+    return ended
 
 
 def _release(uses: Sequence[Use]) -> None:
