@@ -153,7 +153,8 @@ class Replicated(ServedMachine):
             sees the time of the latest command.
         index: The index of the current entry.
         raft_local: The names of attributes that belong to this process and are left out of
-            snapshots.
+            snapshots. A node that catches up from a snapshot skips commands and keeps these
+            attributes, so no command can be relied on to update them.
 
     Raises:
         TypeError: An attribute or a command has a reserved name, or an attribute has a type that

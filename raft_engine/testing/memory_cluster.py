@@ -82,6 +82,8 @@ class MemoryCluster:
         self.clock = clock or Clock()
         self.log: list[Entry] = []
         self.nodes = {node: self._prepared_machine(make) for node, make in makers.items()}
+        self.lagging: set[int] = set()
+        """The members that get no entries until `catch_up`."""
         self.guard = threading.RLock()
         """The lock that a client holds while it uses the members or the log."""
         self._announce()
@@ -105,9 +107,9 @@ class MemoryCluster:
                     self.write(data)
 
     def write(self, data: bytes) -> dict[int, object]:
-        """Append an entry, and return the result of each member."""
+        """Append an entry, and return the result of each member that does not lag."""
         self.log.append(make_entry(Term(1), NodeId(1), LogIndex(len(self.log) + 1), EntryKind.NORMAL, data))
-        return {node: machine.apply(self.log[-1:])[0] for node, machine in self.nodes.items()}
+        return {node: machine.apply(self.log[-1:])[0] for node, machine in self.nodes.items() if node not in self.lagging}
 
     def call(self, node: int, data: bytes) -> dict[int, object]:
         """Let a member take an encoded command, and return the result of each member.
@@ -129,11 +131,19 @@ class MemoryCluster:
     def restarted(self, make: Callable[[], Replicated], snapshot: Snapshot | None) -> Replicated:
         """Return a new object that has restored a snapshot, if any, and applied the rest of the log."""
         machine = self._prepared_machine(make)
+        self._bring_up_to_date(machine, snapshot)
+        return machine
+
+    def catch_up(self, node: int, snapshot: Snapshot) -> None:
+        """Let a lagging member restore a snapshot into its running object, and apply the rest of the log."""
+        self._bring_up_to_date(self.nodes[node], snapshot)
+        self.lagging.remove(node)
+
+    def _bring_up_to_date(self, machine: Replicated, snapshot: Snapshot | None) -> None:
         covered, chunks = snapshot or (0, [])
         if chunks:
             machine.restore(chunks, LogId(Term(1), NodeId(1), LogIndex(covered)))
         machine.apply(self.log[covered:])
-        return machine
 
     def restart(self, node: int, make: Callable[[], Replicated], snapshot: Snapshot | None) -> None:
         """Start a member again, or for the first time, with the class that `make` creates."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import gc
+import itertools
 import logging
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -21,6 +22,7 @@ from raft_engine.recipes.versions.replaying import MissingAttribute
 from raft_engine.testing.drawn_arguments import CannotDraw, draw
 from raft_engine.testing.hash_seeds import with_two_hash_seeds
 from raft_engine.testing.memory_cluster import Clock, Machine, MemoryClient, MemoryCluster, Snapshot, made_by
+from raft_engine.testing.outdated_answers import cause_of_outdated_answer
 from raft_engine.testing.revived_data import Redeploy, blocking_client, copy_of, redeploy
 from raft_engine.types.reply import Reply
 
@@ -29,6 +31,13 @@ __all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
 RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
 _CLEAR_FLAGS: Final = "clear the flag with a command, and call that command in before_rollback (docs/classes.md#roll-back)"
+SKIPPED_COMMANDS_MAX: Final = 8
+COMPARED_QUERIES: Final = 20
+"""How many queries are asked before and after a node skips some commands."""
+_LOCAL_DATA_HINT: Final = (
+    "a node that catches up skips commands and keeps its local attributes, so use a cache only while an annotated "
+    "revision number is unchanged (docs/classes.md#keep-a-cache)"
+)
 
 logger = logging.getLogger("raft_engine.recipes")
 
@@ -49,6 +58,13 @@ class _RecordedCommand(NamedTuple):
 
     text: str
     data: bytes
+
+
+class _Call(NamedTuple):
+    """A command or query that was drawn, and its text for a message."""
+
+    request: Request
+    text: str
 
 
 class _Step(NamedTuple):
@@ -95,6 +111,9 @@ def check_replicated(
     finds the use of clocks, random numbers and the order of sets, queries that change the state,
     and values that a snapshot does not keep.
 
+    The calls are repeated with a node that skips some commands, and catches up from a snapshot
+    without a restart. This finds a cache that outlives the state from which it was filled.
+
     Two new processes with different hash seeds then repeat the commands, without the patches of
     your test. If they cannot import `make`, as with a lambda or a class in a function or in
     `__main__`, a warning is logged, and only the order of stored sets is checked.
@@ -119,7 +138,42 @@ def check_replicated(
             test.compare(1, 2)
         test.restart(2, make, "node 2 restarts")
         test.compare(1, 2)
+    for run, test in enumerate(tests):
+        _check_catching_up(make, test.calls, f"{seed}/{run}")
     _check_in_two_processes(make, tests)
+
+
+def _check_catching_up(make: Make, calls: list[_Call], seed: str) -> None:
+    """Repeat the commands of a run, while node 2 keeps falling behind and restoring snapshots into its used object."""
+    test = _Run({1: make, 2: make}, seed)
+    test.hint = f"; {_LOCAL_DATA_HINT}"
+    commands = [call for call in calls if isinstance(call.request.method, Command)]
+    queries = [*{call.text: call for call in calls if not isinstance(call.request.method, Command)}.values()]
+    remaining = iter(commands)
+    while skipped := [*itertools.islice(remaining, test.chance.randint(1, SKIPPED_COMMANDS_MAX))]:
+        # The same calls are made before and after the gap, so that they fill a cache and then read it.
+        command = test.chance.choice(commands)
+        test.repeat(command)
+        asked = test.chance.sample(queries, min(len(queries), COMPARED_QUERIES))
+        for query, machine in itertools.product(asked, test.cluster.nodes.values()):
+            _answer(query, machine)
+        snapshot = test.skip(2, skipped)
+        for query in asked:
+            _check_answer(test, query, start=functools.partial(test.cluster.restarted, make, snapshot))
+        test.repeat(command)
+        test.compare(1, 2)
+
+
+def _check_answer(test: _Run, query: _Call, start: Make) -> None:
+    """Check that node 2, which has caught up, gives no outdated answer to a query."""
+    current, caught_up = test.cluster.nodes.values()
+    ask = functools.partial(_answer, query)
+    if name := cause_of_outdated_answer(ask, caught_up=caught_up, current=current, start=start):
+        raise test.failed(f"{query.text} gives an old answer on node 2, because of the local attribute {name}{test.hint}")
+
+
+def _answer(query: _Call, machine: Replicated) -> object:
+    return _comparable(machine.raft_outcome(query.request.data))
 
 
 def _check_in_two_processes(make: Make, tests: list[_Run]) -> None:
@@ -235,10 +289,14 @@ class _Run:
 
     def __init__(self, makers: dict[int, Make], seed: str) -> None:
         self.cluster = MemoryCluster(makers)
+        self.hint = ""
+        """What to do if the nodes differ, as the end of a message."""
         self.chance = random.Random(seed)  # noqa: S311
         self.history: list[str] = []
         """The calls and restarts so far, in words."""
         self.commands: list[_RecordedCommand] = []
+        self.calls: list[_Call] = []
+        """The commands and queries that were carried out."""
 
     def roll_out(self, make: Make, what: str, clients: list[_Client], calls: int) -> None:
         """Restart nodes 1, 2 and 3 with the version `make`, with calls after each restart. Then compare them."""
@@ -323,9 +381,28 @@ class _Run:
                 self.history.pop()  # the call has changed nothing
                 return
             raise self.failed(f"the call is refused: {error}") from error
+        self.calls.append(_Call(request, text))
         if is_command:
             self.commands.append(_RecordedCommand(text, request.data))
             self._compare_results(request, node, results)
+
+    def repeat(self, command: _Call) -> None:
+        """Send a command of an earlier run to node 1, and compare the nodes' results."""
+        self.history.append(command.text)
+        self.cluster.clock.advance(1)
+        self._compare_results(command.request, 1, self.cluster.call(1, command.request.data))
+
+    def skip(self, node: int, commands: list[_Call]) -> Snapshot:
+        """Let a running node miss these commands, and catch up from a snapshot of node 1. Return that snapshot."""
+        self.history.append(f"node {node} falls behind")
+        self.cluster.lagging.add(node)
+        for command in commands:
+            self.repeat(command)
+        self.history.append(f"node {node} catches up from a snapshot, without a restart")
+        with self._failing("the snapshot fails"):
+            snapshot = self.cluster.snapshot(1)
+            self.cluster.catch_up(node, snapshot)
+        return snapshot
 
     def _send(self, request: Request, node: int) -> Mapping[int, object]:
         """Return each node's result of a command. A query runs only on `node`, and gives no results to compare."""
@@ -343,12 +420,14 @@ class _Run:
     def _compare_results(self, request: Request, node: int, results: Mapping[int, object]) -> None:
         """Check that all members with the same version of the class as `node` had the same result."""
         program = self.cluster.nodes[node].raft_program()
-        nodes_with_program = [other for other, machine in self.cluster.nodes.items() if machine.raft_program() == program]
+        nodes_with_program = [other for other in results if self.cluster.nodes[other].raft_program() == program]
         for other in nodes_with_program:
             if _comparable(results[other]) != _comparable(results[node]):
                 node_result = _as_seen_by_caller(request, results[node])
                 other_result = _as_seen_by_caller(request, results[other])
-                raise self.failed(f"the results differ between the nodes: {node_result!r:.200} and {other_result!r:.200}")
+                raise self.failed(
+                    f"the results differ between the nodes: {node_result!r:.200} and {other_result!r:.200}{self.hint}"
+                )
 
     def _draw_call(self, client: Replicated, examples: _Examples) -> tuple[Request, str] | None:
         """Draw a call, and return its request and its text. Return None if the class has no methods,
@@ -417,9 +496,8 @@ class _Run:
             other_values = self.cluster.nodes[node].raft_state.values()
             for name in sorted(first_values.keys() | other_values.keys()):
                 if _comparable(first_values.get(name)) != _comparable(other_values.get(name)):
-                    raise self.failed(
-                        f"{name} differs between the nodes: {first_values.get(name)!r:.200} and {other_values.get(name)!r:.200}"
-                    )
+                    values = f"{first_values.get(name)!r:.200} and {other_values.get(name)!r:.200}"
+                    raise self.failed(f"{name} differs between the nodes: {values}{self.hint}")
 
     def failed(self, problem: str, history: Sequence[str] = ()) -> AssertionError:
         """Return the error to raise, with the last steps of `history` (by default, of this run)."""
