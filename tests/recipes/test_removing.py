@@ -109,6 +109,30 @@ def test_a_quota_cannot_go_although_its_reader_also_changes_it():
     assert "recent, which the command book still reads" in objection_to(later, cluster)
 
 
+def test_an_attribute_cannot_go_if_the_line_that_writes_it_also_passes_it_on():
+    cluster, _ = in_use(("#attribute", "last: int"), ("#effect", "self.last, self.price = self.last + 1, self.last"))
+    assert "last, which the command book still reads" in objection_to(version(), cluster)
+
+
+@pytest.mark.parametrize(
+    ("attribute", "effect", "fails_without_its_data"),
+    [
+        ("sold: dict[str, int]", "self.sold[booking.seat] += 1", True),
+        ("sold: dict[str, int]", "self.sold[booking.seat] = self.sold[booking.seat] + 1", True),
+        ("sold: dict[str, int]", "self.sold.setdefault(booking.seat, 0); self.sold[booking.seat] += 1", False),
+        ("sold: dict[str, int] = {'1A': 0}", "self.sold[booking.seat] += 1", False),
+        ("sold: typing.Counter[str]", "self.sold[booking.seat] += 1", False),
+    ],
+)
+def test_an_attribute_cannot_go_if_a_command_needs_its_items(attribute, effect, fails_without_its_data):
+    offer = "#methods", "@command\n    def offer(self, seat: str) -> None: self.sold[seat] = 0"
+    module = version(("#attribute", attribute), ("#effect", effect), offer)
+    cluster = MemoryCluster(dict.fromkeys((1, 2), module.Served))
+    cluster.client(module.Served).offer("1A")
+    cluster.client(module.Served).book(module.Booking(seat="1A"))
+    assert fails_without_its_data == ("sold, which the command book still reads" in objection_to(version(), cluster))
+
+
 def test_an_earlier_release_objects_if_it_runs_commands_that_change_the_attribute():
     cluster, _ = in_use(*FEE)
     released = Needs(f"{cluster.nodes[2].raft_program()}/values")

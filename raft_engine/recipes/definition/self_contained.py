@@ -35,14 +35,14 @@ _OPERATORS: Final = (
     "UNARY_NEGATIVE",
     "BUILD_TUPLE",
 )
-_DIVISIONS: Final = ("/", "//", "%", "/=", "//=", "%=")
-_FUNCTIONS: Final = ("len", "sum", "sorted", "iter", "list", "set", "dict")
+DIVISIONS: Final = ("/", "//", "%", "/=", "//=", "%=")
+FUNCTIONS: Final = ("len", "sum", "sorted", "iter", "list", "set", "dict")
 _FUNCTIONS_THAT_NEED_AN_ITEM: Final = ("next", "min", "max")
-_METHODS: Final = (
+METHODS: Final = (
     *("append", "appendleft", "add", "extend", "update", "insert", "setdefault", "discard", "clear", "sort", "reverse"),
     *("get", "count", "keys", "values", "items"),
 )
-_METHODS_THAT_NEED_AN_ITEM: Final = ("pop", "popleft", "popitem", "remove", "move_to_end", "index")
+METHODS_THAT_NEED_AN_ITEM: Final = ("pop", "popleft", "popitem", "remove", "move_to_end", "index")
 
 
 class _Value(Enum):
@@ -109,13 +109,13 @@ class _Stack:
             self.values += [_Value.SELF if variable == self._self_name else _Value.OTHER for variable in variables]
         elif step.opname == "LOAD_GLOBAL":
             is_called = _effect(step) == 2  # a callable takes two places on the stack
-            _require(not is_called or name in (*_FUNCTIONS, *_FUNCTIONS_THAT_NEED_AN_ITEM))
+            _require(not is_called or name in (*FUNCTIONS, *_FUNCTIONS_THAT_NEED_AN_ITEM))
             self.values += [name, name] if is_called else [_Value.OTHER]
         else:
             _require(step.opname in ("LOAD_ATTR", "LOAD_METHOD"))
             [owner] = self._pop(1)
             if _effect(step) == 1:
-                _require(owner is _Value.OWN and name in (*_METHODS, *_METHODS_THAT_NEED_AN_ITEM))
+                _require(owner is _Value.OWN and name in (*METHODS, *METHODS_THAT_NEED_AN_ITEM))
                 self.values += [name, name]
             else:
                 _require(owner is not _Value.OWN or self._is_tested)  # the attribute may be None
@@ -124,9 +124,9 @@ class _Stack:
     def _call(self, callee: _Value | str, *arguments: _Value | str) -> None:
         _require(isinstance(callee, str))
         is_pop_with_default = callee == "pop" and len(arguments) == 2
-        needs_item = callee in (*_FUNCTIONS_THAT_NEED_AN_ITEM, *_METHODS_THAT_NEED_AN_ITEM) and not is_pop_with_default
+        needs_item = callee in (*_FUNCTIONS_THAT_NEED_AN_ITEM, *METHODS_THAT_NEED_AN_ITEM) and not is_pop_with_default
         _require(self._is_tested or not needs_item)
-        if callee in (*_FUNCTIONS, *_FUNCTIONS_THAT_NEED_AN_ITEM):
+        if callee in (*FUNCTIONS, *_FUNCTIONS_THAT_NEED_AN_ITEM):
             _require(all(argument is _Value.OWN for argument in arguments))  # another argument may be an iterator
             self.values.append(_Value.OWN)
         else:
@@ -159,7 +159,7 @@ class _Stack:
     def _compute(self, step: dis.Instruction) -> None:
         is_new_collection = step.opname in ("BUILD_LIST", "BUILD_SET", "BUILD_MAP") and not step.arg
         _require(is_new_collection or step.opname in _OPERATORS)
-        _require(self._is_tested or step.argrepr not in _DIVISIONS)
+        _require(self._is_tested or step.argrepr not in DIVISIONS)
         self._pop(1 - _effect(step))
         self.values.append(_Value.OWN if is_new_collection else _Value.OTHER)
 
@@ -252,6 +252,14 @@ class _Function:
         return next(at for at, step in enumerate(self._steps) if step.offset >= self._steps[jump].argval)
 
 
+def function_around(steps: list[dis.Instruction], position: int) -> tuple[int, int]:
+    """Return the start and the end of the function at a position, among the instructions of several functions."""
+    starts = [at for at in range(1, len(steps)) if steps[at].offset <= steps[at - 1].offset]
+    start = max((at for at in starts if at <= position), default=0)
+    end = min((at for at in starts if at > position), default=len(steps))
+    return start, end
+
+
 def self_contained(steps: list[dis.Instruction], self_name: str, read: int) -> set[int]:
     """Return the positions around the read of an attribute at which that attribute affects only itself.
 
@@ -260,8 +268,6 @@ def self_contained(steps: list[dis.Instruction], self_name: str, read: int) -> s
         self_name: What the functions call the object that has the attribute.
         read: The position in `steps` of the instruction that loads the attribute.
     """
-    starts = [at for at in range(1, len(steps)) if steps[at].offset <= steps[at - 1].offset]
-    start = max((at for at in starts if at <= read), default=0)
-    end = min((at for at in starts if at > read), default=len(steps))
+    start, end = function_around(steps, read)
     function = _Function(steps[start:end], self_name, steps[read].argval)
     return {start + at for at in function.self_contained_from(read - start)}

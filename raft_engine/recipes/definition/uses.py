@@ -21,10 +21,11 @@ import itertools
 import textwrap
 from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from raft_engine.recipes.definition.calls import Command, Method
-from raft_engine.recipes.definition.self_contained import self_contained
+from raft_engine.recipes.definition.rewriting import only_rewrites
+from raft_engine.recipes.definition.self_contained import function_around, self_contained
 from raft_engine.recipes.values.kinds import SCALARS
 
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
@@ -170,18 +171,18 @@ def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> None
 def _influential(steps: list[dis.Instruction], self_name: str) -> set[str]:
     """Return the attributes of `self` whose values may affect something other than themselves.
 
-    A read does not count if its line writes the attribute again, as in `self.count = self.count + 1` and
-    `self.items.append(x)`. Nor does it count in code that changes only that attribute (self_contained.py).
+    `self.items.append(x)` is no read. A read does not count if its value only returns to the attribute on the same line
+    (rewriting.py), or in code that changes only that attribute (self_contained.py).
     """
     reads: list[tuple[str, int | None, int]] = []
-    writes: set[tuple[str, object]] = set()
+    writes: dict[tuple[str, int | None], int] = {}
     for at, step in enumerate(steps):
         accesses_attribute = step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS)
         if not accesses_attribute or not _pushes_variable(steps[at - 1], self_name):
             continue
         line = step.positions.lineno if step.positions else None
         if step.opname in _ATTRIBUTE_STORES or _only_fills(steps, at + 1):
-            writes.add((step.argval, line))
+            writes.setdefault((step.argval, line), at)
         else:
             reads.append((step.argval, line, at))
 
@@ -191,9 +192,40 @@ def _influential(steps: list[dis.Instruction], self_name: str) -> set[str]:
         if name in influential or (name, at) in harmless:
             continue
         harmless.update((name, position) for position in self_contained(steps, self_name, at))
-        if (name, at) not in harmless and (name, line) not in writes:
+        if (name, at) not in harmless and not _is_rewritten(steps, self_name, writes.get((name, line))):
             influential.add(name)
     return influential
+
+
+def _is_rewritten(steps: list[dis.Instruction], self_name: str, write: int | None) -> bool:
+    """Return whether the line of a read has a write of the same attribute, and the value goes only there."""
+    if write is None:
+        return False
+    start, end = function_around(steps, write)
+    return only_rewrites(steps[start:end], self_name, write - start)
+
+
+@functools.lru_cache(maxsize=1024)
+def needing_items(cls: type, command: str) -> set[str]:
+    """Return the attributes in which a command updates items, as by `self.sold[name] += 1`, and does nothing else.
+
+    The command neither tests nor inserts the item. So it fails halfway if such an attribute is an empty dict or list.
+    """
+    updated: set[str] = set()
+    used_otherwise: set[str] = set()
+    for steps, self_name in _reachable_code(cls, command, deep=True):
+        looked_up: set[tuple[str, object]] = set()
+        for at, step in enumerate(steps):
+            if step.opname not in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS) or not _pushes_variable(steps[at - 1], self_name):
+                continue
+            place = step.argval, step.positions and step.positions.lineno
+            access = _item_access(steps, at + 1) if step.opname in _ATTRIBUTE_LOADS else None
+            if access in ("update", "lookup"):
+                updated.add(step.argval)
+                looked_up.add(place)
+            elif access != "assignment" or place not in looked_up:  # the latter is `self.sold[name] = self.sold[name] + 1`
+                used_otherwise.add(step.argval)
+    return updated - used_otherwise
 
 
 def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_name: str) -> bool:
@@ -275,27 +307,33 @@ def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
     """Return whether the value that was just loaded is only added to, as by `.append(x)` or `[key] = x`."""
     if steps[at].opname in _ATTRIBUTE_LOADS:
         return steps[at].argval in _FILLING_METHODS
-    return _assigns_item(steps, at)
+    return _item_access(steps, at) in ("assignment", "update")
 
 
-def _assigns_item(steps: list[dis.Instruction], at: int) -> bool:
-    """Return whether the instructions from `at` on assign an item of the collection that was just loaded.
+def _item_access(steps: list[dis.Instruction], at: int) -> Literal["assignment", "update", "lookup"] | None:
+    """Return what the instructions from `at` on do to an item of the collection that was just loaded, if anything.
 
     The key may take any number of instructions, so this function counts the values above the collection on the stack.
-    An assignment begins when only the key is there:
+    The access begins when only the key is there:
 
-        [a + b] = x    load a (1 value), load b (2), add (1), STORE_SUBSCR
-        [a] += x       load a (1 value), COPY 2
+        assignment   [a + b] = x    load a (1 value), load b (2), add (1), STORE_SUBSCR
+        update       [a] += x       load a (1 value), COPY 2
+        lookup       [a]            load a (1 value), BINARY_SUBSCR
     """
     values_above = 0
-    for step in itertools.islice(steps, at, None):
-        begins_assignment = step.opname == "STORE_SUBSCR" or (step.opname, step.arg) == ("COPY", 2)
-        if values_above == 1 and begins_assignment:
-            return True
+    for previous, step in itertools.pairwise(steps[at - 1 :]):
+        if values_above == 1:
+            is_slice = previous.opname == "BUILD_SLICE" or isinstance(previous.argval, slice)
+            if step.opname == "STORE_SUBSCR":
+                return "assignment"
+            if (step.opname, step.arg) == ("COPY", 2):
+                return "update"
+            if (step.opname == "BINARY_SUBSCR" or step.argrepr == "[]") and not is_slice:
+                return "lookup"
         values_above += dis.stack_effect(step.opcode, step.arg)
         if values_above <= 0 or step.opname == "SWAP":
-            return False  # the collection has been used otherwise, or may have moved
-    return False
+            return None  # the collection has been used otherwise, or may have moved
+    return None
 
 
 def _pushes_variable(step: dis.Instruction, variable: str) -> bool:

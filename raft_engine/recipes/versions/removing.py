@@ -20,12 +20,12 @@ with `prepare_deploy` first.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Sized
 from typing import Final, NamedTuple
 
 from raft_engine.errors import Rejected
 from raft_engine.recipes.definition.program import Program
-from raft_engine.recipes.definition.uses import used_by_commands
+from raft_engine.recipes.definition.uses import needing_items, used_by_commands
 from raft_engine.recipes.stored.state import State
 from raft_engine.types.deploys import Needs
 
@@ -62,10 +62,17 @@ def commands_reading(state: State, among: Collection[str] | None = None) -> dict
     by_attribute: dict[str, list[str]] = {}
     for command in all_commands:
         attributes_read = used_by_commands(state.machine.__class__, command, deep=True).influential
-        for name in attributes_read:
+        items_needed = {name for name in needing_items(state.machine.__class__, command) if _begins_empty(state, name)}
+        for name in attributes_read | items_needed:
             if among is None or name in among:
                 by_attribute.setdefault(name, []).append(command)
     return by_attribute
+
+
+def _begins_empty(state: State, name: str) -> bool:
+    """Return whether each lookup of an item would fail if the attribute were set aside."""
+    first = state.tracker.first_value(name)
+    return isinstance(first, Sized) and len(first) == 0 and not hasattr(first, "__missing__")
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:
