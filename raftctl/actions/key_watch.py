@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Iterator
+from http import HTTPStatus
 from typing import Final
 
 from raft_engine.common.ttl_keys import is_ttl_bookkeeping
@@ -93,6 +94,8 @@ class KeyWatch:
                 if not has_failed:
                     has_failed = True
                     deadline.restart()  # the search for another node gets the whole time
+            if self._url is None and all(map(_is_other_server, errors.values())):
+                raise next(iter(errors.values()))
             gaps = [error for error in errors.values() if error.code in _GAPS]
             rounds_with_gap += bool(gaps)
             if len(gaps) == len(errors) or rounds_with_gap == ROUNDS_WITH_GAP or not deadline.again(every_s=0.2):
@@ -123,6 +126,11 @@ class KeyWatch:
         if timeout_s := self._session.timeout_s:
             message += f"; gave up after {timeout_s:g} s (--timeout)"
         return CtlError(code, message, reasons=_reasons(errors), hint=Advice("check the cluster", Command("status")))
+
+
+def _is_other_server(error: CtlError) -> bool:
+    """Return whether something else than a node has answered, such as etcd. A balancer without nodes answers with 5xx."""
+    return error.code == "not_an_endpoint" and (error.status or 0) < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
 def _reasons(errors: dict[str, CtlError]) -> list[str]:

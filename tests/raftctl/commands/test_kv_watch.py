@@ -95,6 +95,17 @@ def test_an_outage_is_waited_out_until_the_timeout(cluster, raftctl):
     assert "6  put     k  new\n" == ended.out
 
 
+def test_another_kind_of_server_is_not_asked_again(cluster, raftctl, polls):
+    cluster.answers(CHANGES, *[lambda _: httpx.Response(404, text="404 page not found")] * 999, method="GET")
+    assert "--engine etcd" in raftctl("kv watch k", code=4).err
+    assert [1, 2, 3] == [node for node, _ in polls]
+
+
+def test_a_balancer_without_nodes_is_waited_out_at_the_start(cluster, raftctl):
+    cluster.answers(CHANGES, *[lambda _: httpx.Response(503)] * 9, reply(6, ("put", "k", 6)), method="GET")
+    raftctl("kv watch k --after 5 --count 1")
+
+
 def test_a_revoked_token_ends_the_watch(cluster, raftctl, polls):
     cluster.answers(CHANGES, problem(401, "unauthorized"), method="GET")
     raftctl("kv watch k --after 5", code=12)
