@@ -319,7 +319,7 @@ _OPERATE: Final = {
         summary="Read and write the bundled key-value store.", listed=Listed.BY_NAME, instead="etcdctl get, put and del, also with --prefix",
     ),
     "kv get": Entry("kv.get", example="greeting"),
-    "kv put": _changing("kv.put", example="greeting hello"),
+    "kv put": _changing("kv.put", example="greeting hello", instead="etcdctl put; for a ttl, etcdctl lease grant and put --lease"),
     "kv delete": _changing("kv_bulk.delete", example="greeting"),
     "kv list": Entry("kv.list_keys", example="config/"),
     "kv watch": Entry("kv_watch.watch", example="--prefix config/ --for 10s", instead="etcdctl watch, also with --prefix"),
