@@ -12,7 +12,8 @@ from tests.rehearsal.programs import CLEAN_ENVIRONMENT, run
 from tests.rehearsal.sandbox import CACHE, CONFINED, SCRATCH
 
 PACKAGES: Final = (
-    "systemd,systemd-sysv,libpam-systemd,dbus,openssh-server,sudo,python3,python3-venv,iproute2,procps,etcd-server,restic"
+    "systemd,systemd-sysv,libpam-systemd,dbus,openssh-server,sudo,python3,python3-venv,iproute2,procps,etcd-server,restic,"
+    "cron,curl,haproxy"
 )
 DEBOOTSTRAP: Final = ("debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm")
 SET_UP: Final = Path(__file__).with_name("image.sh").read_text("utf-8")

@@ -9,7 +9,7 @@ ssh-keygen -q -t ed25519 -N '' -C rehearsal -f ~op/.ssh/id_ed25519
 cp ~op/.ssh/id_ed25519.pub ~op/.ssh/authorized_keys
 chown -R op: ~op
 
-systemctl disable etcd # only the events for etcd start it
+systemctl disable etcd cron haproxy # the events that need them start them
 
 # Each host makes its own identity when it first boots.
 rm -f /etc/ssh/ssh_host_* /var/lib/dbus/machine-id /var/cache/apt/archives/*.deb

@@ -25,8 +25,15 @@ def shown(page: str, heading: str, words: Mapping[str, object] | None = None) ->
     return commands(section(page, heading, words))
 
 
-def inline(page: str, heading: str, beginning: str) -> str:
+def block(page: str, heading: str, language: str, words: Mapping[str, object] | None = None) -> str:
+    """Return the first code block of a section in this language."""
+    found = re.findall(rf"(?s)```{language}\n(.*?)```", section(page, heading, words))
+    require(found, f"the section {heading!r} of {page} has no block of {language}")
+    return found[0]
+
+
+def inline(page: str, heading: str, beginning: str, words: Mapping[str, object] | None = None) -> str:
     """Return the first code in the running text of a section that begins so."""
-    found = re.findall(rf"`({re.escape(beginning)}[^`]*)`", section(page, heading))
+    found = re.findall(rf"`({re.escape(beginning)}[^`]*)`", section(page, heading, words))
     require(found, f"the section {heading!r} of {page} does not name {beginning!r}")
     return " ".join(found[0].split())

@@ -18,7 +18,9 @@ from tests.rehearsal.sandbox import HOSTS
 
 DOMAIN: Final = "rehearsal.test"
 NAME_SERVERS: Final = ("10.0.0.253", "10.0.0.252")
-_NUMBERS: Final = {"desk": 100, **{f"n{number}": number for number in range(1, 50)}}
+_NUMBERS: Final = {"desk": 100, "balancer": 101, "app1": 102, "app2": 103} | {
+    f"n{number}": number for number in range(1, 50)
+}
 _RESOLV_CONF: Final = "".join(f"nameserver {address}\n" for address in NAME_SERVERS)
 """It has no options, so a look-up waits the usual 5 s for a silent server before it asks the next."""
 
@@ -67,6 +69,11 @@ def dropped_ipv6() -> AbstractContextManager[None]:
     Neighbours are still found, as behind a firewall. So no error tells a program to try another address.
     """
     return _dropping("bridge", "forward", "ether type ip6 meta l4proto tcp", "IPv6")
+
+
+def dropped_requests_to_nodes(host: Host) -> AbstractContextManager[None]:
+    """Drop what a host sends to the nodes' management ports."""
+    return _dropping("bridge", "forward", f'iifname "{host.name}" tcp dport 9101', "a node directly")
 
 
 @contextmanager

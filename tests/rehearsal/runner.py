@@ -12,7 +12,8 @@ The cluster loses its majority early, so nearly all of that happens on a recover
 rest until the survivor is back, and during a restore.
 
 A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
-hand, and adopted. The last is Debian's etcd service, which is rebuilt, restarted and restored
+hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
+HAProxy. The last is Debian's etcd service, which is rebuilt, restarted and restored
 under the same clients and a watcher, and again with each other layout of its unit.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its

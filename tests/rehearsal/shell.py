@@ -35,6 +35,10 @@ class Shell:
         other.home, other._enter = self._computer.path(home), f"HOME={home} && cd"
         return other
 
+    def at(self, computer: Host) -> Shell:
+        """Return the user's shell on another computer, with the same transcript."""
+        return Shell(computer, self._transcript)
+
     def type(self, line: str, code: int = 0) -> str:
         """Return the output of a command on the operator's computer, whose Python lacks what only Linux has."""
         return self._run(line, code, ON_A_LAPTOP).stdout

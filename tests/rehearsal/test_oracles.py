@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from tests.rehearsal import checks
+from tests.rehearsal.applications import holders_in_turn, replayed
 from tests.rehearsal.clients import Clients
 from tests.rehearsal.etcd.store import encoded
 from tests.rehearsal.etcd.watcher import Watcher
@@ -152,3 +153,15 @@ def test_a_watch_that_goes_back_is_noticed():
 
 def test_a_watcher_lists_again_when_the_history_is_gone():
     assert watcher_after({"compact_revision": "8"}).judge({"b": 9}) == []
+
+
+def test_holders_of_a_lock_may_follow_each_other_but_not_overlap():
+    first, second = [(1.0, 7), (2.0, 7)], [(3.0, 9), (4.0, 9)]
+    assert holders_in_turn(second + first) == [7, 9]
+    with pytest.raises(Failure, match="token 7 has acted after"):
+        holders_in_turn([*first, *second, (3.5, 7)])
+
+
+def test_a_replayed_copy_has_the_latest_values_and_no_deleted_key():
+    changes = [("put", "a", "1"), ("put", "b", "1"), ("delete", "a", None), ("put", "b", "2")]
+    assert replayed({"op": op, "key": key, "value": value} for op, key, value in changes) == {"b": "2"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.rehearsal import deployment, manual, sandbox
+from tests.rehearsal import balancer, deployment, manual, sandbox
 from tests.rehearsal.__main__ import by_cluster, parse
 from tests.rehearsal.etcd.deployment import documented
 from tests.rehearsal.names import DOMAIN
@@ -39,10 +39,20 @@ def test_an_event_runs_on_the_cluster_that_began_before_it():
         ("maintenance.md", "The way back", 2),
         ("backup-copies.md", "Check the copies", 2),
         ("backup-copies.md", "Restore from the copy", 3),
+        ("coordination.md", "Follow a configuration", 7),
+        ("coordination.md", "Register a service", 4),
+        ("coordination.md", "Run a cron job once", 1),
     ],
 )
 def test_the_manual_has_the_commands_of_the_events(page, heading, count):
     assert len(manual.shown(page, heading)) == count
+
+
+def test_the_balancer_has_a_second_frontend_for_raftctl():
+    _, for_applications, for_raftctl = balancer.configuration().split("\nfrontend ")
+    assert "GET /readyz" in for_applications
+    assert "GET /livez" in for_raftctl
+    assert f"bind :{balancer.RAFTCTL_PORT} " in for_raftctl
 
 
 def test_the_readme_deploys_the_rehearsals_wheels_to_its_hosts():

@@ -11,9 +11,10 @@ from functools import partial
 from typing import Final
 
 from tests.rehearsal.cluster import Cluster
-from tests.rehearsal.deployment import deploy_by_hand, deploy_last_release
+from tests.rehearsal.deployment import deploy, deploy_by_hand, deploy_last_release
 from tests.rehearsal.etcd.layouts import LAYOUTS
 from tests.rehearsal.events import (
+    coordination,
     copies,
     credentials,
     disks,
@@ -32,9 +33,9 @@ from tests.rehearsal.events import (
     versions,
 )
 
-OWN_CLUSTERS: Final = {"upgrade": deploy_last_release, "adopt": deploy_by_hand}
-"""Each of these events begins a cluster of its own, on the last release. Events that are named after it use that cluster."""
-NEED_LAST_RELEASE: Final = {*OWN_CLUSTERS, "way-back"}
+OWN_CLUSTERS: Final = {"upgrade": deploy_last_release, "adopt": deploy_by_hand, "coordination": deploy}
+"""Each of these events begins a cluster of its own. Events that are named after it use that cluster."""
+NEED_LAST_RELEASE: Final = {"upgrade", "way-back", "adopt"}
 PAUSES_MAX_S: Final = dict.fromkeys(("two-operators", "wrong-setting", "broken-version", "remove"), 1.0)
 """For how long an event may pause writes on a quiet machine."""
 ETCD_EVENTS: Final = {
@@ -85,5 +86,6 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "upgrade": versions.upgrade,
     "way-back": versions.way_back,
     "adopt": versions.adopt,
+    "coordination": coordination.three_jobs,
     **ETCD_EVENTS,
 }

@@ -14,9 +14,9 @@ from tests.rehearsal.store import PREFIX
 NODE: Final = 3
 
 
-def healthy_node(cluster: Cluster) -> str:
-    """Rebuild a node that has no fault."""
-    node = max(cluster.hosts)
+def healthy_node(cluster: Cluster, node: int | None = None) -> str:
+    """Rebuild a node that has no fault, by default the last one."""
+    node = node or max(cluster.hosts)
     before = cluster.status(node)
     cluster.expect_restart(node)  # by the driver ssh
     _rejoin(cluster, node)

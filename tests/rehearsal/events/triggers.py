@@ -27,8 +27,8 @@ def transfer_leader(cluster: Cluster) -> str:
     return f"node {target} took over"
 
 
-def elect(cluster: Cluster) -> str:
-    for number in range(1, ELECTIONS + 1):
+def elect(cluster: Cluster, elections: int = ELECTIONS) -> str:
+    for number in range(1, elections + 1):
         old_term, _ = cluster.leadership()
         result = cluster.operator.data(f"raftctl trigger elect --force --yes --confirm {NAME}")
         require(
@@ -36,7 +36,7 @@ def elect(cluster: Cluster) -> str:
             f"in election {number}, node {result['node']} won no term after {old_term}: {result}",
         )
         cluster.clients.wait_for_progress()
-    return f"won {number} of {ELECTIONS}"
+    return f"won {number} of {elections}"
 
 
 def snapshot(cluster: Cluster) -> str:
