@@ -103,7 +103,7 @@ def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Seq
     guarded = GuardedCommand(command, ttl_s)
     with signals.handled_by(guarded.pass_on, PASSED_ON):
         with closing(guarded):
-            outcome = or_error(_run, key_lock, guarded, key, variables)
+            outcome = or_error(_run, key_lock, guarded, key, variables, ttl_s)
         key_lock.release()
         signals.block_interrupts()  # the outcome is known
     if isinstance(outcome, CtlError):
@@ -111,7 +111,7 @@ def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Seq
     session.exit_code = outcome
 
 
-def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[str, str]) -> int:
+def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[str, str], ttl_s: float) -> int:
     """Start the command, renew the lock until the command has ended, and return its exit code.
 
     No error of a renewal ends the attempts, because another node may answer differently. The guard decides when
@@ -124,6 +124,10 @@ def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[s
     renew_at = key_lock.renewed_at + key_lock.renew_every_s
     failure: CtlError | None = None
     while (outcome := guarded.wait(until=renew_at)) is None:
+        if now() >= key_lock.renewed_at + TERMINATE_AT * ttl_s:
+            # No renewal saves the command any more. One that hangs would keep raftctl from standing in for a frozen guard.
+            renew_at = math.inf
+            continue
         is_renewed = or_error(key_lock.renew)
         if isinstance(is_renewed, CtlError):
             failure = is_renewed

@@ -5,11 +5,14 @@ from __future__ import annotations
 import httpx
 import pytest
 
-from tests.raftctl.fake_cluster import problem
+from raftctl.actions import lock_guard
+from tests.raftctl.fake_cluster import log_id, problem, timeout_of
 
 pytestmark = pytest.mark.usefixtures("cluster")
 PATH = "/v1/kv/k"
 HELD = (b'{"holder": "ann@web1", "pid": 7, "id": "x"}', 5)
+
+APPLIED = {"log_id": log_id(101), "revision": 5}
 
 
 def writes(cluster) -> list[str]:
@@ -100,3 +103,20 @@ def test_a_failed_release_keeps_the_exit_code_of_the_command(raftctl, cluster):
 def test_a_renewal_leaves_a_failed_node(raftctl, cluster):
     cluster.answers(PATH, *[problem(500, "fatal")] * 100, method="PATCH", node=1)
     raftctl("lock k -- true")
+
+
+@pytest.mark.slow
+def test_a_hanging_renewal_does_not_delay_the_work_of_a_frozen_guard(raftctl, cluster, clock, monkeypatch):
+    """raftctl's clock is far ahead, so the guard never acts."""
+    begun, ahead_s = clock.monotonic(), 2 * lock_guard.now() + 10_000
+    for module in ("actions.key_lock", "actions.guarded_command", "commands.lock"):
+        monkeypatch.setattr(f"raftctl.{module}.now", lambda: clock.monotonic() + ahead_s)
+    monkeypatch.setattr(lock_guard, "readable", lambda _pipes, within_s: clock.sleep(max(within_s, 0.001)))
+
+    def hang(request):
+        clock.sleep(timeout_of(request))
+        raise httpx.ReadTimeout("timed out")
+
+    cluster.answers(PATH, httpx.Response(200, json=APPLIED), *[hang] * 10, method="PATCH")
+    raftctl("lock k --ttl 15s -- sleep 1000", code=9)
+    assert clock.monotonic() - begun == pytest.approx(0.9 * 15, abs=0.1)
