@@ -71,6 +71,8 @@ class KeyLock:
             self._value = msgspec.json.encode(_Holder(operator_and_host(), os.getpid(), uuid.uuid4().hex))
         self._undecided_creation = ""
         """The request id of a creation that may have taken effect."""
+        self._created_in = ""
+        """The id of the cluster to which the last creation was first sent."""
 
     @property
     def renew_every_s(self) -> float:
@@ -109,10 +111,19 @@ class KeyLock:
         if self.revision is None:
             self._session.deadline.begin(max(limit.left_s, _LAST_ANSWER_S))
             self._create()
-        return self.revision is not None and self.renew()
+        if self.revision is None or not self.renew():
+            return False
+        if self._created_in == self._session.engine.cluster_id:
+            return True
+        # The key may have come back with a backup, and the old cluster may have given higher tokens since.
+        self._delete(str(uuid.uuid4()))
+        self.revision = None
+        return self._take(limit)
 
     def _create(self) -> None:
         was_undecided = bool(self._undecided_creation)
+        if not was_undecided:
+            self._created_in = self._session.engine.cluster_id
         request_id = self._undecided_creation or str(uuid.uuid4())
         self._undecided_creation = request_id
         try:

@@ -92,6 +92,11 @@ class HttpClusterClient:
         name, _id = self._nodes.identity.meant or ("", "")
         return name
 
+    @property
+    def cluster_id(self) -> str:
+        """The id of the cluster that requests are for. It changes when the client follows the nodes into a new cluster."""
+        return self._nodes.identity.id
+
     def observe(self, *, full_timeout_for: Container[int] = ()) -> Observation:
         return self._progress.observe(lambda: self._nodes.observe(full_timeout_for=full_timeout_for))
 

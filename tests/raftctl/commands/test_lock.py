@@ -120,3 +120,33 @@ def test_a_hanging_renewal_does_not_delay_the_work_of_a_frozen_guard(raftctl, cl
     cluster.answers(PATH, httpx.Response(200, json=APPLIED), *[hang] * 10, method="PATCH")
     raftctl("lock k --ttl 15s -- sleep 1000", code=9)
     assert clock.monotonic() - begun == pytest.approx(0.9 * 15, abs=0.1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("method", ["PUT", "PATCH"])
+def test_a_key_that_a_restore_brings_back_gives_no_token(raftctl, cluster, clock, monkeypatch, tmp_path, method):
+    """The backup has the key and its request id, and the old cluster may have given higher tokens since."""
+
+    def lose_all_nodes(_request):
+        cluster.down = dict.fromkeys((1, 2, 3), httpx.ConnectError("refused"))
+        monkeypatch.setattr(clock, "sleep", restore)
+        raise httpx.ReadTimeout("timed out")
+
+    def restore(seconds):
+        clock.now += seconds
+        if cluster.down and clock.now > back_at:
+            cluster.down = {}
+            cluster.keys[b"k"] = (b"ours", 5)
+            for node in cluster.nodes.values():
+                node["cluster_id"] = "d" * 32
+
+    def apply(request):
+        assert request.headers["x-raft-cluster"] == cluster.nodes[1]["cluster_id"]
+        return httpx.Response(200, json=APPLIED)
+
+    back_at = clock.now + 2
+    cluster.answers(PATH, lose_all_nodes, method=method)
+    for each in ("PUT", "PATCH"):
+        cluster.answers(PATH, apply, method=each)
+    raftctl("lock k -- sh -c", f"echo $RAFTCTL_LOCK_REVISION > {tmp_path}/token")
+    assert int((tmp_path / "token").read_text()) > 5
