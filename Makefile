@@ -6,7 +6,7 @@
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-tenth test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
+.PHONY: demo test verify fix docs test-all bench release help test-rest test-plain test-tenth test-wheel test-lowest test-newest test-python quick acceptance rehearsal kubernetes compose pictures pins simulate simulate-sample simulate-slice simulate-rejoins simulate-operator failure-points self-healing coordination-campaign crash-points fuzz etcd-failure-points storage-campaign damage-campaign spec traces mutants mutation scale soak compiled compiled-quick compiled-test clean
 unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Tests start hundreds of Pythons: without its bytecode each of them compiles the source again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -195,6 +195,10 @@ failure-points: $(TOOLS) ## Every runbook on real processes with every fault at 
 
 self-healing: $(TOOLS) ## Real nodes get one fault after the other for MINUTES=5 minutes, and only doctor --fix acts; prints how long it takes
 	@$(IN_SANDBOX) $(BIN)/python -m tests.acceptance.self_healing --seed $(SEED) --minutes $(MINUTES)
+	@rm -rf $(SANDBOX)
+
+coordination-campaign: $(TOOLS) ## Watchers, expiring keys and locks on real nodes under every fault: ROUNDS=3 rounds from SEED=1 on; PLANT=hides_a_gap adds a bug
+	@$(IN_SANDBOX) $(BIN)/python -m tests.campaigns.coordination --seed $(SEED) --rounds $(or $(ROUNDS),3) $(if $(PLANT),--plant $(PLANT))
 	@rm -rf $(SANDBOX)
 
 crash-points: $(TOOLS) ## The stores in every crash, each recovery cut and failed too; MIXED=200 further scripts, ONLY=wipe for some

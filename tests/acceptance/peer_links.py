@@ -150,13 +150,20 @@ class EncryptedLinks(PeerLinks):
         super().__init__({node.node_id: node.raft_port for node in cluster})
 
     def _greeting(self, dialer: socket.socket) -> tuple[bytes, int]:
-        name = f"socket:[{inode_of_other_end(dialer)}]"
+        inode = inode_of_other_end(dialer)
         for node in self._cluster:
-            for descriptor in Path(f"/proc/{node.process.pid}/fd").glob("*") if node.alive else ():
-                with suppress(OSError):
-                    if str(descriptor.readlink()) == name:
-                        return b"", node.node_id
+            if node.alive and has_socket(node.process.pid, inode):
+                return b"", node.node_id
         raise EOFError
+
+
+def has_socket(pid: int, inode: int) -> bool:
+    with suppress(OSError):  # the process has ended
+        for descriptor in Path(f"/proc/{pid}/fd").iterdir():
+            with suppress(OSError):
+                if str(descriptor.readlink()) == f"socket:[{inode}]":
+                    return True
+    return False
 
 
 def inode_of_other_end(connection: socket.socket) -> int:

@@ -1,0 +1,26 @@
+"""A short round of the coordination campaign, and the proof that the campaign finds each planted bug."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.campaigns.coordination.oracles import violations
+from tests.campaigns.coordination.planted import BUGS, tree_with
+from tests.campaigns.coordination.rounds import SHORT, play
+
+pytestmark = pytest.mark.full
+
+SEEDS = range(1, 4)
+"""A busy machine can hide a bug from one round."""
+
+
+@pytest.mark.slow
+def test_a_short_round_keeps_every_promise(tmp_path):
+    assert violations(play(tmp_path, 1, SHORT)) == []
+
+
+@pytest.mark.parametrize("name", BUGS)
+def test_a_planted_bug_is_found(tmp_path, name):
+    source = tree_with(BUGS[name], tmp_path / "source")
+    found = (one for seed in SEEDS for one in violations(play(tmp_path / str(seed), seed, SHORT, source)))
+    assert any(one.startswith(f"{BUGS[name].by}: ") for one in found)
