@@ -347,10 +347,11 @@ class _Run:
     def _check_queries(self, nodes: Redeploy, queries: list[tuple[Request, str]], history: list[str]) -> None:
         """Check that each query answers as it would with the flags off, or as it would with current data."""
         for request, text in queries:
-            revived, cleared, updated = (
-                node.raft_outcome(request.data) for node in (nodes.revived, nodes.cleared, nodes.updated)
+            revived, control, cleared, updated = (
+                node.raft_outcome(request.data) for node in (nodes.revived, nodes.control, nodes.cleared, nodes.updated)
             )
-            if _comparable(revived) not in (_comparable(cleared), _comparable(updated)):
+            is_repeatable = _comparable(revived) == _comparable(control)
+            if is_repeatable and _comparable(revived) not in (_comparable(cleared), _comparable(updated)):
                 raise self.failed(
                     f"the deploy after a rollback changes the result of {text} from {_as_seen_by_caller(request, cleared)!r:.200} "
                     f"to {_as_seen_by_caller(request, revived)!r:.200}, because it brings back {', '.join(nodes.outdated)} "

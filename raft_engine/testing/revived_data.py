@@ -29,17 +29,19 @@ Make = Callable[[], Replicated]
 
 
 class Redeploy(NamedTuple):
-    """Three nodes with the same values of the old version's attributes, after a rollback.
+    """Nodes with the same values of the old version's attributes, after a rollback.
 
     Attributes:
         outdated: The names of the outdated attributes.
         revived: A node that runs the new version again.
+        control: A second such node. A query that answers differently on it depends on more than the state.
         cleared: The same node, if the flags had been cleared before the rollback.
         updated: The same node, if the outdated attributes had missed no change.
     """
 
     outdated: list[str]
     revived: Replicated
+    control: Replicated
     cleared: Replicated
     updated: Replicated
 
@@ -94,13 +96,12 @@ def redeploy(cluster: MemoryCluster, old: Make, new: Make, commands: Iterable[by
     outdated = [name for name, digest in _digests(revived, behind_flags).items() if digest != wanted[name]]
     if not outdated:
         return None
-    cleared = copy_of(rolled_back, new).nodes[1]
+    control, cleared, updated = (copy_of(rolled_back, new).nodes[1] for _ in range(3))
     _reset(cleared, behind_flags)
-    updated = copy_of(rolled_back, new).nodes[1]
     current_values = continued.nodes[1].raft_state.values()
     _reset(updated, outdated)
     updated.raft_state.tracker.assign({name: current_values[name] for name in outdated if name in current_values})
-    return Redeploy(outdated, revived, cleared, updated)
+    return Redeploy(outdated, revived, control, cleared, updated)
 
 
 def _reset(machine: Replicated, names: list[str]) -> None:
