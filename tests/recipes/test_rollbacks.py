@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+import time
+
 import pytest
 
 from raft_engine import Awaited, ConfigError, Rejected, Replicated, command, prepare_deploy, query
@@ -13,6 +16,7 @@ from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
 from tests.polling import until
 from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, REFUND, version
+from tests.service.services import REPLAYING, node_of
 
 NODES = (1, 2)
 PLAIN: list[tuple[str, str]] = []
@@ -103,6 +107,17 @@ class Counting(Stock):
         return self.stock + 1000 * self.sales
 
 
+class Timed(Stock):
+    """Its query has another result each time."""
+
+    @query
+    def clock(self) -> int:
+        return time.monotonic_ns()
+
+
+class TimedNumbers(Numbered, Timed): ...
+
+
 def deploy(cluster, cls, nodes=NODES):
     for node in nodes:
         cluster.restart(node, cls, cluster.snapshot(node))
@@ -161,9 +176,12 @@ def test_the_check_finds_outdated_data_unless_the_flag_is_cleared(new, caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("new", "warns"), [(Numbered, True), (Reserving, False), (Counting, False)])
-def test_the_check_passes_a_flag_that_returns_without_harm(new, warns, caplog):
-    check_upgrade(Stock, new)
+@pytest.mark.parametrize(
+    ("old", "new", "warns"),
+    [(Stock, Numbered, True), (Timed, TimedNumbers, True), (Stock, Reserving, False), (Stock, Counting, False)],
+)
+def test_the_check_passes_a_flag_that_returns_without_harm(old, new, warns, caplog):
+    check_upgrade(old, new)
     assert warns == ("brings back" in caplog.text)
 
 
@@ -299,6 +317,28 @@ async def test_a_deploy_after_a_rollback_warns_of_a_flag_that_returns(started, c
 )
 def test_only_a_rollback_or_a_removal_keeps_an_empty_node_from_the_whole_log(history, may_fail):
     assert may_fail == may_fail_from_start(after(*history).nodes[1].raft_state, NODES)
+
+
+@pytest.mark.slow
+async def test_a_rolled_back_node_purges_only_its_first_entry(started):
+    services = await started(1, machine=Sites)
+    await services.rafts[1].state_machine.use_sites()
+    await services.stop()
+    await services.start(state_machine=Stock)
+    await until(lambda: services.rafts[1].metrics().purged.index)
+    assert 1 == services.rafts[1].metrics().purged.index
+
+
+@pytest.mark.slow
+async def test_a_node_that_cannot_replay_an_entry_names_the_steps_of_a_rebuild(started):
+    services = await started(1, machine=Sites, config=REPLAYING)
+    await services.rafts[1].state_machine.use_sites()
+    await services.rafts[1].state_machine.sell(1)
+    await services.stop()
+    await services.start(state_machine=Stock)
+    node = node_of(services.rafts[1])
+    await until(lambda: node.fatal)
+    assert re.search(r"that version.*; hint: .*purge-log.*rejoin-node", node.fatal)
 
 
 def test_a_prepared_rollback_counts_but_a_deploy_under_way_does_not():

@@ -61,7 +61,8 @@ class UnknownCall(RaftError):
     __module__ = "raft_engine.recipes.calls"  # see released_paths.py
     hint = (
         "if the other nodes already run this node's version, let the leader send its snapshot instead of that entry: "
-        "run `raftctl purge-log --all --snapshot --upto snapshot`, and then a new `raftctl rejoin-node` for this node"
+        "run `raftctl purge-log --all --snapshot --upto snapshot`, and then a new `raftctl rejoin-node` for this node; "
+        "resuming an earlier rebuild does not help"
     )
     """What to do if the error has stopped a node. The engine adds this to its own error."""
 
