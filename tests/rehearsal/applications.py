@@ -46,12 +46,13 @@ class Machine:
         self.name = name
         self.host = NamedHost(name)
         self.shell = cluster.operator.at(self.host)
+        self._home = self.shell.type("pwd").strip()
         self._operator = cluster.operator
         self._urls = [f"https://{host.address}:9101" for host in cluster.hosts.values()]
         self._token = (cluster.operator.home / f"{APPLICATION}.token").read_text().strip()
         self._services: dict[str, Service] = {}
         run("cp", "-aT", cluster.operator.home / ".local", self.shell.home / ".local")  # the operator's installation
-        self.host.run("ln", "-s", "/home/op/.local/bin/raftctl", "/usr/local/bin/")
+        self.host.run("ln", "-s", f"{self._home}/.local/bin/raftctl", "/usr/local/bin/")
         self._install_jobs()
 
     def connect_to_nodes(self) -> None:
@@ -88,7 +89,7 @@ class Machine:
         self.write("example.sh", f"SHOP_TOKEN=$(cat {APPLICATION}.token) SSL_CERT_FILE=ca.crt exec {example}")
         watches = (f"/usr/local/bin/raftctl kv watch --prefix {prefix} -o jsonl" for prefix in (CONFIGURATION, INSTANCES))
         for unit, line in zip(FOLLOWERS, (*watches, "/bin/sh example.sh"), strict=True):
-            settings = ("User=op", "WorkingDirectory=/home/op", f"StandardOutput=append:/home/op/{unit}")
+            settings = ("User=op", f"WorkingDirectory={self._home}", f"StandardOutput=append:{self._home}/{unit}")
             options = (f"--property={setting}" for setting in (*settings, "StandardError=journal"))
             self.host.run("systemd-run", f"--unit={unit}", *options, *shlex.split(line))
             self._services[unit] = Service.on(self.host, unit)
@@ -131,14 +132,14 @@ class Machine:
 
     def lines(self, name: str) -> list[str]:
         """Return the complete lines of a file in the user's home."""
-        file = self.host.path(f"/home/op/{name}")
+        file = self.host.path(f"{self._home}/{name}")
         return file.read_text().split("\n")[:-1] if file.exists() else []
 
     def write(self, name: str, text: str) -> None:
-        file = self.host.path(f"/home/op/{name}")
+        file = self.host.path(f"{self._home}/{name}")
         file.touch(0o600)
         file.write_text(text)
-        self.host.run("chown", "op:", f"/home/op/{name}")
+        self.host.run("chown", "op:", f"{self._home}/{name}")
 
     def _trust(self, certificate: str) -> None:
         self.write("ca.crt", certificate)
@@ -150,7 +151,7 @@ class Machine:
             self.host.path(f"/usr/{name}").write_text(script)
             self.host.path(f"/usr/{name}").chmod(0o755)
         self.write("crontab", block(PAGE, ONCE, "text", WORDS | {"0 3 * * *": "* * * * *"}))
-        self.host.run("crontab", "-u", "op", "/home/op/crontab")
+        self.host.run("crontab", "-u", "op", f"{self._home}/crontab")
         unit = block(PAGE, "Under systemd", "ini", WORDS | {"User=shop": "User=op"})
         self.host.path(inline(PAGE, "Under systemd", "/etc/systemd/")).write_text(unit)
         self.write("example.py", (ROOT / "examples/coordination.py").read_text("utf-8").replace("shop/", f"{APPLICATION}/"))

@@ -182,7 +182,7 @@ def _let_finish(machines: list[Machine]) -> None:
     """Let the report end, and wait until every job that cron has begun has had the lock, and has ended."""
     for machine in machines:
         machine.host.run("systemctl", "stop", "cron")  # its jobs go on
-        machine.host.run("rm", "/home/op/busy")
+        machine.type("rm busy")
     _wait(
         machines,
         lambda: not any(machine.host.attempt("pgrep", "--full", "CRON|report-once").stdout for machine in machines),
