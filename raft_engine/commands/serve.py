@@ -32,6 +32,9 @@ CHECK_SUMMARY: Final = "Check a node's settings."
 GC_ALLOCATIONS: Final = 50_000
 """The number of new containers between two garbage collections. Writes create no reference cycles;
 CPython's default of 700 costs 2 % and long pauses."""
+GC_THRESHOLDS: Final = (GC_ALLOCATIONS, 0, 600)
+"""Every second collection also takes the middle generation, which so stays small. After ten collections, it could hold
+all objects of 10,000 waiting polls, and scanning those takes longer than an election timeout."""
 _DISK_FULL: Final = ("ENOSPC", "EDQUOT", "SQLITE_FULL")
 
 
@@ -242,7 +245,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
     if had_hangup():  # the files may have changed after they were read
         node.read_security()
     gc.freeze()  # objects that exist now are permanent, so the garbage collector can skip them
-    gc.set_threshold(GC_ALLOCATIONS, 10, 100)
+    gc.set_threshold(*GC_THRESHOLDS)
     notify(os.environ, READY, f"STATUS=node {config.node_id} of cluster {config.cluster}")
     alive = asyncio.create_task(feed_watchdog())
     await node.run(lambda: notify(os.environ, STOPPING))
