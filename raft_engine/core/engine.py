@@ -165,10 +165,11 @@ class Engine:
         return reporting.metrics(self.state, now)
 
     def outline(self) -> Outline:
-        """Return the few metrics that every write needs."""
+        """Return the few metrics that single writes and reads need."""
         state = self.state
         damaged = state.why_out_of_service()
-        return Outline(state.known_leader, state.applied, state.effective, "" if damaged is None else damaged.detail)
+        out_of_service = "" if damaged is None else damaged.detail
+        return Outline(state.known_leader, state.applied, state.effective, out_of_service, state.recovery)
 
     def start(self, now: Millis) -> list[Command]:
         """Return the first commands. Call it once, before any event."""

@@ -615,7 +615,7 @@ class EngineLoop:
         return final_metrics.term, final_metrics.leader
 
     def outline(self) -> Outline | RaftMetrics:
-        """Return the few metrics that each write needs. In another thread, or after the end, return all metrics."""
+        """Return the few metrics that writes and reads need. In another thread, or after the end, return all metrics."""
         if self._final_metrics is not None or self.home.is_elsewhere:
             return self.watch.current()
         return self._engine.outline()

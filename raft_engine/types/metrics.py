@@ -183,9 +183,10 @@ class RaftMetrics(msgspec.Struct, frozen=True):
 
 
 class Outline(msgspec.Struct, frozen=True, gc=False):
-    """The fields of `RaftMetrics` that every write needs. They are cheaper than the complete metrics."""
+    """The fields of `RaftMetrics` that single writes and reads need. They are cheaper than the complete metrics."""
 
     leader: NodeId | None
     applied: LogId
     membership: StoredMembership
     out_of_service: str
+    recovery: Recovery | None

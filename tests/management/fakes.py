@@ -128,6 +128,7 @@ class FakeRaft:
         self.flags_stick = True
         self.counters = Counters()
         self._ticket = 0
+        self._loop = SimpleNamespace(outline=self.metrics)
 
     @property
     def term_and_leader(self):

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.api.engine_view import outline_of
 from raft_engine.common.pacer import Pacer
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.store import KeyValueStore
@@ -85,7 +86,7 @@ def check_has_data(node: NodeControl) -> None:
     Raises:
         ProblemError: The node cannot serve reads.
     """
-    metrics = metrics_of(node)
+    metrics = metrics_of(node) if node.raft is None else outline_of(node.raft)
     if metrics.recovery is not None:
         detail = f"the node is recovering until its log holds entry {metrics.recovery.until.index}"
         raise unreadable(Refusal(RefusalCode.RECOVERING, detail))
