@@ -161,9 +161,6 @@ class OperatedOurs(Operated, Ours):
     def applied(self, number: int) -> int:
         return _index(self.status(number)["applied"])
 
-    def term(self) -> int:
-        return int(str(self.status(self.leader())["term"]))
-
     def data_directory(self, number: int) -> Path:
         return self.directory / f"n{number + 1}"
 
@@ -259,9 +256,6 @@ class OperatedEtcd(Operated, Etcd):
 
     def applied(self, number: int) -> int:
         return int(str(self.status(number).get("raftAppliedIndex", 0)))
-
-    def term(self) -> int:
-        return int(str(self.status(self.leader())["raftTerm"]))
 
     def data_directory(self, number: int) -> Path:
         return self.directory / f"n{number}"

@@ -56,6 +56,7 @@ class Options:
     sizes: Sequence[str] = ("keys", "bytes")
     systems: Sequence[str] = ("ours", "etcd")
     """What the groups `operations` and `rejoin` measure."""
+    expiring_keys: int = 100_000
 
 
 Group = Callable[[Options], Iterator["Row"]]

@@ -36,6 +36,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from command_line import COMMAND_GROUPS
 from connect_rows import CONNECT_GROUPS
+from coordination_rows import COORDINATION_GROUPS
 from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
 from rejoin_rows import rejoin
@@ -50,6 +51,7 @@ GROUPS = (
     ENGINE_GROUPS
     | {"frozen-disk": frozen_disk}
     | SLOW_GROUPS
+    | COORDINATION_GROUPS
     | CONNECT_GROUPS
     | {"results": results}
     | COMMAND_GROUPS
@@ -62,6 +64,7 @@ WORSE_MAX = 0.05
 QUICK_TLS_S = 4.0
 """In one second, a busy machine may not get beyond the handshakes."""
 QUICK_SIZES = ("2000x100",)
+QUICK_EXPIRING_KEYS = 2000
 BUSY_LOAD = 0.5
 """A machine with a higher load is not idle: other programs run on it."""
 STEADY = 1.5
@@ -137,7 +140,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
             file=sys.stderr,
         )
     how = (
-        Options(1, 1.0 if options.tls == NO_TLS else QUICK_TLS_S, 2, options.tls, options.beside)
+        Options(
+            1,
+            1.0 if options.tls == NO_TLS else QUICK_TLS_S,
+            2,
+            options.tls,
+            options.beside,
+            expiring_keys=QUICK_EXPIRING_KEYS,
+        )
         if options.quick
         else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)
     )

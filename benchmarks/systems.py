@@ -77,6 +77,7 @@ class System:
     api = ""
     status_request: tuple[str, object] = ("/v1/status", None)
     """Path and body."""
+    term_field = "term"
     first_data_name = "n0"
     first_data: Path | None = None
     """Where the first node keeps its data, if not under `first_data_name` in the system's directory."""
@@ -174,6 +175,10 @@ class System:
                     return found
             time.sleep(0.02)
         raise BenchError(f"{self.name} has no leader after {within_s:g} s; its nodes said last: {self._last_words()}")
+
+    def term(self) -> int:
+        """Return the leader's term."""
+        return int(str(self.status(self.leader())[self.term_field]))
 
     def _last_words(self) -> str:
         lines = [
@@ -310,6 +315,7 @@ class Etcd(System):
     name = "etcd"
     api = "etcd"
     status_request = ("/v3/maintenance/status", {})
+    term_field = "raftTerm"
 
     def __init__(self, binary: str, timeouts: tuple[int, int] | None = None, tls: str = NO_TLS) -> None:
         self.binary = binary

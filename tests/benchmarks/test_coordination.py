@@ -1,0 +1,94 @@
+"""The rows of watches and expiring keys: the measurements run on both systems, and refuse wrong results."""
+
+from __future__ import annotations
+
+import math
+import sys
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
+
+import coordination_rows
+from coordination_clients import Change
+from coordination_rows import (
+    MassExpiry,
+    arrivals,
+    deliveries_s,
+    expire_together,
+    finish,
+    lateness_s,
+    note_deletions,
+    puts_beside_watchers,
+    writing_process,
+)
+from rows import Options
+from systems import BenchError, Etcd, Ours, newest_etcd
+
+from scripts import generate_performance
+
+
+@pytest.fixture(params=["ours", "etcd"])
+def system(request, tmp_path, monkeypatch):
+    etcds = list(newest_etcd().values())
+    if request.param == "etcd" and not etcds:
+        pytest.skip("etcd is not installed")
+    monkeypatch.setattr("systems.WORK", tmp_path)
+    with Etcd(etcds[0]) if request.param == "etcd" else Ours((100, 2000)) as running:
+        yield running
+
+
+@pytest.mark.full
+def test_each_measurement_sees_its_changes(system, monkeypatch):
+    for generator in ("wrk", "h2load"):
+        monkeypatch.setattr(coordination_rows, generator, lambda *_: "the load")
+    with writing_process() as writer:
+        assert [len(finish(deliveries_s(system, writer, offset, 5, 0))) for offset in range(3)] == [5, 5, 5]
+    assert finish(puts_beside_watchers(system, 12, 0)) == "the load"
+    assert len(finish(lateness_s(system, 2))) == 2
+    assert finish(expire_together(system, 50)).gone == 50
+    assert system.term() > 0
+
+
+async def replying(*replies):
+    for changes in replies:
+        yield changes
+
+
+async def test_a_change_that_is_missing_ends_the_measurement():
+    with pytest.raises(BenchError, match="instead of"):
+        await arrivals(replying([Change("a", is_deletion=False)], [Change("c", is_deletion=False)]), ["a", "b", "c"])
+
+
+async def test_only_deletions_count_as_expired_keys():
+    replies = replying([Change("a", is_deletion=False)], [], [Change("b", is_deletion=True)])
+    gone_at = {}
+    await note_deletions(replies, {"a": 0, "b": 0}, gone_at, 1)
+    assert list(gone_at) == ["b"]
+
+
+async def test_a_key_that_expires_early_ends_the_measurement():
+    with pytest.raises(BenchError, match="early"):
+        await note_deletions(replying([Change("a", is_deletion=True)]), {"a": math.inf}, {}, 1)
+
+
+def mass_expiry_rows(monkeypatch, ours, etcd):
+    """Return the rows for systems that have deleted so many of 100 keys."""
+    clusters = {name: MagicMock(**{"__enter__.return_value.term.return_value": 2}) for name in ("ours", "etcd 3.5")}
+    seen = [MassExpiry(1, ours, 10, 5), MassExpiry(1, etcd, 120, 5)]
+    monkeypatch.setattr(coordination_rows, "_clusters", lambda: clusters)
+    monkeypatch.setattr(coordination_rows, "expire_together", AsyncMock(side_effect=seen))
+    return list(coordination_rows.mass_expiry(Options(1, 1, 1, expiring_keys=100)))
+
+
+def test_the_time_of_an_unfinished_peer_is_shown_as_a_lower_bound(monkeypatch):
+    gone, _, _ = mass_expiry_rows(monkeypatch, ours=100, etcd=99)
+    shown = generate_performance.Row(vars(gone))
+    assert (shown.figure("ours"), shown.figure("etcd 3.5")) == ("10 s", "at least 120 s")
+
+
+def test_our_unfinished_expiry_meets_no_goal(monkeypatch):
+    with pytest.raises(BenchError, match="99 keys"):
+        mass_expiry_rows(monkeypatch, ours=99, etcd=99)
