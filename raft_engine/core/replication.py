@@ -607,11 +607,14 @@ def on_peer_rolled_back(state: RaftState, event: PeerRolledBack, now: Millis, ou
 def restart(state: RaftState, leader: LeaderState, progress: Progress, now: Millis, out: Outbox) -> None:
     """Send again whatever may have been lost."""
     void_session(state, progress)
-    if progress.mode is Mode.SNAPSHOT:
+    if progress.snapshot is None:
+        send(state, leader, progress, now, out)
+    elif progress.snapshot.last_log_id.index < state.purge_upto.index:
+        # The entries after this snapshot were purged meanwhile, so the target would need a second one.
+        ship_snapshot(state, leader, progress, now, out)
+    else:
         progress.snapshot_offset = 0
         send_chunk(state, leader, progress, now, out)
-    else:
-        send(state, leader, progress, now, out)
 
 
 def void_session(state: RaftState, progress: Progress) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.core.commands import SendSnapshotChunk
-from raft_engine.core.events import PeerConnected, PeerLost, SnapshotSendFailed
+from raft_engine.core.events import PeerConnected, PeerLost, PurgeLogRequested, SnapshotSendFailed
 from raft_engine.core.progress import Mode
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.messages import AppendResponse, SnapshotChunkResponse
@@ -80,6 +80,19 @@ def test_a_snapshot_that_is_gone_is_replaced_by_the_newest():
     answer(node, 40)
     commands = node.do(SnapshotSendFailed(peer(3), node.target(3).session, "the file is gone"))
     assert [0] == offsets(commands)
+
+
+@pytest.mark.parametrize(("is_purged_meanwhile", "snapshot_end"), [(False, 2), (True, 3)])
+def test_a_returning_receiver_gets_a_snapshot_that_the_log_continues(is_purged_meanwhile, snapshot_end):
+    node = shipping()
+    answer(node, 40)
+    node.do(PeerLost(peer(3), "reset"))
+    if is_purged_meanwhile:
+        node.applied(at(1, 3, node=1), 1)
+        node.snapshot_at(3)
+        node.do(PurgeLogRequested(node.ticket(), 3, strict=True, wait_ms=1000))
+    (chunk,) = (command for command in node.do(PeerConnected(peer(3))) if isinstance(command, SendSnapshotChunk))
+    assert snapshot_end == chunk.meta.last_log_id.index
 
 
 def test_a_failure_of_an_earlier_session_is_ignored():
