@@ -1,20 +1,24 @@
 """Each acknowledged change is on every member, unless the member that took it said that it was set aside.
+Queries give the same answer on every member, and that answer is current.
 
-A seed draws a class, and a life of deploys, rollbacks, stops and snapshots, with calls between all steps.
+A seed draws a class, and a life of deploys, with calls between all steps. A deploy may be rolled back by one or two
+versions, and then be repeated. At any step, a member may stop, catch up from a snapshot while it runs, or be rebuilt.
 """
 
 from __future__ import annotations
 
 import contextlib
 import random
+import sys
 
 import pytest
 
 from raft_engine import Damaged, NotYetSupported, Rejected, prepare_deploy
+from raft_engine.recipes import replicated
 from raft_engine.recipes.definition.calls import UnknownCall
 from raft_engine.recipes.definition.tracking import Tracker
 from raft_engine.recipes.values.exact import CannotKeep
-from raft_engine.recipes.versions import removing, set_aside
+from raft_engine.recipes.versions import removing, replaying, returning, set_aside
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.types.deploys import Needs
 from tests.recipes.versions import ALLOWED, FEE, FEE_FOR_GOOD, NO_FEE_FLAG, USES, version
@@ -23,6 +27,44 @@ SEEDS = range(40)
 NODES = (1, 2, 3)
 LAYERS = ["[{}]", "({},)", "{{'inner': {}}}", "types.SimpleNamespace(inner={})", "collections.deque([{}])"]
 UNSTORABLE = ["threading.Lock()", "threading.Event()", "iter('ab')", "(lambda: booking)"]
+BOOKED = """@query
+    def booked(self) -> int:
+        #answer
+        if self.counted_revision != self.revision:
+            self.counted, self.counted_revision = len(self.by_seat), self.revision
+        return self.counted
+
+    @query
+    def takings(self) -> int:
+        return sum(self.charged)
+    #methods"""
+CACHE = [
+    ("#attribute", "raft_local = ('counted', 'counted_revision')\n    revision: int\n    #attribute"),
+    ("super().__init__()", "super().__init__()\n        self.counted, self.counted_revision = 0, -1"),
+    ("#effect", "self.revision += 1\n        #effect"),
+    ("#methods", BOOKED),
+]
+"""A query with a cache, as in "Keep a cache" in docs/classes.md."""
+USE_COPY = """has_copy: bool
+    copied_seats: list[str]
+
+    @command
+    def use_copy(self, is_on: bool) -> None:
+        self.has_copy, self.copied_seats = is_on, [*self.by_seat] if is_on else []
+    #attribute"""
+COPY = [
+    ("#attribute", USE_COPY),
+    ("#effect", "if self.has_copy: self.copied_seats.append(booking.seat)\n        #effect"),
+    ("#answer", "if self.has_copy: return len(self.copied_seats)"),
+]
+"""A copy of other data behind a flag, as in "Edit a command". The query answers from the copy."""
+NEW_NAMES = [("has_copy", "has_second_copy"), ("copied_seats", "seats_copied_again")]
+RETIREMENTS = [
+    [[*FEE_FOR_GOOD, NO_FEE_FLAG[1]], [NO_FEE_FLAG[0]]],
+    [FEE_FOR_GOOD, NO_FEE_FLAG],
+    [FEE_FOR_GOOD + NO_FEE_FLAG],
+]
+"""The deploys that retire a flag: as the guide says, with its command emptied only in the end, and all at once."""
 
 
 def ledger(name, chance, *, may_be_unstorable=False):
@@ -40,45 +82,105 @@ class Life:
 
     def __init__(self, seed):
         self.chance = random.Random(seed)
-        self.edits = [("import dataclasses", "import collections, threading, types, dataclasses"), *FEE]
+        self.edits = [("import dataclasses", "import collections, threading, types, dataclasses"), *FEE, *CACHE]
         self.edits += ledger("accounts", self.chance, may_be_unstorable=True)
         self.first = version(*self.edits)
+        self.versions = [self.first.Served]
+        """The classes that were deployed, in their order."""
         self.running = dict.fromkeys(NODES, self.first.Served)
         self.snapshots = dict.fromkeys(NODES)
+        self.purged = set()
+        """The members whose log no longer begins with the first entry."""
         self.cluster = MemoryCluster(self.running)
         self.clients = {node: self.cluster.client(self.first.Served, node) for node in NODES}
         self.clients[1].enable_has_fee()
         self.promised = {name: set() for name in ("by_seat", "accounts", "receipts", "notes")}
+        self.book()
+        self.can_snapshot = self.take_snapshot(1) is not None
 
     def run(self):
         rows = sorted(self.chance.sample([*ALLOWED], 2), key=[*ALLOWED].index)
         changes = [[ALLOWED[row][0], *USES.get(row, ())] for row in rows]
-        retirement = self.chance.choice([[FEE_FOR_GOOD, NO_FEE_FLAG], [FEE_FOR_GOOD + NO_FEE_FLAG]])
-        for steps in ([ledger("receipts", self.chance)], retirement):
+        retirement = self.chance.choice(RETIREMENTS)
+        for steps in ([ledger("receipts", self.chance)], [COPY], retirement):
             at = self.chance.randint(0, len(changes))
             changes[at:at] = steps
         for change in changes:
             self.disturb()
-            if change is not NO_FEE_FLAG or FEE_FOR_GOOD[0] in self.edits:
+            if change in retirement:
+                self.snapshot_all(purges=True)
+            if change not in retirement[1:] or FEE_FOR_GOOD[0] in self.edits:
                 self.deploy(change)
         self.disturb()
 
     def deploy(self, change):
-        old, new = self.running[1], version(*self.edits, *change).Served
+        new = version(*self.edits, *change).Served
         if not self.roll(new):
             return
         self.edits += change
-        app = self.cluster.client(new)
+        self.versions.append(new)
+        self.set_flags()
+        if self.chance.random() < 0.4:
+            return
+        if not self.can_snapshot or self.chance.random() < 0.2:
+            self.roll_back(self.versions[-2], calls_it_off=True)
+        elif change is COPY and self.chance.random() < 0.5:
+            self.roll_back_with_the_flag_set()
+        else:
+            self.roll_back_and_deploy_again()
+
+    def set_flags(self):
+        app = self.cluster.client(self.running[1])
         for name in app.raft_state.commands:
             if name.startswith("enable_") and self.chance.random() < 0.5:
                 getattr(app, name)()
         self.book()
-        if self.chance.random() < 0.5:
-            prepare_deploy(app, old)
+        if hasattr(app, "use_copy"):
+            app.use_copy(True)
             self.book()
-            if self.chance.random() < 0.7 and all(self.snapshot(node) for node in NODES) and self.roll(old):
-                assert self.roll(new)
-            prepare_deploy(app, None)
+
+    def clear_flags(self, old):
+        app = self.cluster.client(self.running[1])
+        if hasattr(app, "use_copy") and not hasattr(old, "use_copy"):
+            app.use_copy(False)
+
+    def roll_back_and_deploy_again(self):
+        """Go back one version, or two. Two take two rollbacks, unless the team tries to skip one."""
+        way_back = self.chance.choice([[-2], [-2, -3], [-3]]) if len(self.versions) > 2 else [-2]
+        for place in way_back:
+            if not self.roll_back(self.versions[place]):
+                break
+        for cls in self.versions[self.versions.index(self.running[1]) + 1 :]:
+            self.disturb()
+            self.snapshot_all(purges=True)  # a retirement asks for this
+            assert self.roll(cls), "a version is refused when it is deployed again"
+        self.set_flags()
+
+    def roll_back_with_the_flag_set(self):
+        """Forget to clear the flag, and mend that with new names, as the guide says."""
+        if self.roll_back(self.versions[-2], clears_flags=False):
+            self.edits += NEW_NAMES
+            self.versions[-1] = version(*self.edits).Served
+            assert self.roll(self.versions[-1])
+        self.cluster.client(self.versions[-1]).use_copy(True)
+
+    def roll_back(self, old, *, clears_flags=True, calls_it_off=False):
+        """Follow "Roll back", and return whether the members have taken the version. The guide of 0.6.0 purges no log."""
+        app = self.cluster.client(self.running[1])
+        if clears_flags:
+            self.clear_flags(old)
+        try:
+            prepare_deploy(app, old)
+        except Rejected:
+            assert old is not self.versions[self.versions.index(self.running[1]) - 1], "one version back is refused"
+            return False
+        self.book()
+        if not calls_it_off:
+            self.snapshot_all(purges=self.chance.random() < 0.5)
+            if self.roll(old):
+                return True
+        prepare_deploy(app, None)
+        return False
 
     def roll(self, cls):
         """Restart the members one at a time. Only the first one may refuse the version, which ends the deploy."""
@@ -87,6 +189,8 @@ class Life:
             assert self.start(first, self.running[first])
             return False
         for node in others:
+            if self.chance.random() < 0.2:
+                self.disturb()
             if not self.restart(node, cls):  # its error asks for a snapshot
                 assert self.start(node, self.running[node])
                 assert self.snapshot(node)
@@ -94,18 +198,60 @@ class Life:
         return True
 
     def disturb(self):
-        node = self.chance.choice(NODES)
+        node, leader = self.chance.sample(NODES, 2)
         self.book()
-        self.snapshot(self.chance.choice(NODES))
+        if self.chance.random() < 0.5:
+            self.snapshot(self.chance.choice(NODES))
+        self.chance.choice([self.restart_unchanged, self.catch_up, self.rebuild])(node, leader)
+
+    def restart_unchanged(self, node, _leader):
         assert self.restart(node, self.running[node])
 
-    def snapshot(self, node, *, is_last=False):
+    def catch_up(self, node, leader):
+        if self.can_snapshot:
+            self.cluster.lagging.add(node)
+            self.book(but=node)
+            assert self.snapshot(leader)
+            self.purged |= {leader, node}
+            self.snapshots[node] = self.snapshots[leader]
+            if self.chance.random() < 0.3:  # entries follow the snapshot
+                self.book(but=node)
+            self.cluster.catch_up(node, self.snapshots[node])
+            self.check()
+
+    def rebuild(self, node, leader):
+        """Wipe a member. The leader sends its whole log if it still has that, and otherwise its snapshot."""
+        self.purge_first_entries()
+        if leader in self.purged:
+            self.snapshots[node] = self.snapshots[leader]
+            self.purged.add(node)
+        else:
+            self.snapshots[node] = None
+            self.purged.discard(node)
+        assert self.start(node, self.running[node]), f"node {node} cannot be rebuilt"
+
+    def purge_first_entries(self):
+        """Do what `Announcer` does on each member in the background."""
+        for node, member in self.cluster.nodes.items():
+            if self.snapshots[node] and replaying.may_fail_from_start(member.raft_state, NODES):
+                self.purged.add(node)
+
+    def snapshot_all(self, *, purges):
+        if all(self.snapshot(node) for node in NODES) and purges:
+            self.purged.update(NODES)
+        self.purge_first_entries()
+
+    def take_snapshot(self, node):
         with contextlib.suppress(CannotKeep):
-            taken = self.cluster.snapshot(node)
-            if not (is_last and self.cluster.nodes[node]._raft_why_log_is_safer()):
-                self.snapshots[node] = taken
-                return True
-        return False
+            return self.cluster.snapshot(node)
+        return None
+
+    def snapshot(self, node, *, is_last=False):
+        taken = self.take_snapshot(node)
+        if taken is None or (is_last and self.cluster.nodes[node]._raft_why_log_is_safer()):
+            return False
+        self.snapshots[node] = taken
+        return True
 
     def restart(self, node, cls):
         if self.chance.random() < 0.6:  # otherwise the process is killed
@@ -118,15 +264,22 @@ class Life:
             machine = self.cluster.restarted(cls, self.snapshots[node])
         except (UnknownCall, Damaged):
             return False
-        if removed := removing.removed_attributes(machine.raft_state, NODES):
-            other = node % len(NODES) + 1
-            needs = Needs(readers=removing.readers(self.cluster.nodes[other].raft_state))
-            if removing.objection(machine.raft_state, removed, other, needs):
-                return False
+        if self.objection(machine.raft_state, other=node % len(NODES) + 1):
+            return False
         self.running[node], self.cluster.nodes[node] = cls, machine
         self.cluster._announce()
         self.book()
         return True
+
+    def objection(self, state, other):
+        """Ask another member, as recipes/versions/starting.py does."""
+        removed = removing.removed_attributes(state, NODES)
+        returned = returning.returning_readers(state, NODES)
+        if not removed and not returned:
+            return ""
+        member = self.cluster.nodes[other]
+        needs = Needs(f"{member.raft_program()}/values", readers=removing.readers(member.raft_state))
+        return removing.objection(state, removed, other, needs) or returning.objection(state, returned, other, needs)
 
     def book(self, but=None):
         node = self.chance.choice([node for node in NODES if node != but])
@@ -146,11 +299,16 @@ class Life:
                 for seat, one in member.by_seat.items()
             ]
 
-        first = self.cluster.nodes[1]
-        for node, member in self.cluster.nodes.items():
+        members = {node: member for node, member in self.cluster.nodes.items() if node not in self.cluster.lagging}
+        first = members[min(members)]
+        for node, member in members.items():
             assert (first.charged, bookings(first)) == (member.charged, bookings(member)), f"node {node} differs"
             for name, seats in self.promised.items():
                 assert seats <= {*getattr(member, name, seats)}, f"node {node} has lost a change to {name}"
+        current = len(self.promised["by_seat"]), sum(first.charged)
+        answers = {node: (self.clients[node].booked(), self.clients[node].takings()) for node in members}
+        assert 1 == len({*answers.values()}), f"the answers disagree: {answers}"
+        assert {current} == {*answers.values()}, "all members give an old answer"
 
 
 @pytest.mark.slow
@@ -162,18 +320,33 @@ def test_no_acknowledged_change_is_lost_silently(seed):
     assert life.promised["accounts"]
 
 
+def returns(owner, name, result):
+    return owner, name, lambda *_: result
+
+
+EMPTIED_CACHE = [*CACHE, ("self.revision += 1", "self.counted_revision = -1")]
 FAULTS = {
-    "a snapshot leaves data out": (Tracker, "_holds_data", False, "lost a change to accounts", 1),
-    "nothing names what is set aside": (set_aside, "set_aside", None, "lost a change to (receipts|notes)", 0),
-    "a flag may go while it is read": (removing, "objection", "", "differs", 9),
+    "a snapshot leaves data out": ([returns(Tracker, "_holds_data", False)], "lost a change to accounts", 1),
+    "nothing names what is set aside": ([returns(set_aside, "set_aside", None)], "lost a change to (receipts|notes)", 0),
+    "a flag may go while it is read": ([returns(removing, "objection", "")], "differs", 2),
+    "commands empty the cache": ([(sys.modules[__name__], "CACHE", EMPTIED_CACHE)], "the answers disagree", 0),
+    "a rollback leaves the flags set": ([returns(Life, "clear_flags", None)], "all members give an old answer", 2),
+    "queries see what is set aside": ([returns(replicated, "hidden_from_queries", ())], "all members give an old answer", 2),
+    "a rollback may pass a retired flag": (
+        [returns(returning, "_was_kept_unused", False), returns(returning, "_has_outlived", False)],
+        "differs",
+        0,
+    ),
+    "a rebuilt node replays a newer version": ([returns(replaying, "may_fail_from_start", False)], "cannot be rebuilt", 2),
 }
-"""A function, its faulty result, the finding, and the seed at which the search begins."""
+"""The replacements that plant a fault, the finding, and the seed at which the search begins."""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_known_fault_is_found(fault, monkeypatch):
-    owner, name, result, finding, first_seed = FAULTS[fault]
-    monkeypatch.setattr(owner, name, lambda *_: result)
+    replacements, finding, first_seed = FAULTS[fault]
+    for owner, name, replacement in replacements:
+        monkeypatch.setattr(owner, name, replacement)
     with pytest.raises(AssertionError, match=finding):
         [Life(seed).run() for seed in SEEDS[first_seed:]]
