@@ -301,7 +301,7 @@ async def test_a_deploy_after_a_rollback_warns_of_a_flag_that_returns(started, c
         await services.stop()
         await services.start(state_machine=cls)
         await services.rafts[1].state_machine.sell(1)
-    assert "the earlier value of has_sites" in caplog.text
+    assert "the earlier value of by_site, has_sites" in caplog.text
 
 
 @pytest.mark.parametrize(

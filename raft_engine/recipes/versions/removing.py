@@ -136,18 +136,19 @@ def check_prepared(state: State, version: Program) -> None:
         Rejected: The version is no rollback, and lacks an attribute that commands read.
     """
     removed = state.program.missing_in(version)
-    conflict = _first_read(readers(state, removed), removed, version)
-    if conflict is None:
-        return
-    if not state.programs.has_run(version):
+    by_attribute = readers(state, removed)
+    conflicts = [conflict for name in sorted(removed) if (conflict := _first_read(by_attribute, [name], version))]
+    if conflicts and not state.programs.has_run(version):
+        conflict = conflicts[0]
         raise Rejected(
             "the version given to prepare_deploy has never run in this cluster, "
             f"and lacks the attribute {conflict.attribute}, which {conflict.use}; "
             f"{_RETIRE}; to drop the feature too, first set the attribute back to its initial value"
         )
-    logger.warning(
-        "the attribute %s, which %s, keeps its value during the rollback, and takes effect again with the next deploy (hint: %s)",
-        conflict.attribute,
-        conflict.use,
-        "if it is a flag, call prepare_deploy(app, None), clear the flag, and prepare again (docs/classes.md#roll-back)",
-    )
+    for conflict in conflicts:
+        logger.warning(
+            "the attribute %s, which %s, keeps its value during the rollback, and takes effect again with the next deploy (hint: %s)",
+            conflict.attribute,
+            conflict.use,
+            "if it is a flag, call prepare_deploy(app, None), clear the flag, and prepare again (docs/classes.md#roll-back)",
+        )
