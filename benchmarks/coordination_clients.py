@@ -6,6 +6,7 @@ Source: api/etcdserverpb/rpc.proto and api/mvccpb/kv.proto in etcd's repository,
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final, NamedTuple, Protocol
@@ -31,8 +32,8 @@ class Client(Protocol):
 
     async def put(self, key: str) -> None: ...
 
-    async def put_expiring(self, key: str, ttl_s: int) -> None:
-        """Put a key that expires by itself. Its ttl begins with the first request of this call."""
+    async def put_expiring(self, keys: Sequence[str], ttl_s: int) -> None:
+        """Put up to 100 keys, each of which expires by itself. No ttl begins before this call."""
 
     def watch(self, start: str, first_wait_s: float = WAIT_S) -> AsyncIterator[Sequence[Change]]:
         """Yield no changes once the watch has begun, and then the changes of each reply.
@@ -78,8 +79,8 @@ class _OurClient:
     async def put(self, key: str) -> None:
         await self._put(f"/v1/kv/{key}")
 
-    async def put_expiring(self, key: str, ttl_s: int) -> None:
-        await self._put(f"/v1/kv/{key}?ttl={ttl_s}s")
+    async def put_expiring(self, keys: Sequence[str], ttl_s: int) -> None:
+        await asyncio.gather(*(self._put(f"/v1/kv/{key}?ttl={ttl_s}s") for key in keys))
 
     async def _put(self, target: str) -> None:
         async with self._session.put(target, data=VALUE) as reply:
@@ -98,16 +99,18 @@ class _OurClient:
 class _EtcdClient:
     def __init__(self, channel: Any) -> None:
         self._put = channel.unary_unary("/etcdserverpb.KV/Put")
+        self._txn = channel.unary_unary("/etcdserverpb.KV/Txn")
         self._grant = channel.unary_unary("/etcdserverpb.Lease/LeaseGrant")
         self._watch = channel.stream_stream("/etcdserverpb.Watch/Watch")
 
     async def put(self, key: str) -> None:
         await self._put(encode({1: key, 2: VALUE}))
 
-    async def put_expiring(self, key: str, ttl_s: int) -> None:
+    async def put_expiring(self, keys: Sequence[str], ttl_s: int) -> None:
         """Each key has a lease of its own, as the keys of separate owners do."""
-        lease = number(decode(await self._grant(encode({1: ttl_s}))), 2)
-        await self._put(encode({1: key, 2: VALUE, 3: lease}))
+        grants = await asyncio.gather(*(self._grant(encode({1: ttl_s})) for _ in keys))
+        puts = (encode({1: key, 2: VALUE, 3: number(decode(grant), 2)}) for key, grant in zip(keys, grants, strict=True))
+        await self._txn(b"".join(encode({2: encode({2: put})}) for put in puts))
 
     async def watch(self, start: str, first_wait_s: float = WAIT_S) -> AsyncIterator[Sequence[Change]]:  # noqa: ARG002
         range_end = f"{start[:-1]}0" if start.endswith("/") else ""  # the character 0 follows the slash

@@ -17,11 +17,11 @@ import time
 from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
-from itertools import product
+from itertools import islice, product
 from typing import Any, Final, NamedTuple, TypeVar
 
-from coordination_clients import VALUE, WAIT_S, Change, client_of
-from load import Load, SteadyWriter, h2load, wrk
+from coordination_clients import WAIT_S, Change, Client, client_of
+from load import Load, h2load, longest_gap_ms, wrk
 from rows import Group, Options, Row, alone, turns
 from systems import BenchError, Etcd, Ours, System, installed_build, newest_etcd
 
@@ -30,7 +30,8 @@ T = TypeVar("T")
 PREFIX: Final = "coordination: "
 WITHIN_S: Final = 900
 """For one measurement."""
-PACES: Final = {"": 0.01, ", without pauses": 0.0}
+PAUSE_S: Final = 0.01
+PACES: Final = {"": PAUSE_S, ", without pauses": 0.0}
 """The seconds between the reply to a put and the next put. After the pause, our watcher's next poll is waiting."""
 PLACES: Final = {"the leader": [0], "a follower": [1, 2]}
 """Both followers are measured, because a leader may serve one of them first."""
@@ -45,9 +46,10 @@ QUIET_KEYS: Final = 20
 QUIET_EVERY_S: Final = 0.137
 """No multiple of either system's period, so the keys become due in all of its phases."""
 LATENESS_GOAL: Final = "1 s"
-WRITER_PER_S: Final = 100
-GONE_WITHIN_S: Final = 90
-"""A system that has not deleted its due keys by then gets this time as a lower bound."""
+PEER_TIMES: Final = 2
+"""etcd gets this multiple of our time to delete its due keys. If it needs more, its figure is a lower bound."""
+FILL_WRITERS: Final = 6
+FILL_BATCH: Final = 16
 ONE_ELECTION: Final = "one election"
 FILL_MARGIN: Final = 1.5
 """The keys are due after this multiple of the time that writing them is expected to take."""
@@ -107,21 +109,26 @@ def mass_expiry(options: Options) -> Iterator[Row]:
     clusters = _clusters()
     what = f"{PREFIX}{options.expiring_keys:,} keys that are due together"
     gone = Row(f"{what}: until all are gone", "ms", {peer: 1.0 for peer in clusters if peer != "ours"}, below=True)
-    writer = Row(f"{what}: a writer's 99th percentile", "ms", {}, below=True)
+    writer = Row(f"{what}: a writer's longest time without a successful put", "ms", {}, below=True)
     elections = Row(f"{what}: elections", "elections", {ONE_ELECTION: 0.0}, below=True, is_count=True)
-    for name in turns(list(clusters), 1):  # a round takes minutes
-        with clusters[name] as system:
+    within_s: float = WITHIN_S
+    for name, system in clusters.items():  # one round, because it takes minutes
+        with system:
             term = system.term()
-            seen = finish(expire_together(system, options.expiring_keys))
+            seen = finish(expire_together(system, options.expiring_keys, within_s))
+            print(f"  {name}: {seen.gone:,} keys were gone after {seen.gone_s:.1f} s", flush=True)
             elections.add(name, system.term() - term)
+            for node in range(len(system.urls)):
+                system.kill(node)  # an orderly end would wait for the remaining deletions
         if seen.gone < options.expiring_keys:
             progress = f"{name}: not finished: {seen.gone:,} keys were gone after {seen.gone_s:.0f} s"
             if name == "ours":  # a lower bound could meet no goal
                 raise BenchError(progress)
             gone.notes.append(progress)
+        within_s = PEER_TIMES * seen.gone_s
         gone.add(name, 1000 * seen.gone_s)
         gone.notes.append(f"{name}: writing the keys took {seen.fill_s:.0f} s")
-        writer.add(name, seen.writer_p99_ms)
+        writer.add(name, seen.writer_gap_ms)
     elections.add(ONE_ELECTION, 1)
     yield from (gone, writer, elections)
 
@@ -210,7 +217,7 @@ async def lateness_s(system: System, count: int) -> list[float]:
             await asyncio.sleep(QUIET_EVERY_S)
             key = f"quiet/{number}"
             due_at[key] = time.perf_counter() + TTL_S
-            await client.put_expiring(key, TTL_S)
+            await client.put_expiring([key], TTL_S)
         await deletions
     return [gone_at[key] - due_at[key] for key in due_at]
 
@@ -220,44 +227,64 @@ class MassExpiry(NamedTuple):
     gone: int
     gone_s: float
     """From the moment at which the first key is due until a watcher at the leader has had `gone` deletions."""
-    writer_p99_ms: float
+    writer_gap_ms: float
 
 
-async def expire_together(system: System, count: int) -> MassExpiry:
+async def expire_together(system: System, count: int, within_s: float) -> MassExpiry:
     """Write keys that are all due within one second, because etcd's ttls are whole seconds. Then wait until they are gone."""
-    begun = time.perf_counter()
-    sample = math.ceil(count / 25)
-    await _fill(system, "sample/", sample, begun + WITHIN_S)  # these keys outlast the measurement
-    fill_begun = time.perf_counter()
-    first_due_at = fill_begun + FILL_MARGIN * (fill_begun - begun) * count / sample + 2 * TTL_S
-    due_at = await _fill(system, "owner/", count, first_due_at)
-    fill_s = time.perf_counter() - fill_begun
+    url = system.urls[system.leader()]
     gone_at: dict[str, float] = {}
-    async with client_of(system.api, system.urls[system.leader()]) as watcher:
-        deletions = asyncio.create_task(note_deletions(await _begun(watcher.watch("owner/")), due_at, gone_at, count))
+    acknowledged: list[float] = []
+    async with client_of(system.api, url) as client:
+        fill_estimate_s = count * await _fill_s_per_key(client, math.ceil(count / 25))
+        begun = time.perf_counter()
+        first_due_at = begun + FILL_MARGIN * fill_estimate_s + 2 * TTL_S
+        due_at = await _fill(client, "owner/", count, first_due_at)
+        fill_s = time.perf_counter() - begun
+        deletions = asyncio.create_task(note_deletions(await _begun(client.watch("owner/")), due_at, gone_at, count))
         await asyncio.sleep(first_due_at - time.perf_counter())
-        with SteadyWriter(system, WRITER_PER_S, 10_000, len(VALUE)) as writer, suppress(TimeoutError):
-            await asyncio.wait_for(deletions, GONE_WITHIN_S)
-    gone_s = max(gone_at.values()) - first_due_at if len(gone_at) == count else GONE_WITHIN_S
-    return MassExpiry(fill_s, len(gone_at), gone_s, writer.p99_ms)
+        writing = asyncio.create_task(_keep_writing(system.api, url, acknowledged))
+        with suppress(TimeoutError):
+            await asyncio.wait_for(deletions, within_s)
+        end = time.perf_counter()
+        writing.cancel()
+    return MassExpiry(fill_s, len(gone_at), end - first_due_at, longest_gap_ms(acknowledged, first_due_at, end))
 
 
-async def _fill(system: System, prefix: str, count: int, first_due_at: float) -> dict[str, float]:
+async def _keep_writing(api: str, url: str, acknowledged: list[float]) -> None:
+    """Put one key again and again, and note when a put succeeds. An overloaded system may refuse puts."""
+    while True:
+        with suppress(BenchError):
+            async with client_of(api, url) as client:
+                while True:
+                    await asyncio.sleep(PAUSE_S)
+                    await client.put("written")
+                    acknowledged.append(time.perf_counter())
+
+
+async def _fill_s_per_key(client: Client, count: int) -> float:
+    """Time a sample of keys, which outlast the measurement. The first keys only open the connections."""
+    await _fill(client, "first/", CONNECTIONS, time.perf_counter() + WITHIN_S)
+    begun = time.perf_counter()
+    await _fill(client, "sample/", count, begun + WITHIN_S)
+    return (time.perf_counter() - begun) / count
+
+
+async def _fill(client: Client, prefix: str, count: int, first_due_at: float) -> dict[str, float]:
     """Write keys that are due in the second after `first_due_at`. Return the earliest time at which each may expire."""
     keys = (f"{prefix}{number}" for number in range(count))
     due_at: dict[str, float] = {}
 
     async def write() -> None:
-        for key in keys:
+        while batch := list(islice(keys, FILL_BATCH)):
             now = time.perf_counter()
             ttl_s = math.ceil(first_due_at - now)
             if ttl_s <= TTL_S:
-                raise BenchError(f"{system.name} has taken only {len(due_at):,} of {count:,} keys before they are due")
-            due_at[key] = now + ttl_s
-            await client.put_expiring(key, ttl_s)
+                raise BenchError(f"only {len(due_at):,} of {count:,} keys were written before they are due")
+            due_at.update(dict.fromkeys(batch, now + ttl_s))
+            await client.put_expiring(batch, ttl_s)
 
-    async with client_of(system.api, system.urls[system.leader()]) as client:
-        await asyncio.gather(*(write() for _ in range(CONNECTIONS)))
+    await asyncio.gather(*(write() for _ in range(FILL_WRITERS)))
     return due_at
 
 

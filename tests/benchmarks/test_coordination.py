@@ -48,7 +48,7 @@ def test_each_measurement_sees_its_changes(system, monkeypatch):
         assert [len(finish(deliveries_s(system, writer, offset, 5, 0))) for offset in range(3)] == [5, 5, 5]
     assert finish(puts_beside_watchers(system, 12, 0)) == "the load"
     assert len(finish(lateness_s(system, 2))) == 2
-    assert finish(expire_together(system, 50)).gone == 50
+    assert finish(expire_together(system, 50, 600)).gone == 50
     assert system.term() > 0
 
 
