@@ -81,7 +81,8 @@ LIMITS: Final = {
             (
                 f"{admission.POLLS_MAX:,}, in addition to the connections above. That needs an open-file limit of "
                 f"{admission.POLLS_MAX + admission.CONNECTIONS_MAX + admission.RESERVED_DESCRIPTORS:,}; "
-                f"a limit of 1,024 allows {admission.polls_max(1024)}. Each poll takes about 17 KiB of memory, and more with TLS."
+                f"a limit of 1,024 allows {admission.polls_max(1024)}. Each poll takes about 17 KiB of memory, and more with TLS. "
+                "With 10,000 polls, a rare full garbage collection can take longer than the default election timeout."
             ),
             _REFUSED,
         ),

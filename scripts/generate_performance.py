@@ -5,6 +5,7 @@ from __future__ import annotations
 import html
 import json
 import math
+import operator
 import re
 import statistics
 from collections.abc import Iterable, Iterator
@@ -21,6 +22,8 @@ PUBLISHED: Final = Path("benchmarks/results/published.json")
 """The last complete run of `make bench`. A row that a later run has replaced has its own `about`."""
 
 _CONNECT: Final = "connect: "
+_COORDINATION: Final = "coordination: "
+_UNWATCHED: Final = "{} without watchers"
 _SLOW: Final = "slow: "
 _ZOOKEEPER: Final = "ZooKeeper with kazoo"
 _AT_LEADER: Final = f"{_ZOOKEEPER} at its leader"
@@ -84,7 +87,7 @@ class Row:
         if unit == "ms" and value >= 1000:
             value, unit = value / 1000, "s"
         number = f"{value:,.0f}" if value >= 20 or value == int(value) else f"{value:.1f}"
-        if unit == "puts":
+        if unit in {"puts", "elections"}:
             return number + self.footnote
         if unit == "times":
             return f"{value:.2f}{self.footnote}"
@@ -148,6 +151,7 @@ def pages() -> dict[Path, str]:
         + _footnote(rows.values(), with_machine=True),
         "etcd": table(("measurement", "ours", "etcd", "÷ etcd", "etcd's interface", "÷ upper bound"), _rates(rows)),
         "slow": _slow(_below(rows, _SLOW)),
+        "coordination": _coordination(_below(rows, _COORDINATION)),
         "connect": table(
             ("calls", "ours", "kazoo at a follower", "ratio", "kazoo at the leader", "ratio"),
             ([name, *row.cells(_ZOOKEEPER, _AT_LEADER)] for name, row in _below(rows, _CONNECT).items()),
@@ -182,6 +186,26 @@ def _slow(rows: dict[str, Row]) -> str:
     if not rows:
         return "The published results do not include these rows."
     return table(("measurement", "ours", "etcd", "÷ etcd"), ([name, *row.cells()] for name, row in rows.items()))
+
+
+def _coordination(rows: dict[str, Row]) -> str:
+    has_mass_expiry = any("due together" in name for name in rows)
+    missing = "" if has_mass_expiry else "\n\nThe published results do not include the rows of `mass-expiry`."
+    return table(("measurement", "ours", "etcd", "÷ etcd"), _coordination_cells(rows)) + missing
+
+
+def _coordination_cells(rows: dict[str, Row]) -> Iterator[list[str]]:
+    for name, row in rows.items():
+        samples = row.data["samples"]
+        systems = ["ours", next(system for system in samples if re.fullmatch(r"etcd [\d.]+", system))]
+        yield [name, *row.cells(systems[1])]
+        if _UNWATCHED.format("ours") in samples:
+            shares = (map(operator.truediv, samples[system], samples[_UNWATCHED.format(system)]) for system in systems)
+            yield [
+                "that rate ÷ the rate without watchers",
+                *(f"{statistics.median(each):.2f}{row.footnote}" for each in shares),
+                "",
+            ]
 
 
 def _below(rows: dict[str, Row], prefix: str) -> dict[str, Row]:
