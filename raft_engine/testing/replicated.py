@@ -30,6 +30,7 @@ __all__ = ["Clock", "check_replicated", "check_upgrade", "in_memory"]
 
 RESTART_CHANCE: Final = 0.2
 SHOWN_CALLS: Final = 8
+_NEW_COMMANDS_BEFORE_ROLLBACK: Final = 3
 _CLEAR_FLAGS: Final = "clear the flag with a command, and call that command in before_rollback (docs/classes.md#roll-back)"
 SKIPPED_COMMANDS_MAX: Final = 8
 COMPARED_QUERIES: Final = 20
@@ -252,7 +253,10 @@ def check_upgrade(
         test.roll_out(new, "is upgraded again", both_clients, calls)
         test.roll_back_one_node(old, new, both_clients, calls)
         test.compare(1, 2, 3)
-        outdated.update(test.roll_back_and_deploy_again(old, new, old_client, before_rollback, calls))
+        for cluster, history in test.states_to_roll_back(new, *both_clients, calls):
+            if before_rollback is not None:
+                before_rollback(blocking_client(cluster, new))
+            outdated.update(test.roll_back_and_deploy_again(cluster, history, old, new, old_client, calls))
     if outdated:
         logger.warning(
             "after a rollback, the next deploy brings back %s without the changes in between (hint: %s)",
@@ -317,13 +321,27 @@ class _Run:
             self.make_calls(clients, calls)
             self.restart(3, new, "node 3 is upgraded again")
 
+    def states_to_roll_back(
+        self, new: Make, old_client: _Client, new_client: _Client, calls: int
+    ) -> Iterator[tuple[MemoryCluster, list[str]]]:
+        """Yield copies of the cluster with their histories: as it is, and after each of a few new commands.
+
+        Random calls leave a flag off half the time, and a new command may set it.
+        """
+        yield copy_of(self.cluster, new), self.history
+        drawn = [call for _ in range(2 * calls) if (call := self._draw_call(new_client.machine, new_client.examples))]
+        new_names = new_client.machine.raft_state.commands.keys() - old_client.machine.raft_state.commands.keys()
+        distinct = {text: request for request, text in drawn if request.method.name in new_names}
+        for text, request in [*distinct.items()][:_NEW_COMMANDS_BEFORE_ROLLBACK]:
+            cluster = copy_of(self.cluster, new)
+            with contextlib.suppress(NotYetSupported, Rejected):
+                cluster.call(1, request.data)
+            yield cluster, [*self.history, text]
+
     def roll_back_and_deploy_again(
-        self, old: Make, new: Make, old_client: _Client, before_rollback: Callable[[Any], object] | None, calls: int
+        self, cluster: MemoryCluster, history: list[str], old: Make, new: Make, old_client: _Client, calls: int
     ) -> list[str]:
         """Check that a deploy after a rollback brings no outdated data into queries. Return the outdated attributes."""
-        cluster = copy_of(self.cluster, new)
-        if before_rollback is not None:
-            before_rollback(blocking_client(cluster, new))
         drawn = [call for _ in range(2 * calls) if (call := self._draw_call(old_client.machine, old_client.examples))]
         commands = [(request, text) for request, text in drawn if isinstance(request.method, Command)]
         queries = [(request, text) for request, text in drawn if not isinstance(request.method, Command)]
@@ -340,7 +358,7 @@ class _Run:
                     *(text for _, text in commands[:count]),
                     "all nodes are upgraded again",
                 ]
-                self._check_queries(nodes, queries, [*self.history, *steps])
+                self._check_queries(nodes, queries, [*history, *steps])
                 outdated.update(nodes.outdated)
         return sorted(outdated)
 
