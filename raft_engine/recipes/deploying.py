@@ -54,7 +54,7 @@ def prepare_deploy(app: Any, version: Callable[[], Replicated] | None) -> Any:
         NotYetSupported: A member runs raft_engine 0.4.0 or earlier.
         Rejected: `version` has never run in this cluster, and lacks an attribute that has changed and
             that may affect another attribute or the outcome of a command. Or `version` reads a flag
-            that the members have retired.
+            that the members have retired, or lacks the data behind that flag.
     """
     if version is None:
         return app.raft_send(_EXPECT, None)

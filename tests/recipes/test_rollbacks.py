@@ -59,6 +59,35 @@ class Sites(Stock):
         return sum(self.by_site.values()) if self.has_sites else self.stock
 
 
+class SitesForGood(Stock):
+    """The first deploy that retires the flag."""
+
+    by_site: dict[str, int]
+    has_sites: bool
+
+    @command
+    def sell(self, count: int) -> None:
+        self.stock -= count
+        self.by_site["main"] -= count
+
+    @command
+    def use_sites(self, is_on: bool = True) -> None:
+        pass
+
+    @query
+    def left(self) -> int:
+        return sum(self.by_site.values())
+
+
+class SitesWithoutFlag(Stock):
+    by_site: dict[str, int]
+
+    @command
+    def sell(self, count: int) -> None:
+        self.stock -= count
+        self.by_site["main"] -= count
+
+
 class AsyncSites(Sites, Awaited): ...
 
 
@@ -259,6 +288,27 @@ def test_a_rollback_past_a_retired_flag_cannot_be_prepared():
     for cls in (unused, flagged):
         prepare_deploy(app, cls)
         deploy(cluster, cls)
+
+
+@pytest.mark.parametrize("retiring", [[SitesForGood], [SitesForGood, SitesWithoutFlag]], ids=["unused", "removed"])
+def test_a_version_without_the_data_behind_a_retired_flag_is_reached_only_in_steps(retiring):
+    cluster, app = with_sites()
+    for cls in retiring:
+        deploy(cluster, cls)
+    with pytest.raises(Rejected, match=r"by_site.*retired flag has_sites.*one version at a time"):
+        prepare_deploy(app, Stock)
+    for cls in [*retiring[:-1], Sites, Stock]:
+        prepare_deploy(app, cls)
+        deploy(cluster, cls)
+        app.sell(1)
+    assert 99 - len(retiring) == cluster.client(Stock).left()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(6))
+def test_one_run_of_the_check_tries_the_flag_both_ways(seed):
+    with pytest.raises(AssertionError, match="brings back by_site"):
+        check_upgrade(Stock, Sites, seed=seed, runs=1)
 
 
 @pytest.mark.parametrize(("is_set", "nodes"), [(False, 2), (True, 1)], ids=["the flag is off", "a single node"])

@@ -106,11 +106,12 @@ def revived(state: State, returning: Collection[str], members: Collection[int]) 
 
 
 def check_rollback(state: State, members: Collection[int], version: Program, flags: dict[str, Flag]) -> None:
-    """Check the argument of `prepare_deploy`. This refuses only what the first node's start would refuse too.
+    """Check the argument of `prepare_deploy`. This refuses only what the first node's start would refuse without it.
 
     Raises:
-        Rejected: The version reads a flag that the members have retired in two deploys.
+        Rejected: The version reads a flag that the members have retired in two deploys, or is older than that flag.
     """
+    _check_older_than_retired_flags(state, version)
     running = state.programs.running(members).values()
     if len(running) < 2:  # a single node has no other node to differ from
         return
@@ -127,6 +128,33 @@ def check_rollback(state: State, members: Collection[int], version: Program, fla
                 f"the command {callable_readers[0]} of the version given to prepare_deploy reads the attribute {name}, "
                 f"which the members have retired, so the nodes could store different data; {_ONE_AT_A_TIME}"
             )
+
+
+def _check_older_than_retired_flags(state: State, version: Program) -> None:
+    """Refuse a version that lacks both a retired flag and the data behind it.
+
+    The preparation would set that data aside. The members' commands would go on using it, because no flag stops them.
+    """
+    programs = state.programs
+    needed = readers(state, state.program.missing_in(version))
+    for flagged in programs.by_id.values():
+        if not programs.came_after(flagged, version):
+            continue
+        added = flagged.missing_in(version)
+        data = [name for name in sorted(added) if not version.commands.keys().isdisjoint(needed.get(name, ()))]
+        flags = [name for name in sorted(added & flagged.changed_attributes) if _is_on_for_good(state, name)]
+        if data and flags:
+            raise Rejected(
+                f"the version given to prepare_deploy lacks the attribute {data[0]}, which commands still read, "
+                f"and is older than the retired flag {flags[0]}, so no flag can turn those reads off; "
+                "roll back one version at a time, until a command can clear the flag (docs/classes.md#roll-back)"
+            )
+
+
+def _is_on_for_good(state: State, name: str) -> bool:
+    """Return whether an attribute is true, and neither the newest program nor this node's can change it any longer."""
+    value = state.foreign[name][1] if name in state.foreign else getattr(state.machine, name, None)
+    return value is True and name not in state.program.changed_attributes and _was_kept_unused(state.programs, name)
 
 
 def _has_retired(state: State, running: Program, name: str) -> bool:
