@@ -249,11 +249,12 @@ def check_upgrade(
         test.roll_out(new, "is upgraded", [old_client], calls)
         new_examples = _upgraded_examples(old_client, upgraded_node=test.cluster.nodes[1])
         test.roll_out(old, "is rolled back", [old_client], calls)
-        both_clients = [old_client, _Client(new(), new_examples, has_new_version=True)]
+        new_client = _Client(new(), new_examples, has_new_version=True)
+        both_clients = [old_client, new_client]
         test.roll_out(new, "is upgraded again", both_clients, calls)
         test.roll_back_one_node(old, new, both_clients, calls)
         test.compare(1, 2, 3)
-        for cluster, history in test.states_to_roll_back(new, *both_clients, calls):
+        for cluster, history in test.states_to_roll_back(new, old_client, new_client, calls):
             if before_rollback is not None:
                 before_rollback(blocking_client(cluster, new))
             outdated.update(test.roll_back_and_deploy_again(cluster, history, old, new, old_client, calls))
