@@ -57,6 +57,8 @@ NO_AUTHORITIES = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 INTERRUPTIBLE = """
 import signal
 signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGQUIT, signal.SIG_DFL)  # tests in the background inherit SIG_IGN for both
+signal.signal(signal.SIGHUP, signal.SIG_DFL)  # and for this one under nohup
 from raftctl.__main__ import main
 main()
 """
