@@ -330,7 +330,7 @@ class _Run:
         Random calls leave a flag off half the time, and a new command may set it.
         """
         yield copy_of(self.cluster, new), self.history
-        drawn = [call for _ in range(2 * calls) if (call := self._draw_call(new_client.machine, new_client.examples))]
+        drawn = self._draw_calls(new_client, 2 * calls)
         new_names = new_client.machine.raft_state.commands.keys() - old_client.machine.raft_state.commands.keys()
         distinct = {text: request for request, text in drawn if request.method.name in new_names}
         for text, request in [*distinct.items()][:_NEW_COMMANDS_BEFORE_ROLLBACK]:
@@ -343,7 +343,7 @@ class _Run:
         self, cluster: MemoryCluster, history: list[str], old: Make, new: Make, old_client: _Client, calls: int
     ) -> list[str]:
         """Check that a deploy after a rollback brings no outdated data into queries. Return the outdated attributes."""
-        drawn = [call for _ in range(2 * calls) if (call := self._draw_call(old_client.machine, old_client.examples))]
+        drawn = self._draw_calls(old_client, 2 * calls)
         commands = [(request, text) for request, text in drawn if isinstance(request.method, Command)]
         queries = [(request, text) for request, text in drawn if not isinstance(request.method, Command)]
         # Later calls may hide the loss, as when they empty a stock. So the shortest rollbacks are tried too.
@@ -448,6 +448,10 @@ class _Run:
                 raise self.failed(
                     f"the results differ between the nodes: {node_result!r:.200} and {other_result!r:.200}{self.hint}"
                 )
+
+    def _draw_calls(self, client: _Client, count: int) -> list[tuple[Request, str]]:
+        """Draw up to `count` calls without carrying them out."""
+        return [call for _ in range(count) if (call := self._draw_call(client.machine, client.examples))]
 
     def _draw_call(self, client: Replicated, examples: _Examples) -> tuple[Request, str] | None:
         """Draw a call, and return its request and its text. Return None if the class has no methods,
