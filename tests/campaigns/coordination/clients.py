@@ -90,7 +90,7 @@ class RaftctlActor(Actor):
     """An actor that runs one raftctl after the other.
 
     Attributes:
-        starting: Held while `running` changes, so that whoever takes it knows the process of each connection.
+        starting: The lock that guards `running`. A thread that acquires it knows the process of each connection.
     """
 
     def __init__(self, *arguments) -> None:
