@@ -31,7 +31,7 @@ sudo ln -s /var/lib/raft /etc/raft/data
 sudo sed -i 's|^data_dir *=.*|data_dir = "/var/lib/raft"|' /etc/raft/node.toml
 sudo systemctl enable --now raft-engine
 """
-"""The line with sed follows the changelog: behind a link, a busy node of 0.4.0 exits within about a minute."""
+"""The line with sed follows the upgrade notes: behind a link, a busy node of 0.4.0 exits within about a minute."""
 
 
 def documented() -> tuple[str, str]:

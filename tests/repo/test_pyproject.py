@@ -53,7 +53,7 @@ def test_the_packages_say_the_version_of_the_distribution():
 
 
 def test_the_changelog_has_an_entry_for_this_version():
-    assert f"\n## [{PROJECT['version']}]" in (ROOT / "CHANGELOG.md").read_text("utf-8")
+    assert f"\n## {PROJECT['version']}\n" in (ROOT / "CHANGELOG.md").read_text("utf-8")
 
 
 def test_every_member_has_the_time_zones_that_a_call_may_name():
