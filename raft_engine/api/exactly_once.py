@@ -28,14 +28,14 @@ from raft_engine.storage.interface import ChecksWrites, MayTakeLong, StateMachin
 from raft_engine.types.entry import Entry, EntryKind, make_entry
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
-MARK: Final = bytes.fromhex("f1a75e5510a1d3c9")
+MAGIC: Final = bytes.fromhex("f1a75e5510a1d3c9")
 """The prefix of data for this wrapper. All other data goes to the wrapped machine. The prefix is a
 random constant, so other data begins with it by chance only once in 2**64.
 """
 _WRITE: Final = struct.Struct("<8sQQQ")
-"""The prefix of a numbered write: `MARK`, the session, the number and the floor."""
+"""The prefix of a numbered write: `MAGIC`, the session, the number and the floor."""
 _LENGTH: Final = struct.Struct("<Q")
-OPEN: Final = MARK
+OPEN: Final = MAGIC
 """The data of the entry that opens a session."""
 SESSIONS_MAX: Final = 10_000
 """The number of sessions that are kept. The least recently used session is dropped first."""
@@ -310,7 +310,7 @@ class _Batch:
 
 def write_data(session: int, serial: int, floor: int, data: bytes) -> bytes:
     """Return the data of an entry that applies `data` once."""
-    return _WRITE.pack(MARK, session, serial, floor) + data
+    return _WRITE.pack(MAGIC, session, serial, floor) + data
 
 
 def split(entry: Entry) -> tuple[int, int, int, bytes] | None:
@@ -320,7 +320,7 @@ def split(entry: Entry) -> tuple[int, int, int, bytes] | None:
 
 def split_data(data: bytes) -> tuple[int, int, int, bytes] | None:
     """Like `split`, for the data of an entry."""
-    if len(data) < _WRITE.size or not data.startswith(MARK):
+    if len(data) < _WRITE.size or not data.startswith(MAGIC):
         return None
     _, session, serial, floor = _WRITE.unpack_from(data)
     return session, serial, floor, data[_WRITE.size :]

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 BYTES_MAX: Final = 1024 * 1024
 """The settings of a large cluster need a hundredth of this size. Parsing 100 MB would take half a minute."""
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "utf-32-be"),
@@ -59,7 +59,7 @@ def decode(data: bytes, name: str) -> str:
 
 def encoding_of(head: bytes) -> tuple[str, int]:
     """Return the encoding of a file that begins with `head`, and the length of its byte-order mark."""
-    for mark, encoding in _MARKS:
+    for mark, encoding in _BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return encoding, len(mark)
     return _encoding_without_mark(head), 0

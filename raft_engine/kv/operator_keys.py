@@ -1,9 +1,8 @@
 """The keys of raftctl in a cluster with an application's state machine, such as the lock of the
 runbooks.
 
-These keys are replicated in blank entries that begin with `MARK`, which an application's state
-machine ignores. `MARK` is unrelated to the marks at which digests are computed (`digests.py`). The digests
-of such a cluster cover the application's state, and not these keys.
+These keys are replicated in blank entries that begin with `OPERATOR_KEYS_PREFIX`, which an application's state
+machine ignores. The digests of such a cluster cover the application's state, and not these keys.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ KEY_PREFIX: Final = b"raftctl/"
 """The prefix of raftctl's keys. Other keys are refused, because such a cluster has no key-value
 store for clients.
 """
-MARK: Final = bytes.fromhex("a3d1c0de5e7fca11")
+OPERATOR_KEYS_PREFIX: Final = bytes.fromhex("a3d1c0de5e7fca11")
 """The prefix of the entries that hold raftctl's keys. It is a random constant."""
 _PIECE_BYTES: Final = 64 * 1024
 _encoder: Final = msgspec.msgpack.Encoder()
@@ -55,9 +54,9 @@ class OperatorKeys(MemoryStore):
         self.views_in_thread = views_in_thread
         self._take_snapshot = take_snapshot
 
-    def apply_marked(self, entry: Entry) -> object:
-        """Apply a blank entry that begins with `MARK`, and return the result."""
-        data = entry.data[len(MARK) :]
+    def apply_entry(self, entry: Entry) -> object:
+        """Apply a blank entry that begins with `OPERATOR_KEYS_PREFIX`, and return the result."""
+        data = entry.data[len(OPERATOR_KEYS_PREFIX) :]
         return self.apply([make_entry(entry.term, entry.node_id, entry.index, EntryKind.NORMAL, data)])[0]
 
     def forget(self, last_log_id: LogId) -> None:
@@ -100,9 +99,9 @@ class OperatorKeys(MemoryStore):
         return _ApplicationView(last_applied, chunks, parts), time.monotonic() - begun
 
 
-def is_marked(entry: Entry) -> bool:
+def is_operator_entry(entry: Entry) -> bool:
     """Return whether an entry belongs to raftctl, not to the application."""
-    return entry.kind == EntryKind.BLANK and entry.record.startswith(MARK, HEADER_BYTES)
+    return entry.kind == EntryKind.BLANK and entry.record.startswith(OPERATOR_KEYS_PREFIX, HEADER_BYTES)
 
 
 class _ApplicationView:

@@ -4,7 +4,7 @@ Only these two kinds are told apart, because an application may rename or replac
 `MemoryStore` and `DiskStore` have the kind `store`, even if you pass them to `open_raft`. A state
 machine that subclasses or holds one of them, or sets `backup_kind = "raft_engine.kv"`, opens both kinds.
 
-**The mark.** An empty log is marked with the kind of the node that starts on it. The mark is the file
+**The kind mark.** An empty log is marked with the kind of the node that starts on it. The mark is the file
 `log/kind`, so it moves with the log in a wipe and in its undo. It has one line without a checksum,
 `store` or `application`. A state machine accepts a log with its own mark without looking further.
 
@@ -38,7 +38,7 @@ from raft_engine.common.class_setting import CLASS_OPTION, CLASS_SETTING
 from raft_engine.errors import StorageError, WrongDirectory
 from raft_engine.kv.commands import Command, decode_command
 from raft_engine.kv.disk_store import newest_file
-from raft_engine.kv.operator_keys import MARK as OPERATOR_KEYS_PREFIX
+from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX
 from raft_engine.kv.stream import begins_stream
 from raft_engine.storage.directory.data_dir import CLASS_FILE, STATE_MACHINE_DIRECTORY, DataDir
 from raft_engine.storage.files import Files, disk_errors
@@ -49,7 +49,7 @@ from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import APPLICATION, DATABASE, STORE, STORE_FORMAT, MachineKind
 
 KIND_FILE: Final = Path(LOG_DIRECTORY, "kind")
-_NO_MARK: Final = ""
+_NO_KIND_MARK: Final = ""
 _NO_EVIDENCE: Final = ""
 """The kind of a log, or the format of its data, if nothing shows who wrote it."""
 _BOTH_KINDS: Final = ""
@@ -81,13 +81,13 @@ class KindGuard:
         is_empty = data_dir.log.state().last == BEFORE_LOG and data_dir.snapshots.newest() is None
         self._may_be_in_wrong_cluster = is_empty
         if is_empty:
-            write_mark(data_dir.path, _mark_for_empty_log(machine))
+            write_kind_mark(data_dir.path, _kind_mark_for_empty_log(machine))
             self.announced = _kind_to_announce(machine, _NO_EVIDENCE)
             return
         log_kind = check_kind(data_dir.path, machine)
-        is_own_log = log_kind == machine.mark
+        is_own_log = log_kind == machine.kind_mark
         if is_own_log:
-            write_mark(data_dir.path, machine.mark)  # spares later starts the search for evidence
+            write_kind_mark(data_dir.path, machine.kind_mark)  # spares later starts the search for evidence
         self.announced = _kind_to_announce(machine, log_kind)
 
     def why_refused(self, announced: str) -> str:
@@ -120,19 +120,19 @@ class KindGuard:
         path = self._data_dir.path
         if self._may_be_in_wrong_cluster and format_of_data(path) == APPLICATION:
             # `admit` has marked the log as the store's. Without that mark, this check and every later start refuse it.
-            write_mark(path, _NO_MARK)
+            write_kind_mark(path, _NO_KIND_MARK)
             check_kind(path, MachineKind.KEY_VALUE)
         self._may_be_in_wrong_cluster = False
 
 
-def _mark_for_empty_log(machine: MachineKind) -> str:
+def _kind_mark_for_empty_log(machine: MachineKind) -> str:
     """Return the mark with which this state machine claims an empty log.
 
     A replicated class leaves the log unmarked, because its first entry shows its kind anyway. Suppose that
     the class joins a cluster of stores by mistake, and the operator restarts the node as a store. The log
     then holds the store's entries, but a mark `application` would make the store refuse it.
     """
-    return _NO_MARK if machine is MachineKind.REPLICATED else machine.mark
+    return _NO_KIND_MARK if machine is MachineKind.REPLICATED else machine.kind_mark
 
 
 def _kind_to_announce(machine: MachineKind, log_kind: str) -> str:
@@ -155,18 +155,18 @@ def check_kind(path: Path, machine: MachineKind) -> str:
     Raises:
         WrongDirectory: The log belongs to the other kind of state machine.
     """
-    mark = _line_in(path / KIND_FILE)
-    if mark == machine.mark:
-        return mark
+    kind_mark = _line_in(path / KIND_FILE)
+    if kind_mark == machine.kind_mark:
+        return kind_mark
     data_format = format_of_data(path)
     served_class = _line_in(path / STATE_MACHINE_DIRECTORY / CLASS_FILE)
-    log_kind = _kind_of_log(path, mark, data_format, served_class)
+    log_kind = _kind_of_log(path, kind_mark, data_format, served_class)
     if log_kind in machine.refuses:
         raise _wrong_directory(path, log_kind, served_class)
     return log_kind
 
 
-def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> str:
+def _kind_of_log(path: Path, kind_mark: str, data_format: str, served_class: str) -> str:
     """Return who wrote the log, according to the strongest evidence.
 
     Args:
@@ -175,8 +175,8 @@ def _kind_of_log(path: Path, mark: str, data_format: str, served_class: str) -> 
     """
     if data_format == APPLICATION:  # this outweighs the mark, which a store that joined by mistake may have left
         return APPLICATION
-    if mark in {APPLICATION, STORE}:
-        return mark
+    if kind_mark in {APPLICATION, STORE}:
+        return kind_mark
     if served_class and not served_class.startswith("raft_engine.kv."):
         return APPLICATION
     if not _has_database(path):
@@ -246,11 +246,11 @@ def _format_of_commands(path: Path) -> str:
     return APPLICATION if has_other_commands else _NO_EVIDENCE
 
 
-def write_mark(path: Path, mark: str) -> None:
+def write_kind_mark(path: Path, kind_mark: str) -> None:
     """Record the kind of the log in a data directory, durably."""
-    if _line_in(path / KIND_FILE) != mark:
+    if _line_in(path / KIND_FILE) != kind_mark:
         with disk_errors("saving the kind of state machine", path):
-            Files().replace(path / KIND_FILE, f"{mark}\n".encode())
+            Files().replace(path / KIND_FILE, f"{kind_mark}\n".encode())
 
 
 def _has_database(path: Path) -> bool:

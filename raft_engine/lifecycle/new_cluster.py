@@ -28,7 +28,7 @@ from raft_engine.common.deployment import command_line
 from raft_engine.common.recovery_plan import PLAN_BYTES_MAX, RecoveryPlan, Survivor, UnreadablePlanError, decode_plan
 from raft_engine.common.start_position import CLUSTER_ID_BYTES, first_numbers
 from raft_engine.errors import ConfigError, Damaged, ExpectationFailed, NoSuchDirectory, WouldLose
-from raft_engine.lifecycle.kind_guard import check_kind, write_mark
+from raft_engine.lifecycle.kind_guard import check_kind, write_kind_mark
 from raft_engine.lifecycle.replay import replay
 from raft_engine.storage.backup_format import BackupDescription, BackupReader, LeftOut
 from raft_engine.storage.directory.new_cluster import Source, StateKind, begin_cluster, join_cluster
@@ -150,7 +150,7 @@ def _begin_as_only_voter(site: Site, kind: StateKind, new_identity: Identity, ba
         return kind.as_of(base, source(scratch))
 
     retired = begin_cluster(site.directory, new_identity, site.address, base, state_at_base, _FILES, kind.build)
-    write_mark(site.directory, kind.machine.mark)
+    write_kind_mark(site.directory, kind.machine.kind_mark)
     return retired
 
 

@@ -373,7 +373,7 @@ class Holder:
         last_waiter = place.last_name()
         if last_waiter == self.owner:  # nobody waits behind this caller
             return
-        place.line.mark = newest_index, read_at
+        place.line.last_read = newest_index, read_at
         await self._renew_places(str(last_waiter))
 
     async def _renew_places(self, waiter: str) -> None:
@@ -448,7 +448,7 @@ class Holder:
 
 def _earliest_start_of_lease(lease_index: int, place: Place, queued_at: float) -> float:
     """Return the latest moment that is known to precede the start of a granted lease."""
-    newest_index_seen, read_at = place.line.mark  # an earlier read, which `Holder._renew_for_line` has noted
+    newest_index_seen, read_at = place.line.last_read  # an earlier read, which `Holder._renew_for_line` has noted
     began_after_read = lease_index > newest_index_seen
     if began_after_read:
         return max(queued_at, read_at)

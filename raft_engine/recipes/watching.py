@@ -17,7 +17,7 @@ from typing import Any, Final, Generic, Self, cast, overload
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal
 from raft_engine.errors import ForwardToLeader, NotAdmitted, Overloaded
-from raft_engine.recipes.calling.codec import EXACT_MARK, WATCHED, Request
+from raft_engine.recipes.calling.codec import EXACT_MAGIC, WATCHED, Request
 from raft_engine.recipes.calling.waiting import RETRY_S, Watcher
 from raft_engine.recipes.definition.calls import Query
 from raft_engine.recipes.definition.styles import P, R
@@ -244,7 +244,7 @@ class Changes(Generic[R]):
     def _decode(self, reply: Reply) -> tuple[R, Hashable]:
         value = self._request.finish(reply)
         try:
-            return value, _content_of(value, has_order=reply.value.startswith(EXACT_MARK))
+            return value, _content_of(value, has_order=reply.value.startswith(EXACT_MAGIC))
         except RecursionError:  # the value contains itself, or is very deep
             return value, reply.value
 

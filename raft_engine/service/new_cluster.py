@@ -18,7 +18,7 @@ from typing import cast
 
 from raft_engine.api.backup import kind_of
 from raft_engine.errors import ConfigError
-from raft_engine.kv.operator_keys import MARK
+from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX
 from raft_engine.kv.stream import as_of, begins_stream
 from raft_engine.lifecycle.joining import refuse_second_cluster
 from raft_engine.lifecycle.new_cluster import (
@@ -121,9 +121,9 @@ def _with_last_entry(last: LogId, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """
     rest = iter(chunks)
     chunk = next(rest, None)
-    if chunk is not None and chunk.startswith(MARK):
-        raftctl_keys = chunk[len(MARK) :]
-        yield MARK + b"".join(as_of(last, [raftctl_keys]))
+    if chunk is not None and chunk.startswith(OPERATOR_KEYS_PREFIX):
+        raftctl_keys = chunk[len(OPERATOR_KEYS_PREFIX) :]
+        yield OPERATOR_KEYS_PREFIX + b"".join(as_of(last, [raftctl_keys]))
         chunk = next(rest, None)
     if chunk is not None:  # the beginning of the application's state
         if begins_stream(chunk):

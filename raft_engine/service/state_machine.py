@@ -7,7 +7,7 @@ loop. `MachineMaker` provides an empty state machine each time that the node sta
 `ServedMachine`, at the end, lists the further hooks that the state machines of the recipes have.
 
 A snapshot consists of the application's chunks. If the cluster holds keys of raftctl, the snapshot
-begins with one more chunk: `MARK`, followed by those keys. docs/internals/formats.md has the
+begins with one more chunk: `OPERATOR_KEYS_PREFIX`, followed by those keys. docs/internals/formats.md has the
 details.
 """
 
@@ -27,7 +27,7 @@ from raft_engine.api.exactly_once import ExactlyOnce, prefixed
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import ConfigError, Fatal, SnapshotDeferred
 from raft_engine.kv.digests import MARK_DATA
-from raft_engine.kv.operator_keys import MARK, OperatorKeys, is_marked
+from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX, OperatorKeys, is_operator_entry
 from raft_engine.management.control import Application
 from raft_engine.service.local_results import LocalResults
 from raft_engine.storage.directory.data_dir import KEYS_FILE
@@ -300,7 +300,7 @@ class ServiceMachine:
         """Apply a write of raftctl's keys. The keys must be stored before the application records the
         entry as applied.
         """
-        result = self.keys.apply_marked(entry)
+        result = self.keys.apply_entry(entry)
         self._save_keys()
         return result
 
@@ -337,13 +337,13 @@ class ServiceMachine:
             chunks = self.inner.snapshot()
         if not self.keys.key_count:
             return chunks
-        return prefixed(MARK + b"".join(self.keys.snapshot()), chunks)
+        return prefixed(OPERATOR_KEYS_PREFIX + b"".join(self.keys.snapshot()), chunks)
 
     def restore(self, chunks: Iterable[bytes], last_log_id: LogId) -> None:
         rest = iter(chunks)
         first = next(rest, None)
-        if first is not None and first.startswith(MARK):
-            keys_chunk = first[len(MARK) :]
+        if first is not None and first.startswith(OPERATOR_KEYS_PREFIX):
+            keys_chunk = first[len(OPERATOR_KEYS_PREFIX) :]
             self.keys.restore(iter([keys_chunk]), last_log_id)
             first = next(rest, None)  # the application's first chunk
         else:
@@ -368,7 +368,7 @@ class DurableServiceMachine(ServiceMachine, DurableStateMachine):
 
 def _is_from_raftctl(blank: Entry) -> bool:
     """Return whether a blank entry is a write of raftctl's keys, or a request for a digest."""
-    return is_marked(blank) or blank.data == MARK_DATA
+    return is_operator_entry(blank) or blank.data == MARK_DATA
 
 
 def _bytes_to_compare(machine: StateMachine, parts: dict[str, str]) -> Iterator[bytes]:

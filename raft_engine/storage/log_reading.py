@@ -14,7 +14,7 @@ from typing import Final
 
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.files import Files, open_file
-from raft_engine.storage.log.checks import MARKS_MAGIC, MARKS_NAME, Marks, decode_marks, load_segment, segment_paths
+from raft_engine.storage.log.checks import MARKS_MAGIC, MARKS_NAME, LogMarks, decode_marks, load_segment, segment_paths
 from raft_engine.storage.log.format import Scan, SegmentHeader, decode_segment_header, scan_segment
 from raft_engine.storage.log.segment_log import LOG_DIRECTORY
 from raft_engine.storage.snapshot_files import SNAPSHOT_DIRECTORY, SNAPSHOT_SUFFIX, read_own_meta
@@ -30,7 +30,7 @@ LAST: Final = LogIndex(2**63 - 1)
 """A value for the end of a range, which means "up to the last entry"."""
 
 
-def read_marks(path: Path, files: Files) -> Marks:
+def read_marks(path: Path, files: Files) -> LogMarks:
     """Return the marks of the log in a data directory.
 
     Raises:
@@ -104,7 +104,7 @@ def entries_in(path: Path, since: LogIndex = FIRST, upto: LogIndex = LAST, *, fi
 
 
 def _load_until_damage(
-    data: bytes, segment: Path, previous: LogId | None, marks: Marks, *, is_newest: bool
+    data: bytes, segment: Path, previous: LogId | None, marks: LogMarks, *, is_newest: bool
 ) -> tuple[SegmentHeader, Scan, Damaged | None]:
     """Return a segment's header, its records before the first damaged one, and that record's error if there is one.
 

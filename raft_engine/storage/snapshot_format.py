@@ -44,8 +44,8 @@ _MAGIC: Final = b"RAFTSNAP"
 _META_BYTES_MAX: Final = 16 * 1024 * 1024
 _HEADER: Final = struct.Struct("<8sHHII")  # magic, version, reserved, length of the metadata, CRC
 _PREFIX: Final = struct.Struct("<II")  # before each chunk: its length, its CRC
-_TRAILER: Final = struct.Struct("<IIQI")  # mark, number of chunks, size of the whole, CRC
-_TRAILER_MARK: Final = 0xFFFFFFFF
+_TRAILER: Final = struct.Struct("<IIQI")  # magic, number of chunks, size of the whole, CRC
+_TRAILER_MAGIC: Final = 0xFFFFFFFF
 """Stands where the prefix of a further chunk would have its length."""
 _CRC_BYTES: Final = 4
 _meta_encoder = msgspec.msgpack.Encoder()
@@ -110,7 +110,7 @@ def _encode_header(version: int, meta: SnapshotMeta) -> bytes:
 
 
 def _encode_trailer(chunk_count: int, total_bytes: int, running_crc: int) -> bytes:
-    fields = (_TRAILER_MARK, chunk_count, total_bytes)
+    fields = (_TRAILER_MAGIC, chunk_count, total_bytes)
     crc = _trailer_crc(_TRAILER.pack(*fields, 0), running_crc)
     return _TRAILER.pack(*fields, crc)
 
@@ -150,8 +150,8 @@ def read_meta(read_at: ReadAt, size: int, path: str) -> SnapshotMeta:
             raise Damaged("a point has data", path=path, offset=len(header))
     trailer_offset = size - _TRAILER.size
     trailer = _read_exactly(read_at, trailer_offset, _TRAILER.size, path)
-    mark, _count, total_bytes, _crc = _TRAILER.unpack(trailer)
-    if mark != _TRAILER_MARK or total_bytes != size:
+    magic, _count, total_bytes, _crc = _TRAILER.unpack(trailer)
+    if magic != _TRAILER_MAGIC or total_bytes != size:
         raise Damaged("the snapshot does not end with a valid trailer", path=path, offset=trailer_offset)
     return meta
 
@@ -208,10 +208,10 @@ def _chunks(read_at: ReadAt, header: bytes, size: int | None, path: str) -> Iter
 def _read_prefix(read_at: ReadAt, offset: int, size: int | None, path: str) -> bytes | None:
     """Return the prefix of the chunk at `offset`, or None if the chunks end there."""
     if size is None:
-        # Other bytes may follow the snapshot, so only its mark shows where the trailer is.
+        # Other bytes may follow the snapshot, so only its magic shows where the trailer is.
         prefix = read_at(offset, _PREFIX.size)
         is_cut_short = len(prefix) != _PREFIX.size  # `_check_trailer` reports that
-        if is_cut_short or _length_in(prefix) == _TRAILER_MARK:
+        if is_cut_short or _length_in(prefix) == _TRAILER_MAGIC:
             return None
         length_max = CHUNK_BYTES_MAX
     else:
@@ -234,8 +234,8 @@ def _length_in(prefix: bytes) -> int:
 def _check_trailer(read_at: ReadAt, offset: int, chunk_count: int, running_crc: int, path: str) -> None:
     """Check the trailer at `offset` against the number of chunks and the CRC of all bytes before it."""
     trailer = _read_exactly(read_at, offset, _TRAILER.size, path)
-    mark, stated_count, stated_size, stated_crc = _TRAILER.unpack(trailer)
-    if mark != _TRAILER_MARK or stated_count != chunk_count or stated_size != offset + _TRAILER.size:
+    magic, stated_count, stated_size, stated_crc = _TRAILER.unpack(trailer)
+    if magic != _TRAILER_MAGIC or stated_count != chunk_count or stated_size != offset + _TRAILER.size:
         raise Damaged("the snapshot's trailer does not fit its chunks", path=path, offset=offset)
     if _trailer_crc(trailer, running_crc) != stated_crc:
         raise Damaged("the snapshot's checksum does not match", path=path, offset=offset)

@@ -18,10 +18,10 @@ DATABASE: Final = "database"
 
 
 class MachineKind(enum.Enum):
-    """What a node runs. Each value is the pair of `mark` and `refuses`.
+    """What a node runs. Each value is the pair of `kind_mark` and `refuses`.
 
     Attributes:
-        mark: The kind of the logs that it writes.
+        kind_mark: The kind of the logs that it writes.
         refuses: The kinds of logs that cannot be its own.
     """
 
@@ -35,6 +35,6 @@ class MachineKind(enum.Enum):
     REPLICATED = (APPLICATION, (STORE, DATABASE, STORE_FORMAT))
     """A replicated class, which has no files and never writes commands in the store's format."""
 
-    def __init__(self, mark: str, refuses: tuple[str, ...]) -> None:
-        self.mark = mark
+    def __init__(self, kind_mark: str, refuses: tuple[str, ...]) -> None:
+        self.kind_mark = kind_mark
         self.refuses = refuses

@@ -15,7 +15,7 @@ from http import HTTPStatus
 from typing import Final
 
 from raftctl.advice import Advice, Command
-from raftctl.cluster.history import MARK
+from raftctl.cluster.history import ID_SEPARATOR
 from raftctl.errors import CtlError
 from raftctl.text import listed
 
@@ -102,7 +102,7 @@ class UnconfirmedChanges:
         """Return the label of a request in the audit log: `command` for a write of keys, or else `typed` if it is set."""
         if "/v1/kv" in url or not self.typed:
             return self.command
-        return f"{self.typed[:_TYPED_MAX]}{MARK}{self._invocation_id}"
+        return f"{self.typed[:_TYPED_MAX]}{ID_SEPARATOR}{self._invocation_id}"
 
     def seen(self) -> None:
         """Record that all changes are known to have taken effect."""

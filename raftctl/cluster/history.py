@@ -28,7 +28,7 @@ import msgspec
 from raftctl.text import are, listed, node_list
 
 KINDS: Final = ("election", "members", "action", "start")
-MARK: Final = " # "
+ID_SEPARATOR: Final = " # "
 """Separates a typed command from the id of its invocation."""
 _AGREED: Final = frozenset({"leader_elected", "leader_changed", "membership_committed"})
 """The events that all nodes record, and that have a place in the Raft log: elections and changes of members."""
@@ -229,7 +229,7 @@ def _by_command(requests: Iterable[_Request]) -> list[list[_Request]]:
     for request in requests:
         if _is_noise(request.begin, request.end):
             continue
-        is_grouped = MARK in request.begin.command and not request.begin.run
+        is_grouped = ID_SEPARATOR in request.begin.command and not request.begin.run
         key = request.begin.command if is_grouped else request.begin.id
         groups.setdefault(key, []).append(request)
     return list(groups.values())
@@ -406,11 +406,11 @@ def _action_text(first: _Line, served: Sequence[_Request]) -> str:
 
 def _typed_command(begin: _Line) -> str:
     """Return a request's command without the id of its invocation. It is empty if the client sent no command."""
-    return begin.command.rpartition(MARK)[0] or begin.command
+    return begin.command.rpartition(ID_SEPARATOR)[0] or begin.command
 
 
 def _is_step_of_run(begin: _Line) -> bool:
-    return bool(begin.run) and MARK in begin.command
+    return bool(begin.run) and ID_SEPARATOR in begin.command
 
 
 def _served(requests: Sequence[_Request]) -> Sequence[_Request]:

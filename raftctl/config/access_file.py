@@ -20,7 +20,7 @@ from raftctl.config.reading import as_argument_error, parse_toml, read_text
 from raftctl.errors import CtlError
 
 VERSION: Final = 1
-_MARK: Final = "raftctl-access"
+_VERSION_KEY: Final = "raftctl-access"
 
 
 class AccessFile(msgspec.Struct, frozen=True, rename="kebab", omit_defaults=True, forbid_unknown_fields=True):
@@ -54,11 +54,11 @@ def read_access(path: Path) -> AccessFile:
     with as_argument_error(path):
         document = parse_toml(read_text(path), str(path))
     hint = "ask the cluster's admin to export it again"
-    version = document.get(_MARK)
+    version = document.get(_VERSION_KEY)
     if version != VERSION:
         if isinstance(version, int) and version > VERSION:
             raise CtlError("config", f"{path} was written by a later version of raftctl", hint="upgrade raftctl")
-        raise CtlError("config", f"{path} is not an access file: it has no line {_MARK} = {VERSION}", hint=hint)
+        raise CtlError("config", f"{path} is not an access file: it has no line {_VERSION_KEY} = {VERSION}", hint=hint)
     try:
         access = msgspec.convert(document, AccessFile)
     except msgspec.ValidationError as error:

@@ -9,7 +9,7 @@ import random
 
 import pytest
 
-from raft_engine.api.exactly_once import MARK, OPEN, ExactlyOnce, Expired, SessionTable, write_data
+from raft_engine.api.exactly_once import MAGIC, OPEN, ExactlyOnce, Expired, SessionTable, write_data
 from raft_engine.api.session import Session
 from raft_engine.errors import Damaged, ForwardToLeader, OutcomeUnknown, Overloaded, SessionExpired, Stopped
 from raft_engine.types.entry import Entry, EntryKind
@@ -87,7 +87,7 @@ def test_writes_without_a_session_are_done_as_they_come():
     assert [0, 1, 2] == made.apply([entry(1, 2, b"a"), entry(1, 3, b"a"), entry(1, 4, b"")])
 
 
-@pytest.mark.parametrize("data", [MARK[:7], b"x" + MARK])
+@pytest.mark.parametrize("data", [MAGIC[:7], b"x" + MAGIC])
 def test_what_only_looks_like_a_numbered_write_is_not_one(data):
     made = ExactlyOnce(Latin())
     assert [data.decode("latin-1")] == made.apply([entry(1, 1, data)])

@@ -29,7 +29,7 @@ from raft_engine.storage.directory.wipe_plans import Restore, Wipe, decode_plan
 from raft_engine.storage.files import Files
 from raft_engine.storage.hard_state import HARD_STATE_MAGIC, read_hard_state
 from raft_engine.storage.identity import Identity, decode_identity, encode_identity
-from raft_engine.storage.log.checks import MARKS_MAGIC, Marks, decode_marks, load_segment
+from raft_engine.storage.log.checks import MARKS_MAGIC, LogMarks, decode_marks, load_segment
 from raft_engine.storage.log.damage_note import DamageNote, decode_note, encode_note
 from raft_engine.storage.log.format import (
     SEGMENT_HEADER_BYTES,
@@ -145,9 +145,9 @@ def _with_record_crcs(data: bytes, chance: random.Random) -> bytes:
 
 
 def _correct_records(data: bytearray, offset: int, chance: random.Random, seals: Seals | None = None) -> None:
-    mark = b"" if seals is None else seals.mark.to_bytes(4, "little")
+    magic = b"" if seals is None else seals.magic.to_bytes(4, "little")
     while offset + HEADER_BYTES <= len(data):
-        if seals is not None and data[offset : offset + 4] == mark:
+        if seals is not None and data[offset : offset + 4] == magic:
             durable = int.from_bytes(data[offset + 8 : offset + 16], "little")
             batch_bytes = int.from_bytes(data[offset + 16 : offset + 20], "little") if seals.covers_batches else 0
             batch_from = offset + seals.size
@@ -182,7 +182,7 @@ def _read_segment(data: bytes) -> None:
         decode_record(data, offset)
     assert SEGMENT_HEADER_BYTES <= scan.end <= len(data)
     for is_newest in (True, False):
-        load_segment(data, Path(f"{header.first_index:020d}.seg"), None, Marks(), is_newest=is_newest)
+        load_segment(data, Path(f"{header.first_index:020d}.seg"), None, LogMarks(), is_newest=is_newest)
 
 
 def _with_segment_crcs(data: bytes, chance: random.Random) -> bytes:
@@ -507,7 +507,7 @@ TARGETS: Final = {
         ),
         Target(
             "marks",
-            [_slots(MARKS_MAGIC, Marks(), Marks(log_id(1, 5), LogIndex(3), LogIndex(9)))],
+            [_slots(MARKS_MAGIC, LogMarks(), LogMarks(log_id(1, 5), LogIndex(3), LogIndex(9)))],
             _read_marks,
             (StorageError,),
             _with_slot_crcs,

@@ -23,7 +23,7 @@ import pytest
 
 from raft_engine import Replicated
 from raft_engine.errors import Rejected
-from raft_engine.recipes.calling.codec import EXACT_MARK, WANTS_COLUMNS, ExactCall, Request
+from raft_engine.recipes.calling.codec import EXACT_MAGIC, WANTS_COLUMNS, ExactCall, Request
 from raft_engine.recipes.values import coercion
 from raft_engine.recipes.values.columns import COLUMN, PICKED, RAGGED, TABLE, VALUES
 from raft_engine.recipes.values.exact import BEGIN, END, SHAPE, CannotKeep, Purpose, Writer, frame_of
@@ -341,14 +341,14 @@ def test_arguments_cannot_have_columns():
 def test_a_malformed_column_is_refused(codec, column):
     shapes = [(SHAPE, "list", None, [], True), (SHAPE, "object", "Row", ["number", "price"], True, "--")]
     with pytest.raises((ValueError, TypeError, IndexError)):
-        codec.decode_result(returning(...), EXACT_MARK + frame_of([*shapes, (BEGIN, 0), (COLUMN, column), (END,)]))
+        codec.decode_result(returning(...), EXACT_MAGIC + frame_of([*shapes, (BEGIN, 0), (COLUMN, column), (END,)]))
 
 
 def test_a_damaged_result_gives_a_value_or_an_ordinary_error():
     random, codec = Random(0), Orders().raft_codec
     for _ in range(200):
         data = bytearray(RESULT.read_bytes())
-        data[random.randrange(len(EXACT_MARK), len(data))] = random.randrange(256)
+        data[random.randrange(len(EXACT_MAGIC), len(data))] = random.randrange(256)
         with contextlib.suppress(ValueError, TypeError, LookupError, ArithmeticError, AttributeError, msgspec.DecodeError):
             codec.decode_result(Orders.first, bytes(data))
 

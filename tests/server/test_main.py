@@ -20,7 +20,7 @@ import pytest
 import raft_engine
 from raft_engine.__main__ import main
 from raft_engine.errors import InitializeError
-from raft_engine.lifecycle.kind_guard import write_mark
+from raft_engine.lifecycle.kind_guard import write_kind_mark
 from raft_engine.management.access import hash_token
 from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
@@ -547,7 +547,7 @@ def test_check_config_says_that_a_good_file_is_good(tmp_path, capsys):
 def test_check_config_notes_that_a_directory_needs_a_state_machine(tmp_path, capsys, kind):
     files = Files(tmp_path)
     DataDir(files.directory(1), "demo", 1).close()
-    write_mark(files.directory(1), kind)
+    write_kind_mark(files.directory(1), kind)
     assert main(["check-config", "--config", str(files.path(1))]) == 0
     assert ("--state-machine MODULE:CLASS (for example, Shared)" in capsys.readouterr().out) is (kind == "application")
 

@@ -404,15 +404,15 @@ def test_a_batch_in_which_a_truncation_ended_and_that_is_dropped_is_found(monkey
 @pytest.mark.full
 def test_a_segment_that_is_kept_before_the_marks_say_that_it_is_gone_is_found(monkeypatch):
     """Between the two nothing says that the log was reset: the start finds segments missing."""
-    reset, mark = SegmentLog._reset, SegmentLog._mark
+    reset, mark = SegmentLog._reset, SegmentLog._save_marks
 
     def marked_last(self, upto):
         later = []
-        monkeypatch.setattr(SegmentLog, "_mark", lambda _self, **changes: later.append(changes))
+        monkeypatch.setattr(SegmentLog, "_save_marks", lambda _self, **changes: later.append(changes))
         reset(self, upto)
-        monkeypatch.setattr(SegmentLog, "_mark", mark)
+        monkeypatch.setattr(SegmentLog, "_save_marks", mark)
         for changes in later:
-            self._mark(**changes)
+            self._save_marks(**changes)
 
     monkeypatch.setattr(SegmentLog, "_reset", marked_last)
     assert found_in("log: segments used again after a reset")

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from raft_engine.errors import Damaged, NewerFormat, StorageError
 from raft_engine.storage.identity import decode_identity
-from raft_engine.storage.log.checks import Marks, decode_marks, load_segment
+from raft_engine.storage.log.checks import LogMarks, decode_marks, load_segment
 from raft_engine.storage.log.format import (
     SEGMENT_HEADER_BYTES,
     SegmentHeader,
@@ -117,7 +117,7 @@ def test_random_bytes_as_a_segment_are_understood_or_refused(data):
 @settings(max_examples=examples(200))
 def test_a_damaged_segment_is_loaded_or_refused(data, is_newest):
     try:
-        load_segment(data, Path("00000000000000000001.seg"), None, Marks(), is_newest=is_newest)
+        load_segment(data, Path("00000000000000000001.seg"), None, LogMarks(), is_newest=is_newest)
     except (Damaged, NewerFormat):
         return
 
@@ -155,7 +155,7 @@ def test_random_bytes_as_identity_marks_or_slot_are_refused(data):
     else:
         raise AssertionError("read an identity from random bytes")
     try:
-        assert isinstance(decode_marks(data, Path("file")), Marks)
+        assert isinstance(decode_marks(data, Path("file")), LogMarks)
     except Damaged:
         return
 

@@ -42,7 +42,7 @@ from raft_engine.kv.commands import (
     encode_put,
 )
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
-from raft_engine.kv.operator_keys import MARK, is_operators
+from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX, is_operators
 from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_deletion
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management import schema
@@ -477,7 +477,9 @@ class KeyValueRoutes:
         else:
             # Without the store, `answer` admits only the operators' keys. They are written as marker entries, so
             # that the application's state machine does not get them.
-            outcome = await _submit_and_wait(raft, lambda done: raft.submit_marker(MARK + data, done), timeout_s)
+            outcome = await _submit_and_wait(
+                raft, lambda done: raft.submit_marker(OPERATOR_KEYS_PREFIX + data, done), timeout_s
+            )
         assert isinstance(outcome, WriteOutcome | Refusal | None), outcome
         return outcome
 

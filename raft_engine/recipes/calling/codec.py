@@ -61,7 +61,7 @@ from raft_engine.recipes.definition.calls import (
     too_deep,
 )
 from raft_engine.recipes.definition.program import Check, Program, result_place
-from raft_engine.recipes.stored.state import MARK, RECORDED, State
+from raft_engine.recipes.stored.state import MAGIC, RECORDED, State
 from raft_engine.recipes.values.coercion import Role, conformed
 from raft_engine.recipes.values.columns import ColumnReader, ColumnWriter
 from raft_engine.recipes.values.exact import (
@@ -79,7 +79,7 @@ from raft_engine.recipes.values.fields import warn_once
 from raft_engine.recipes.values.kinds import BUILT_IN, SCALARS
 from raft_engine.types.reply import Reply
 
-EXACT_MARK: Final = MARK + bytes([RECORDED])
+EXACT_MAGIC: Final = MAGIC + bytes([RECORDED])
 """The first bytes of a call or a result in the exact encoding."""
 WANTS_COLUMNS: Final = "columns"
 """The option of a query whose result may have the form of values/columns.py. Members before 0.5.0 ignore it."""
@@ -113,7 +113,7 @@ class ExactCall(msgspec.Struct, frozen=True, array_like=True):
     without: list[str] = []
 
     def encoded(self) -> bytes:
-        return EXACT_MARK + msgspec.msgpack.encode(self)
+        return EXACT_MAGIC + msgspec.msgpack.encode(self)
 
 
 _decode_exact: Final = msgspec.msgpack.Decoder(ExactCall).decode
@@ -121,7 +121,7 @@ _decode_exact: Final = msgspec.msgpack.Decoder(ExactCall).decode
 
 def decode_any_call(data: bytes) -> Call | ExactCall:
     """Decode a call of any version, but not its exact arguments."""
-    return _decode_exact(data[len(EXACT_MARK) :]) if data.startswith(EXACT_MARK) else decode_call(data)
+    return _decode_exact(data[len(EXACT_MAGIC) :]) if data.startswith(EXACT_MAGIC) else decode_call(data)
 
 
 class _FixedCatalog:
@@ -306,7 +306,7 @@ class Codec:
             CannotKeep: The result contains a value that cannot be encoded.
         """
         if type(result) in SCALARS:
-            return EXACT_MARK + frame_of([result])
+            return EXACT_MAGIC + frame_of([result])
         if by_columns:
             with suppress(Exception):  # not every result can be arranged in columns
                 return _written(ColumnWriter(self.state.names), result)
@@ -321,14 +321,14 @@ class Codec:
             is_own: Whether this process computed the result. If so, the result of a command is not
                 converted to its annotation.
         """
-        is_exact = data.startswith(EXACT_MARK)
+        is_exact = data.startswith(EXACT_MAGIC)
         is_command = isinstance(method, Command)
         if is_command and not self._got_exact:  # one exact result settles it for good
             self._got_exact = is_exact
         if not is_exact:
             return method.decode_plain_result(data)
 
-        frames = data[len(EXACT_MARK) :]
+        frames = data[len(EXACT_MAGIC) :]
         if scalars := scalars_in(frames):
             (result,) = scalars
         else:
@@ -354,7 +354,7 @@ class Codec:
         Columns change the order in which classes appear, and the guesses of `_ResultReader` depend on that order.
         """
         (without_classes,) = ColumnReader(_NO_CLASSES).read([by_columns])
-        by_rows = self.encode_result(without_classes)[len(EXACT_MARK) :]
+        by_rows = self.encode_result(without_classes)[len(EXACT_MAGIC) :]
         (result,) = [*_ResultReader(self.state, method).read([by_rows])]
         return result
 
@@ -368,7 +368,7 @@ def _is_flat(result: Any) -> bool:
 
 def _written(writer: Writer, result: object) -> bytes:
     writer.write(result)
-    return b"".join((EXACT_MARK, *writer.finish()))
+    return b"".join((EXACT_MAGIC, *writer.finish()))
 
 
 class Request:

@@ -106,8 +106,8 @@ def ttl_in_ms(ttl_s: float) -> int:
     return math.ceil(ttl_s * 1000)
 
 
-_NO_MARK: Final[tuple[float, float]] = (math.inf, -math.inf)
-"""The `Line.mark` before any read. Its index is infinite, so that no lease counts as newer."""
+_NO_READ: Final[tuple[float, float]] = (math.inf, -math.inf)
+"""The `Line.last_read` before any read. Its index is infinite, so that no lease counts as newer."""
 
 
 class Line(OrderedDict[Hashable, "Place"]):
@@ -117,12 +117,12 @@ class Line(OrderedDict[Hashable, "Place"]):
 
     Attributes:
         holder: The name of the latest caller that has left the line with the lock.
-        mark: The pair `(index, sent_at)` of a read of the lock: the newest log index that the read has seen, and
+        last_read: The pair `(index, sent_at)` of a read of the lock: the newest log index that the read has seen, and
             the time at which it was sent. A lease with a higher index began after that time.
     """
 
     holder = ""
-    mark = _NO_MARK
+    last_read = _NO_READ
 
 
 class _Lines:

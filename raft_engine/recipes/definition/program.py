@@ -439,7 +439,7 @@ class Check:
         """
         types = record.fields.types
         values = parts[: len(shape.fields)]
-        for name, mark, value in zip(shape.fields, shape.marks, values, strict=True):
+        for name, mark, value in zip(shape.fields, shape.field_marks, values, strict=True):
             is_known_field = name in types
             if not is_known_field and mark == NEEDED:  # the field holds data, which would be lost
                 return f"{shape.name} has no field {name}"

@@ -93,7 +93,7 @@ TRACKED: Final = 5
 """All members know version 5: they track the attributes that commands use, and announce their code."""
 CALLS: Final = 2**63
 """The key in `versions` for the version of the calls. It is above every node id."""
-MARK: Final = b"\xc1"
+MAGIC: Final = b"\xc1"
 """The first byte of a snapshot of version 3 or later, followed by the version. No msgpack value
 begins with this byte.
 """

@@ -36,7 +36,7 @@ from raft_engine.recipes.definition.program import Programs
 from raft_engine.recipes.definition.tracking import encoded
 from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.leases import Recorded
-from raft_engine.recipes.stored.state import CLUSTER, EXACT, MARK, RECORDED, SESSIONS_MAX, SORTED, TRACKED, State
+from raft_engine.recipes.stored.state import CLUSTER, EXACT, MAGIC, RECORDED, SESSIONS_MAX, SORTED, TRACKED, State
 from raft_engine.recipes.stored.state_writing import EXACT_FORM, LEASES, NOT_VERSION_2, PROGRAMS, SESSIONS, VERSIONS
 from raft_engine.recipes.values.annotations import classes_in
 from raft_engine.recipes.values.coercion import Role, conformed
@@ -131,7 +131,7 @@ def _read_any_version(state: State, chunks: Iterable[bytes]) -> _Decoded:
     head = b""
     while len(head) < 2 and (chunk := next(rest, None)) is not None:
         head += chunk
-    if head.startswith(MARK):
+    if head.startswith(MAGIC):
         return _read_exact(state, head, rest)
     plain = msgspec.msgpack.decode(b"".join((head, *rest)), type=dict[str, Any])
     exact_chunks = plain.get(EXACT_FORM)  # a snapshot of version 2 may hold the exact form as well
@@ -141,7 +141,7 @@ def _read_any_version(state: State, chunks: Iterable[bytes]) -> _Decoded:
 
 
 def _read_exact(state: State, head: bytes, rest: Iterable[bytes]) -> _Decoded:
-    """Decode a snapshot of version 3 or later. `head` begins with `MARK` and one byte for the version."""
+    """Decode a snapshot of version 3 or later. `head` begins with `MAGIC` and one byte for the version."""
     version = head[1]
     if version not in (EXACT, RECORDED, TRACKED):
         raise NewerFormat(f"the state has version {version}; this program reads up to {TRACKED}", path="snapshot")

@@ -76,7 +76,7 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.recipes.definition import attributes
-from raft_engine.recipes.stored.state import EXACT, MARK, State
+from raft_engine.recipes.stored.state import EXACT, MAGIC, State
 from raft_engine.recipes.values.digest import Frozen, digest_lines
 from raft_engine.recipes.values.exact import CannotKeep, Purpose, Reader, Writer
 from raft_engine.recipes.values.plain import encode_in_slices
@@ -120,7 +120,7 @@ def snapshot(state: State) -> Iterator[bytes]:
 
     # A state of version 1 or 2 is encoded in version 3 (`EXACT`), and then wrapped for the older members.
     encoded_version = max(state.version, EXACT)
-    exact_chunks = [MARK + bytes([encoded_version]), *writer.finish()]
+    exact_chunks = [MAGIC + bytes([encoded_version]), *writer.finish()]
     chunks = exact_chunks if state.is_exact else _wrapped_in_version_2(state, exact_chunks)
     return _read_back(state, writer, chunks, is_version_3=encoded_version == EXACT)
 

@@ -4,7 +4,7 @@
 values in the same place of many rows, and leave the loops to C. The caller gets the same result.
 
 The terms are those of exact.py. The *fields* of an object are its named attributes, and its *parts* are
-its contents, such as the items of a list. A *shape* describes a class and its field names, with a *mark*
+its contents, such as the items of a list. A *shape* describes a class and its field names, with a field mark
 for each field that tells, for example, whether the field has its default. The encoding is a stream of
 *tokens*. The *kind* of a class says how its instances are taken apart and put together.
 

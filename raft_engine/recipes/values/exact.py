@@ -67,7 +67,7 @@ from raft_engine.recipes.values.fields import (
     completed,
     copied,
     declared_fields,
-    marks_of,
+    field_marks_of,
     new_struct,
     warn_once,
 )
@@ -143,7 +143,7 @@ class Shape:
 
     Attributes:
         name: The name of the class, or None for a built-in class.
-        marks: One mark for each field (recipes/values/fields.py). Empty in version 3.
+        field_marks: One mark for each field (recipes/values/fields.py). Empty in version 3.
         cls: The class of this program that is used for these objects, or None.
         problem: The reason why `cls` is None. A reader of version 3 also sets it if it accepts a loss of data.
         dropped: The stored fields that are not set on the object, because the class lacks them.
@@ -154,7 +154,7 @@ class Shape:
     name: str | None
     fields: list[str]
     has_identity: bool
-    marks: str = ""
+    field_marks: str = ""
     cls: Any = None
     problem: str = ""
     dropped: tuple[str, ...] = ()
@@ -323,18 +323,18 @@ class Writer:
 
     def _shape_number(self, cls: type, kind: Kind, fields: dict[str, Any]) -> int:
         """Return the number of an object's shape, which is defined at its first use."""
-        marks = marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
-        key = (cls, marks, *fields)
+        field_marks = field_marks_of(cls, fields) if fields and self._purpose is not Purpose.VERSION_3 else ""
+        key = (cls, field_marks, *fields)
         shape_number = self._shape_numbers.get(key)
         if shape_number is None:
             name = None if cls in KINDS else self._name(cls)
-            shape_number = self._define_shape(key, Shape(kind, name, [*fields], has_identity(cls), marks))
+            shape_number = self._define_shape(key, Shape(kind, name, [*fields], has_identity(cls), field_marks))
         return shape_number
 
     def _define_shape(self, key: tuple[Any, ...], shape: Shape) -> int:
         """Add the token that defines a shape, and return the number of the shape."""
-        marks = [shape.marks] if shape.marks else []
-        self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *marks))
+        field_marks = [shape.field_marks] if shape.field_marks else []
+        self._tokens.append((SHAPE, shape.kind.name, shape.name, shape.fields, shape.has_identity, *field_marks))
         shape_number = len(self._shape_numbers)
         self._shape_numbers[key] = shape_number
         return shape_number
@@ -677,24 +677,24 @@ def _match_fields(cls: Any, kind: Kind, shape: Shape) -> tuple[tuple[str, ...], 
     declared = declared_fields(cls)
     slots = slots_of(cls)
     # Version 3 stores no marks, so none of its fields is known to have its default.
-    letters = shape.marks or EXTRA * len(shape.fields)
-    marks = dict(zip(shape.fields, letters, strict=True))
+    letters = shape.field_marks or EXTRA * len(shape.fields)
+    field_marks = dict(zip(shape.fields, letters, strict=True))
 
     unknown = [name for name in shape.fields if name not in declared and name not in slots]
     has_dict = kind is not STRUCT and cls.__dictoffset__ != 0
-    dropped = tuple(name for name in unknown if marks[name] == DEFAULT or not has_dict)
+    dropped = tuple(name for name in unknown if field_marks[name] == DEFAULT or not has_dict)
 
     has_only_dict = kind is OBJECT and has_dict and not slots
-    stores_all_declared = declared.keys() <= marks.keys()
+    stores_all_declared = declared.keys() <= field_marks.keys()
     is_simple = has_only_dict and not dropped and stores_all_declared
     return dropped, is_simple
 
 
 def _why_data_is_lost(cls: Any, shape: Shape) -> str:
     """Return a sentence about the first dropped field that holds data, or "" if all are marked as having their default."""
-    marks = dict(zip(shape.fields, shape.marks, strict=False))
+    field_marks = dict(zip(shape.fields, shape.field_marks, strict=False))
     for name in shape.dropped:
-        if marks.get(name) != DEFAULT:
+        if field_marks.get(name) != DEFAULT:
             return f"{cls.__name__} no longer has the field {name}, which holds data"
     return ""
 

@@ -21,7 +21,7 @@ import msgspec
 from raft_engine.recipes.values.annotations import TWIN, hints_of, model_fields
 from raft_engine.recipes.values.kinds import SCALARS, fields_of, kind_of, rank
 
-# An encoded object has a *mark* for each attribute. The marks tell whether another version of its class would lose data.
+# An encoded object has a *field mark* for each attribute. These tell whether another version of its class would lose data.
 NEEDED = "-"  # a field that holds data
 DEFAULT = "d"  # a field at its default
 EXTRA = "x"  # an attribute that is not a declared field
@@ -140,19 +140,19 @@ def _is_constant(factory: Any, first: object) -> bool:
         return False
 
 
-def marks_of(cls: type, fields: dict[str, Any]) -> str:
+def field_marks_of(cls: type, fields: dict[str, Any]) -> str:
     """Return one mark for each attribute of an object."""
     declared = declared_fields(cls)
-    marks = ""
+    field_marks = ""
     for name, value in fields.items():
         field = declared.get(name)
         if field is None:
-            marks += EXTRA
+            field_marks += EXTRA
         elif type(value) is type(field.default) and value == field.default:
-            marks += DEFAULT
+            field_marks += DEFAULT
         else:
-            marks += NEEDED
-    return marks
+            field_marks += NEEDED
+    return field_marks
 
 
 def completed(cls: type, fields: dict[str, Any], *, is_old: bool = False) -> dict[str, Any]:

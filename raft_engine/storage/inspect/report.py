@@ -57,7 +57,7 @@ from raft_engine.storage.interface import LogState
 from raft_engine.storage.log.checks import (
     MARKS_NAME,
     SEGMENT_SUFFIX,
-    Marks,
+    LogMarks,
     check_purge_mark,
     check_segment_names,
     load_segment,
@@ -391,7 +391,7 @@ class _Inspection:
             "segments": segments,
         }
 
-    def _read_segments(self, paths: list[Path], marks: Marks) -> _ReadSegments:
+    def _read_segments(self, paths: list[Path], marks: LogMarks) -> _ReadSegments:
         """Read the segments in order, up to the first damaged record."""
         outline = Outline(LogIndex(0))
         last_readable = marks.purged
@@ -412,7 +412,7 @@ class _Inspection:
         return _ReadSegments(reports, outline, last_readable, is_complete=True)
 
     def _load_or_salvage(
-        self, path: Path, previous: _LoadedSegment | None, marks: Marks, *, is_newest: bool
+        self, path: Path, previous: _LoadedSegment | None, marks: LogMarks, *, is_newest: bool
     ) -> _LoadedSegment | None:
         """Return a segment. If it is damaged, add the problem and return its readable start, or None if it has none."""
         data = self._files.read_whole(path)

@@ -1,6 +1,6 @@
 """Checks that the segments of a log match one another and the marks.
 
-The *marks* are a small file beside the segments that durably says which segments must exist (`Marks`).
+The *log marks* are a small file beside the segments that durably says which segments must exist (`LogMarks`).
 If a segment is missing or does not follow the previous segment, or if durable records are altered,
 acknowledged entries are lost and the log must not be used.
 
@@ -42,7 +42,7 @@ SEGMENT_SUFFIX: Final = ".seg"
 LOST_HINT: Final = Hint("entries that this node acknowledged are lost", REBUILD_NODE_HINT)
 
 
-class Marks(msgspec.Struct, frozen=True):
+class LogMarks(msgspec.Struct, frozen=True):
     """What the log records about itself outside its segments.
 
     Attributes:
@@ -75,12 +75,12 @@ def segment_paths(directory: Path, files: Files) -> dict[LogIndex, Path]:
     return {LogIndex(int(path.stem)): path for path in paths if path.stem.isdecimal()}
 
 
-def decode_marks(value: bytes, path: Path) -> Marks:
+def decode_marks(value: bytes, path: Path) -> LogMarks:
     with decoding("the log's marks file", path=str(path), hint=REBUILD_NODE_HINT):
-        return msgspec.msgpack.decode(value, type=Marks)
+        return msgspec.msgpack.decode(value, type=LogMarks)
 
 
-def check_segment_names(paths: list[Path], marks: Marks, directory: Path) -> None:
+def check_segment_names(paths: list[Path], marks: LogMarks, directory: Path) -> None:
     """Check that the first and the newest segment exist.
 
     Raises:
@@ -110,7 +110,7 @@ def read_segment_header(path: Path, files: Files) -> tuple[SegmentHeader, int]:
         return decode_segment_header(files.pread(descriptor, SEGMENT_HEADER_BYTES, 0), str(path)), files.size(descriptor)
 
 
-def check_owner(header: SegmentHeader, path: Path, marks: Marks) -> None:
+def check_owner(header: SegmentHeader, path: Path, marks: LogMarks) -> None:
     """Check that a segment and the marks were written for the same log.
 
     Raises:
@@ -139,7 +139,7 @@ def check_segment_header(header: SegmentHeader, path: Path, last: LogId | None) 
 
 
 def load_segment(
-    data: bytes, path: Path, last: LogId | None, marks: Marks, *, is_newest: bool
+    data: bytes, path: Path, last: LogId | None, marks: LogMarks, *, is_newest: bool
 ) -> tuple[SegmentHeader, Scan]:
     """Return a segment's header and records.
 
@@ -161,7 +161,7 @@ def load_segment(
     return header, scan
 
 
-def _check_scan(scan: Scan, path: Path, marks: Marks, *, is_newest: bool) -> None:
+def _check_scan(scan: Scan, path: Path, marks: LogMarks, *, is_newest: bool) -> None:
     """Check that the scan of a segment has found every entry that was durable.
 
     Raises:
@@ -180,7 +180,7 @@ def _check_scan(scan: Scan, path: Path, marks: Marks, *, is_newest: bool) -> Non
         raise damaged_log(f"entry {problem.index}: {problem.reason}", path, offset=problem.offset, record=problem.index)
 
 
-def check_purge_mark(marks: Marks, last: LogId, runs: list[LogRun], directory: Path) -> None:
+def check_purge_mark(marks: LogMarks, last: LogId, runs: list[LogRun], directory: Path) -> None:
     """Check that the log reaches the last purged entry of the marks, and agrees with its id.
 
     Args:

@@ -42,7 +42,7 @@ import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.interface import LogRun
-from raft_engine.storage.log.seal import LEAST_MARK, PLAIN_MARK, Seals
+from raft_engine.storage.log.seal import LEAST_MAGIC, PLAIN_MAGIC, Seals
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.types.entry import HEADER, HEADER_BYTES, RECORD_BYTES_MAX, RECORD_VERSION, EntryKind
 from raft_engine.types.ids import LogIndex, NodeId, Term
@@ -58,7 +58,7 @@ _REUSED_VERSION: Final = 2
 _MAGIC: Final = b"RAFTSEGM"
 _SEGMENT_HEADER: Final = struct.Struct("<8sHHI5QI")
 SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
-assert min(PLAIN_MARK, LEAST_MARK) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
+assert min(PLAIN_MAGIC, LEAST_MAGIC) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
 _RECORD_CRC_FROM: Final = 8
 """A record's checksum covers everything after its first two fields, the length and the checksum."""
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)
@@ -215,7 +215,7 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
     unpack = HEADER.unpack_from
     crc32 = zlib.crc32
     add_offset = scan.offsets.append
-    seal_mark = seals.mark
+    seal_magic = seals.magic
 
     length = crc = version = kind = term = node_id = record_index = 0  # a record's header, valid if `has_header`
     reason = ""  # why the data at `offset` is invalid, if the loop ends for that
@@ -225,9 +225,9 @@ def scan_segment(  # noqa: C901, PLR0912, PLR0915 (see below)
         if has_header:
             length, crc, version, kind, _reserved, term, node_id, record_index = unpack(data, offset)
 
-        # Step 1. A seal begins with its mark, at the place where a record has its length. It is shorter
+        # Step 1. A seal begins with its magic, at the place where a record has its length. It is shorter
         # than a record's header, so it may also be where no header fits.
-        if not has_header or length == seal_mark:
+        if not has_header or length == seal_magic:
             seal = seals.at(data, offset)
             if seal is not None:
                 scan.durable = max(scan.durable, seal.durable)

@@ -27,7 +27,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.errors import Damaged, StorageError
 from raft_engine.storage.files import Files, open_file, storage_failed
-from raft_engine.storage.log.checks import Marks, damaged_log, load_segment
+from raft_engine.storage.log.checks import LogMarks, damaged_log, load_segment
 from raft_engine.storage.log.damage_note import note_damage
 from raft_engine.storage.log.index import SegmentIndex, read_table, write_index
 from raft_engine.storage.log.state import Segment
@@ -190,7 +190,7 @@ class SegmentReader:
                 if self._files.size(descriptor) >= segment.size:
                     return
             # Read it as the newest segment, whose end may be incomplete, to learn which entries are left.
-            _header, scan = load_segment(self._files.read_whole(path), path, last=None, marks=Marks(), is_newest=True)
+            _header, scan = load_segment(self._files.read_whole(path), path, last=None, marks=LogMarks(), is_newest=True)
         except FileNotFoundError:
             raise damaged_log("this log segment was removed", path) from None
         if scan.last.index < last_index:
@@ -281,7 +281,7 @@ class SegmentReader:
         table = read_table(self._files, segment.path, segment_index)
         if table is None:
             data = self._files.read_whole(segment.path)
-            _, scan = load_segment(data, segment.path, segment_index.header.previous, Marks(), is_newest=False)
+            _, scan = load_segment(data, segment.path, segment_index.header.previous, LogMarks(), is_newest=False)
             table = scan.offsets
             write_index(self._files, segment.path, segment_index, table)
         with self.lock:

@@ -12,14 +12,14 @@ seals differ in two ways:
 - A seal also has the length of its batch, and a checksum over the salt and the checksums of the batch's
   records. So older data in the gaps of an incomplete write is not mistaken for a part of the batch, and
   data without a seal before it counts as never written.
-- The first four bytes of a seal, its `mark`, are derived from the salt. So the seals of the file's
+- The first four bytes of a seal, its `magic`, are derived from the salt. So the seals of the file's
   earlier use are ignored.
 
 The recycled write-ahead logs of PostgreSQL (xlog.c) and RocksDB (recyclable record types) face the same
 problem. Salting each record instead would make the bytes on disk differ from those on the wire.
 
 The last seal may share its sector with the last records, so corruption of that whole sector destroys
-both. The file `log/marks`, which is unrelated to a seal's `mark`, then still says what was durable when it
+both. The file `log/marks` then still says what was durable when it
 was last written. That happens at each new segment, purge, truncation and stop. The loss of later entries
 looks like an interrupted write, but the leader notices that the node's log has become shorter.
 """
@@ -33,15 +33,15 @@ from zlib import crc32
 
 from raft_engine.types.entry import HEADER_BYTES
 
-_PLAIN: Final = struct.Struct("<IIQ")  # mark, crc, durable
+_PLAIN: Final = struct.Struct("<IIQ")  # magic, crc, durable
 _PLAIN_COVERED: Final = struct.Struct("<QQ")  # what the crc covers: offset, durable
-_BATCH: Final = struct.Struct("<IIQII")  # mark, crc, durable, batch_bytes, batch_crc
+_BATCH: Final = struct.Struct("<IIQII")  # magic, crc, durable, batch_bytes, batch_crc
 _BATCH_COVERED: Final = struct.Struct("<QQII")  # what the crc covers: offset, durable, batch_bytes, batch_crc
 SEAL_BYTES: Final = _PLAIN.size
 BATCH_SEAL_BYTES: Final = _BATCH.size
-PLAIN_MARK: Final = 0xB5E1A55E
-LEAST_MARK: Final = 0x80000000
-"""The smallest mark of a seal. No record is that long, so a mark cannot be mistaken for the length
+PLAIN_MAGIC: Final = 0xB5E1A55E
+LEAST_MAGIC: Final = 0x80000000
+"""The smallest magic of a seal. No record is that long, so a magic cannot be mistaken for the length
 of a record.
 """
 
@@ -73,7 +73,7 @@ class Seals:
         self.size = BATCH_SEAL_BYTES if covers_batches else SEAL_BYTES
         # Only the low 32 bits seed the CRC. The rest identify the log, and Python 3.15 warns about a larger seed.
         self._salt = salt & 0xFFFFFFFF
-        self.mark = (LEAST_MARK | self._salt) if covers_batches else PLAIN_MARK
+        self.magic = (LEAST_MAGIC | self._salt) if covers_batches else PLAIN_MAGIC
 
     def encode(self, offset: int, durable: int, batch_bytes: int = 0, checksums: bytes = b"") -> bytes:
         """Return the seal for position `offset`, which states that bytes before `durable` were
@@ -85,23 +85,23 @@ class Seals:
                 `covers_batches`.
         """
         if not self.covers_batches:
-            return _PLAIN.pack(self.mark, crc32(_PLAIN_COVERED.pack(offset, durable), self._salt), durable)
+            return _PLAIN.pack(self.magic, crc32(_PLAIN_COVERED.pack(offset, durable), self._salt), durable)
         batch_crc = crc32(checksums, self._salt)
         crc = crc32(_BATCH_COVERED.pack(offset, durable, batch_bytes, batch_crc), self._salt)
-        return _BATCH.pack(self.mark, crc, durable, batch_bytes, batch_crc)
+        return _BATCH.pack(self.magic, crc, durable, batch_bytes, batch_crc)
 
     def at(self, data: bytes, offset: int) -> Seal | None:
         """Return the seal at `offset`, or None if there is no valid seal."""
         if offset + self.size > len(data):
             return None
         if self.covers_batches:
-            mark, crc, durable, batch_bytes, batch_crc = _BATCH.unpack_from(data, offset)
+            magic, crc, durable, batch_bytes, batch_crc = _BATCH.unpack_from(data, offset)
             covered = _BATCH_COVERED.pack(offset, durable, batch_bytes, batch_crc)
         else:
-            mark, crc, durable = _PLAIN.unpack_from(data, offset)
+            magic, crc, durable = _PLAIN.unpack_from(data, offset)
             covered = _PLAIN_COVERED.pack(offset, durable)
             batch_bytes = batch_crc = 0
-        if mark != self.mark or crc != crc32(covered, self._salt):
+        if magic != self.magic or crc != crc32(covered, self._salt):
             return None
         return Seal(durable, batch_bytes, batch_crc)
 
@@ -116,14 +116,14 @@ class Seals:
         """Return the combined result of all seals at or after `since`."""
         durable = 0
         written = since
-        mark = self.mark.to_bytes(4, "little")
-        at = data.find(mark, since)
+        magic = self.magic.to_bytes(4, "little")
+        at = data.find(magic, since)
         while at >= 0:
             seal = self.at(data, at)
             if seal is not None:
                 durable = max(durable, seal.durable)
                 written = at + self.size + seal.batch_bytes
-            at = data.find(mark, at + 1)
+            at = data.find(magic, at + 1)
         return LaterSeals(durable, written)
 
 

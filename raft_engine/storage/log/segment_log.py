@@ -7,7 +7,7 @@ The log consists of these files:
     index files      One for each full segment, so that a start need not decode its records (`index`).
     spare            The file that becomes the next segment (`spare_segment`). It is either filled with
                      zeros, or *reused*: a purged segment that still has its old records.
-    marks            A small file that says where the log begins and which segment is active (`checks.Marks`).
+    marks            A small file that says where the log begins and which segment is active (`checks.LogMarks`).
 
 Inside a segment, a *seal* stands before each batch and after the last sync (`seal`):
 
@@ -58,7 +58,7 @@ from raft_engine.storage.log.checks import (
     MARKS_MAGIC,
     MARKS_NAME,
     SEGMENT_SUFFIX,
-    Marks,
+    LogMarks,
     check_owner,
     check_purge_mark,
     check_segment_header,
@@ -185,7 +185,7 @@ class SegmentLog:
         self._prepare_ahead = prepare_ahead
         self._verified_bytes = verified_bytes
         self._before_first_segment = before_first_segment
-        self._marks = Marks()
+        self._marks = LogMarks()
         self._segments: list[Segment] = []
         """The segments, oldest first. `_reader` shares this list, so it is changed only in place."""
         self._reader = SegmentReader(self.directory, self._segments, self._files)
@@ -344,7 +344,7 @@ class SegmentLog:
             self._reactivate(new_active)
 
         # 2. Announce the truncation, so that a start can complete it after a crash.
-        self._mark(newest=new_active.first_index, truncate_after=after, durable=after)
+        self._save_marks(newest=new_active.first_index, truncate_after=after, durable=after)
 
         # 3. Forget the entries in memory.
         with self._reader.cutting():
@@ -360,7 +360,7 @@ class SegmentLog:
         self._delete_now(removed)
         file_size = self._files.size(_descriptor_of(new_active))
         self._zero_tail(new_active, min(old_seal_end, file_size))
-        self._mark(truncate_after=None, durable=after)
+        self._save_marks(truncate_after=None, durable=after)
 
     @_fail_stop
     def purge(self, upto: LogId) -> None:
@@ -371,7 +371,7 @@ class SegmentLog:
             return
         self._sync_all_and_seal()
         self._index_writer.wait()
-        self._mark(purged=upto, durable=self._last.index)
+        self._save_marks(purged=upto, durable=self._last.index)
         with self._reader.cutting():
             removed = [segment for segment in self._segments[:-1] if segment.last_index <= upto.index]
             del self._segments[: len(removed)]
@@ -490,7 +490,7 @@ class SegmentLog:
         segment = Segment(path, header, self._files.size(descriptor))
         segment.descriptor = descriptor
         segment.durable = segment.end
-        self._mark(newest=header.first_index, durable=self._last.index, owner=owner)
+        self._save_marks(newest=header.first_index, durable=self._last.index, owner=owner)
         if previous is not None:
             self._begin_index_file(previous, header)
         self._reader.add(segment)  # appends it to `_segments`
@@ -558,7 +558,7 @@ class SegmentLog:
         self._hard_state.forbid_restore(upto.index)
         self._sync_all_and_seal()
         self._index_writer.wait()
-        self._mark(purged=upto, newest=_NO_SEGMENT, truncate_after=None, durable=upto.index)
+        self._save_marks(purged=upto, newest=_NO_SEGMENT, truncate_after=None, durable=upto.index)
         self._before_first_segment()
         with self._reader.cutting():
             removed = self._segments[:]
@@ -570,7 +570,7 @@ class SegmentLog:
         self._reuse_or_delete([segment for segment in removed if segment.last_index <= upto.index])
         self._outline = Outline(upto.index)
 
-    def _mark(self, *, durable: int, **changes: object) -> None:
+    def _save_marks(self, *, durable: int, **changes: object) -> None:
         """Change fields of the marks, durably. `durable` is the index of an entry that the caller has synced."""
         marks = msgspec.structs.replace(self._marks, durable=LogIndex(durable), **changes)
         self._marks_file.write(msgspec.msgpack.encode(marks))
@@ -590,7 +590,7 @@ class SegmentLog:
         is_all_durable = active.durable >= active.end
         if is_all_durable and self._last.index > self._marks.durable:
             with suppress(OSError):
-                self._mark(durable=self._last.index)
+                self._save_marks(durable=self._last.index)
 
     def _delete_now(self, segments: list[Segment]) -> None:
         """Remove files whose names may be used again, newest first, so that a crash leaves no
@@ -663,7 +663,7 @@ class SegmentLog:
             marks_path = self.directory / MARKS_NAME
             if segments and not files.exists(marks_path):
                 raise damaged_log("the log's marks file is missing, although log segments exist", marks_path)
-            self._marks_file = TwoSlots(files, marks_path, MARKS_MAGIC, msgspec.msgpack.encode(Marks()))
+            self._marks_file = TwoSlots(files, marks_path, MARKS_MAGIC, msgspec.msgpack.encode(LogMarks()))
             undo.callback(self._marks_file.close)
             self._marks = decode_marks(self._marks_file.value, marks_path)
             self._reader.purged = self._marks.purged
@@ -787,11 +787,11 @@ class SegmentLog:
         segment.durable = segment.end
         self._write_seal(segment)
         if self._marks.truncate_after is not None:  # the interrupted truncation is complete
-            self._mark(truncate_after=None, durable=segment.last_index)
+            self._save_marks(truncate_after=None, durable=segment.last_index)
         elif _may_have_cut_batch(segment, scan):
             # Suppose that a batch had the entries 9 to 11, and only 11 was dropped. Then 9 and 10 do not match the
             # checksum in their seal. Unless the marks call them durable, the next start could drop them as stale.
-            self._mark(durable=segment.last_index)
+            self._save_marks(durable=segment.last_index)
 
     def _erase_after_last_record(self, segment: Segment, scan: Scan) -> None:
         """Overwrite with zeros what follows the last valid record. The caller syncs."""
@@ -801,7 +801,7 @@ class SegmentLog:
             self._files.zero(_descriptor_of(segment), scan.end, scan.data_end)
 
 
-def _paths_in_log(on_disk: dict[LogIndex, Path], marks: Marks) -> list[Path]:
+def _paths_in_log(on_disk: dict[LogIndex, Path], marks: LogMarks) -> list[Path]:
     """Return the segment files that belong to the log, oldest first.
 
     A crash may have left other files: segments whose entries are all purged, and segments after the

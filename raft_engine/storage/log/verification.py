@@ -17,7 +17,7 @@ from zlib import crc32
 from raft_engine.common.pacer import Pacer
 from raft_engine.errors import Damaged, RaftError
 from raft_engine.storage.files import Files, open_file, unlink_if_present
-from raft_engine.storage.log.checks import Marks, load_segment
+from raft_engine.storage.log.checks import LogMarks, load_segment
 from raft_engine.storage.log.index import UNKNOWN_CRC, SegmentIndex, content_crc, index_path, make_index
 
 _logger = logging.getLogger("raft_engine.storage")
@@ -98,7 +98,7 @@ def check_index(files: Files, segment: Path, index: SegmentIndex) -> None:
         OSError: A system call failed.
     """
     data = files.read_whole(segment)
-    header, scan = load_segment(data, segment, index.header.previous, Marks(), is_newest=False)
+    header, scan = load_segment(data, segment, index.header.previous, LogMarks(), is_newest=False)
     # If the index has no checksum of the content yet, that field is left out of the comparison.
     crc = UNKNOWN_CRC if index.content_crc == UNKNOWN_CRC else crc32(memoryview(data)[: scan.end])
     if make_index(header, scan, index.next_salt, crc) != index:

@@ -659,6 +659,6 @@ def _detectable_spots(tree: Tree) -> Iterable[_Spot]:
 
 def _seal_offsets(segment: bytes, name: str) -> list[int]:
     """Return every offset at which the segment has the four bytes that mark its seals."""
-    mark = decode_segment_header(segment, name).seals.mark if len(segment) >= SEGMENT_HEADER_BYTES else 0
-    lookahead = b"(?=%s)" % re.escape(mark.to_bytes(4, "little"))  # also finds overlapping matches
+    magic = decode_segment_header(segment, name).seals.magic if len(segment) >= SEGMENT_HEADER_BYTES else 0
+    lookahead = b"(?=%s)" % re.escape(magic.to_bytes(4, "little"))  # also finds overlapping matches
     return [match.start() for match in re.finditer(lookahead, segment)]

@@ -90,11 +90,11 @@ class LostTokens:
     """The tokens that the timers of removed nodes have. They are *lost*, as their secrets went to those machines.
 
     Attributes:
-        marks: What identifies these tokens: the hashes that the machines report, and the ids in the directory's
+        identifiers: What identifies these tokens: the hashes that the machines report, and the ids in the directory's
             notes. It is never journalled.
     """
 
-    marks: set[str] = field(default_factory=set, repr=False)
+    identifiers: set[str] = field(default_factory=set, repr=False)
 
     def among(self, clients: Iterable[TokenLine], member_reports: Collection[Report]) -> list[TokenLine]:
         """Return the lost tokens among `clients`, which are to be revoked.
@@ -104,7 +104,7 @@ class LostTokens:
         owners = {timer.owner for timer in TIMERS.values()}
         used = {digest for report in member_reports for digest in report.timers.values()}
         unused_timer_tokens = [one for one in clients if one.name in owners and one.digest.hex() not in used]
-        return [one for one in unused_timer_tokens if one.id in self.marks or one.digest.hex() in self.marks]
+        return [one for one in unused_timer_tokens if one.id in self.identifiers or one.digest.hex() in self.identifiers]
 
 
 def examine(

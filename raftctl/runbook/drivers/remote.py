@@ -32,7 +32,7 @@ from raftctl.text import human_seconds, printable
 
 _SSH: Final = ("ssh", "-T", "-oBatchMode=yes", "-oLogLevel=ERROR", "-oConnectTimeout=10", "-oServerAliveInterval=10")
 _SSH_FAILED: Final = 255
-_MARK: Final = "raftctl-command-begins"
+_BEGIN_LINE: Final = "raftctl-command-begins"
 _ESCAPES: Final = {ord(one): f"\\0{ord(one):03o}" for one in "\\\n!"}
 """The login shell may be tcsh or fish, in which single quotes do not protect these characters. `printf` restores them."""
 _UNESCAPE: Final = (
@@ -43,7 +43,7 @@ _UNESCAPE: Final = (
     "done"
 )
 """Shell code that restores the characters of `_ESCAPES` in each argument."""
-_MARKED: Final = f'{_UNESCAPE}; echo {_MARK}; echo {_MARK} >&2; cd / && exec "$@"'
+_MARKED: Final = f'{_UNESCAPE}; echo {_BEGIN_LINE}; echo {_BEGIN_LINE} >&2; cd / && exec "$@"'
 """Shell code that prints the mark on both streams, and then runs its arguments as the command."""
 _LOGIN_TROUBLES: Final = {
     "IDENTIFICATION HAS CHANGED": ("the host key has changed", "find out why; ssh shows how to remove the old key"),
@@ -93,10 +93,10 @@ def run_on(
     remote = shlex.join(["sudo", "-n", "-u", "root", "sh", "-c", _MARKED, "sh", *escaped_words])  # the second "sh" is `$0`
     where = f"{what} on {host}"
     ssh_result = _run([*_SSH, host, remote], where, stdin, limit_s, poll)
-    _banner, mark, stdout = ssh_result.stdout.partition(f"{_MARK}\n")
-    if not mark:
+    _banner, begin_line, stdout = ssh_result.stdout.partition(f"{_BEGIN_LINE}\n")
+    if not begin_line:
         raise _not_begun(host, where, ssh_result)
-    stderr = ssh_result.stderr.partition(f"{_MARK}\n")[2]
+    stderr = ssh_result.stderr.partition(f"{_BEGIN_LINE}\n")[2]
     if ssh_result.status == _SSH_FAILED or ssh_result.status < 0:  # a negative status means that a signal ended ssh
         hint = "when the machine is reachable, repeat the command"
         raise CtlError("connection_lost", f"{where}: the connection was lost, so the outcome is unknown", hint=hint)

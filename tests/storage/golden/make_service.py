@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from raft_engine.kv.commands import encode_put
-from raft_engine.kv.operator_keys import MARK
+from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX
 from raft_engine.service.state_machine import ServiceMachine
 from raft_engine.storage.directory.address_file import write_moved
 from raft_engine.storage.directory.data_dir import KEYS_FILE
@@ -48,7 +48,9 @@ def make(directory: Path) -> None:
     write_moved(directory, MOVED, Files())
     machine = ServiceMachine(OnDisk(), directory / "sm" / KEYS_FILE)
     for index, (key, value) in enumerate(KEYS.items(), start=7):
-        machine.apply([make_entry(Term(2), NodeId(1), LogIndex(index), EntryKind.BLANK, MARK + encode_put(key, value))])
+        machine.apply(
+            [make_entry(Term(2), NodeId(1), LogIndex(index), EntryKind.BLANK, OPERATOR_KEYS_PREFIX + encode_put(key, value))]
+        )
 
 
 if __name__ == "__main__":
