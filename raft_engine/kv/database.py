@@ -516,7 +516,7 @@ class Database:
 class Reader:
     """Reads the newest state of a database for one caller at a time. The caller must hold `lock`.
 
-    A reader has a plain connection, and a slower one that verifies held frames. The second one is opened
+    A reader has a direct connection, and a slower one that verifies held frames. The second one is opened
     in advance, because opening a file through `VerifyingVfs` holds the GIL.
 
     Raises:
@@ -528,10 +528,10 @@ class Reader:
         self._database = database
         # `SPARES` lends its reserved file descriptors, in case the process has none left.
         with SPARES.lent(), ExitStack() as on_failure:
-            self._plain = on_failure.enter_context(closing(connect(database.path, cache_kib)))
+            self._direct = on_failure.enter_context(closing(connect(database.path, cache_kib)))
             self._verifying = on_failure.enter_context(closing(connect(database.path, cache_kib, database.vfs.name)))
             # The first read makes each connection open the write-ahead log and its index.
-            read_meta(self._plain, database.path)
+            read_meta(self._direct, database.path)
             read_meta(self._verifying, database.path)
             on_failure.pop_all()
 
@@ -541,9 +541,9 @@ class Reader:
         Raises:
             Closed: The reader is closed.
         """
-        if not bool(self._plain):  # a closed connection is false
+        if not bool(self._direct):  # a closed connection is false
             raise Closed("the key-value store is closed")
-        return self._verifying if self._database.wal.held.size else self._plain
+        return self._verifying if self._database.wal.held.size else self._direct
 
     @contextmanager
     def transaction(self) -> Iterator[apsw.Connection]:
@@ -565,7 +565,7 @@ class Reader:
     def close(self) -> None:
         """Wait for the current caller, then close. May be called repeatedly."""
         with self.lock:
-            self._plain.close()
+            self._direct.close()
             self._verifying.close()
 
 

@@ -34,9 +34,9 @@ from raft_engine.management.problems import ProblemError, as_problem, leader_bod
 from raft_engine.management.proxies import client_address
 from raft_engine.management.request_response import (
     AFTER_REDIRECT,
+    BASE_HEADERS,
     EVENT_STREAM,
     JSON_BODY_BYTES_MAX,
-    PLAIN_HEADERS,
     ClientGoneError,
     HeaderList,
     Message,
@@ -109,7 +109,7 @@ class ManagementApp:
 
         If the node has tokens, they do not reveal the term or the leader.
         """
-        return PLAIN_HEADERS if self.context.node.security.tokens else self.context.status_headers()
+        return BASE_HEADERS if self.context.node.security.tokens else self.context.status_headers()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         assert scope["type"] == "http", scope["type"]
@@ -223,7 +223,7 @@ class ManagementApp:
         """Send a reply in pieces, as long as its client has access."""
         state = state_of(scope)
         if state.refusal_task is not None:  # the client has lost access, so `reply` only completes the audit log
-            await self.reply(scope, send, reply, PLAIN_HEADERS)
+            await self.reply(scope, send, reply, BASE_HEADERS)
             return
         self.count(scope, reply)
         state.stream = reply.content_type
@@ -268,7 +268,7 @@ class ManagementApp:
             await state.refusal_task
             return
         self.count(scope, reply)
-        visible_headers = status_headers if self.context.may_see_status(scope) else PLAIN_HEADERS
+        visible_headers = status_headers if self.context.may_see_status(scope) else BASE_HEADERS
         if _must_close_connection(scope):
             reply = reply._replace(headers=(*reply.headers, (b"connection", b"close")))
         await send_reply(send, reply, visible_headers)

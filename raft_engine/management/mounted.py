@@ -14,7 +14,7 @@ from raft_engine.common.hosts import is_loopback
 from raft_engine.common.networks import unmapped
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import PLAIN_HEADERS, Receive, Scope, Send, problem_reply, send_reply
+from raft_engine.management.request_response import BASE_HEADERS, Receive, Scope, Send, problem_reply, send_reply
 from raft_engine.runtime.cross_thread import Home
 
 _PASSED_ON: Final = ("type", "asgi", "http_version", "method", "scheme", "query_string", "headers", "client", "server")
@@ -45,7 +45,7 @@ class MountedApp:
         if not self._admits(scope):
             detail = "without tokens, this endpoint answers only clients on its own machine"
             problem = ProblemError("forbidden", detail, hint="open the engine with tokens=FILE")
-            await send_reply(send, problem_reply(problem, None), PLAIN_HEADERS)
+            await send_reply(send, problem_reply(problem, None), BASE_HEADERS)
             return
         if self._home.is_current:
             await self._app(_below_root(scope), receive, send)

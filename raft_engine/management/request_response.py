@@ -404,7 +404,7 @@ def problem_reply(problem: ProblemError, metrics: RaftMetrics | None, tls: NodeT
     return Reply(problem.status, _encode(problem_body(problem, metrics, tls)), PROBLEM_JSON, tuple(problem_headers(problem)))
 
 
-PLAIN_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
+BASE_HEADERS: Final[HeaderList] = [(b"cache-control", b"no-store"), (b"x-content-type-options", b"nosniff")]
 """The headers of replies to unauthenticated clients."""
 
 
@@ -419,7 +419,7 @@ def standing_headers(node_id: NodeId, term: Term, leader: NodeId | None, cluster
         (b"x-raft-node", b"%d" % node_id),
         (b"x-raft-term", b"%d" % term),
         (b"x-raft-leader", b"%d" % (leader or NOBODY)),
-        *PLAIN_HEADERS,
+        *BASE_HEADERS,
     ]
 
 

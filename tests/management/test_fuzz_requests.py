@@ -78,7 +78,7 @@ def test_the_short_way_takes_only_what_the_long_way_reads_the_same(lane):
         names = [name for name, _ in parsed.headers]
         assert len(names) == len(set(names))
 
-    assert fuzz(Target("plain request", REQUESTS, read, ()), 0, INPUTS) == INPUTS
+    assert fuzz(Target("fast request", REQUESTS, read, ()), 0, INPUTS) == INPUTS
     assert taken > INPUTS / 20, "hardly anything is taken"
 
 

@@ -1,9 +1,9 @@
 """One client connection: chooses between the fast path and the parser, and enforces timeouts.
 
-A request is *plain* if the fast path accepts it. Each request takes one of three ways:
+A *fast request* is one that the fast path accepts. Each request takes one of three ways:
 
-- A plain read or write of a key goes straight to the engine, and has a `Slot` until its reply is sent.
-- A plain call of a replicated class skips the parser and the router too, but is answered in a task.
+- A fast read or write of a key goes straight to the engine, and has a `Slot` until its reply is sent.
+- A fast call of a replicated class skips the parser and the router too, but is answered in a task.
 - Any other request goes to the parser and the router, and is answered in a task.
 
 A request with a task has a *cycle*, uvicorn's object for a request and its reply. `cycle` is the latest one, and
@@ -37,7 +37,7 @@ from raft_engine.management.request_state import STATE_KEY, RequestState
 REQUEST_ARRIVES_WITHIN_S: Final = 30.0
 SWEEP_INTERVAL_S: Final = 0.25
 SLOTS_MAX: Final = 256
-"""The maximum number of plain requests in progress on one connection; further requests stay in the
+"""The maximum number of fast requests in progress on one connection; further requests stay in the
 socket.
 """
 KEEP_ALIVE_S: Final = 75
@@ -78,7 +78,7 @@ class Connection(ParsingConnection):
 
     flow: _Flow
 
-    # The fields that a plain request touches are slots, so they lie together in memory and not in
+    # The fields that a fast request touches are slots, so they lie together in memory and not in
     # uvicorn's large dictionary.
     __slots__ = (
         "_closes_after_replies",
@@ -170,10 +170,10 @@ class Connection(ParsingConnection):
             return
         if self._partial:
             data = self._release_partial() + data
-        self._begin_plain_requests(self._fast_path, data)
+        self._begin_fast_requests(self._fast_path, data)
 
-    def _begin_plain_requests(self, fast_path: FastPath, data: bytes) -> None:
-        """Give each plain request for a key in `data` a slot, and begin it. Stop at the first other request.
+    def _begin_fast_requests(self, fast_path: FastPath, data: bytes) -> None:
+        """Give each fast request for a key in `data` a slot, and begin it. Stop at the first other request.
 
         The cases are written inline, because this loop runs for every request.
         """
@@ -185,7 +185,7 @@ class Connection(ParsingConnection):
                 self._hold(data[at:])
                 return
             request = fast_path.find(data, at, self.host, self.certificate)
-            if request is None:  # it is not plain
+            if request is None:  # it is no fast request
                 self._parse_in_turn(data[at:])
                 return
             if request is INCOMPLETE:  # keep its beginning until the rest arrives
@@ -284,7 +284,7 @@ class Connection(ParsingConnection):
         if self._held is not None:
             self.loop.call_soon(self._process_held)
         elif self._closes_after_replies:
-            # Not at once, because `_begin_plain_requests` may be on the stack, and have further requests.
+            # Not at once, because `_begin_fast_requests` may be on the stack, and have further requests.
             self.loop.call_soon(self._close_if_answered)
 
     def _process_held(self) -> None:

@@ -1,4 +1,4 @@
-"""The fast path for plain key-value requests and calls of a class, which parses the bytes directly.
+"""The fast path for simple key-value requests and calls of a class, which parses the bytes directly.
 
 **Problem.** Nearly every request of a busy client is `PUT` or `GET /v1/kv/{key}` with identical
 headers. These requests share one event loop with the engine, so their cost limits the node's
@@ -94,7 +94,7 @@ _OK_PREFIX_AGE_S: Final = 0.01
 _PUT: Final = b"PUT /v1/kv/"
 _GET: Final = b"GET /v1/kv/"
 _KEY_AT: Final = len(_PUT)
-"""The position of the key in a request line. The bytes before it show whether a request may be plain."""
+"""The position of the key in a request line. The bytes before it show whether a request may take the fast path."""
 _CALLS: Final = {f"{row.method} {row.path}".encode(): row for row in routes.endpoints}
 """The endpoints of calls, by their method and path as a request line has them."""
 _CALL_STARTS: Final = {route[:_KEY_AT] for route in _CALLS}
@@ -129,7 +129,7 @@ _LEASE: Final = b"?consistency=lease"
 _STALE: Final = b"?consistency=stale"
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
 """A header line. The groups are the name, and a value of printable ASCII that neither begins nor ends with a space."""
-_PLAIN: Final = {
+_FAST_HEADERS: Final = {
     b"host",
     b"content-length",
     b"content-type",
@@ -144,7 +144,7 @@ _PLAIN: Final = {
     b"sec-fetch-mode",
     b"x-raft-cluster",
 }
-"""The headers that a plain request may have. Headers that have no effect here are ignored, and so
+"""The headers that a fast request may have. Headers that have no effect here are ignored, and so
 is every Upgrade header (RFC 9110 7.8).
 """
 _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
@@ -177,7 +177,7 @@ class Head(msgspec.Struct, frozen=True, gc=False):
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A plain request, in one of four forms.
+    """A fast request, in one of four forms.
 
     - A read has a `key` and a `consistency`, and its `value` is None.
     - A write has a `key` and a `value`.
@@ -194,7 +194,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 
 
 INCOMPLETE: Final = Request(_NO_KEY, None, _LINEARIZABLE, 0)
-"""The result of `FastPath.find` for a request that is plain so far, but incomplete."""
+"""The result of `FastPath.find` for a request that suits the fast path so far, but is incomplete."""
 
 
 class FastPath:
@@ -223,7 +223,7 @@ class FastPath:
     # -- input -------------------------------------------------------------------------------------
 
     def find(self, data: bytes, at: int, client: str = "", certificate: Certificate | None = None) -> Request | None:
-        """Return the plain request at position `at`, `INCOMPLETE` if it is incomplete, or None if it must
+        """Return the fast request at position `at`, `INCOMPLETE` if it is incomplete, or None if it must
         go to the parser.
 
         The first request with a given token from each address always goes to the parser, which limits
@@ -297,7 +297,7 @@ class FastPath:
         )
 
     def _parse_and_store_head(self, block: bytes) -> Head | None:
-        """Parse an unknown header block, and store the block if it is plain."""
+        """Parse an unknown header block, and store the block if it suits the fast path."""
         security = self.context.node.security
         if security is not self.security:
             self.security = security
@@ -664,7 +664,7 @@ def _call_request(line: bytes, head: Head, data: bytes, body_at: int) -> Request
 
 
 def _key(target: bytes) -> bytes | None:
-    """Return the key in the rest of a path, or None if the path is not plain."""
+    """Return the key in the rest of a path, or None if the path does not suit the fast path."""
     other_letters = target.translate(None, _KEY_LETTERS)  # what remains when the allowed ones are deleted
     if other_letters:
         return None
@@ -676,7 +676,7 @@ def _key(target: bytes) -> bytes | None:
     return target if 1 <= len(target) <= KEY_BYTES_MAX else None
 
 
-def _plain_headers(block: bytes) -> HeaderList | None:
+def _fast_headers(block: bytes) -> HeaderList | None:
     """Return the headers of a block, or None if one of them needs the parser."""
     headers: HeaderList = []
     for line in block.split(b"\r\n")[:-1]:
@@ -686,7 +686,7 @@ def _plain_headers(block: bytes) -> HeaderList | None:
         headers.append((match[1].lower(), match[2]))
     values = dict(headers)
     has_repeated_name = len(values) < len(headers)
-    if has_repeated_name or not _PLAIN.issuperset(values):
+    if has_repeated_name or not _FAST_HEADERS.issuperset(values):
         return None
     options = values.get(b"connection", b"keep-alive").lower().split(b",")
     if any(option.strip() not in _CONNECTION_OPTIONS for option in options):
@@ -700,8 +700,8 @@ def _plain_headers(block: bytes) -> HeaderList | None:
 
 
 def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
-    """Return the parsed header block, or None if the block is not plain."""
-    headers = _plain_headers(block)
+    """Return the parsed header block, or None if the block does not suit the fast path."""
+    headers = _fast_headers(block)
     if headers is None:
         return None
     try:

@@ -42,7 +42,7 @@ import msgspec
 
 from raft_engine.errors import Damaged, NewerFormat
 from raft_engine.storage.interface import LogRun
-from raft_engine.storage.log.seal import LEAST_MAGIC, PLAIN_MAGIC, Seals
+from raft_engine.storage.log.seal import LEAST_MAGIC, SHORT_MAGIC, Seals
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.types.entry import HEADER, HEADER_BYTES, RECORD_BYTES_MAX, RECORD_VERSION, EntryKind
 from raft_engine.types.ids import LogIndex, NodeId, Term
@@ -58,7 +58,7 @@ _REUSED_VERSION: Final = 2
 _MAGIC: Final = b"RAFTSEGM"
 _SEGMENT_HEADER: Final = struct.Struct("<8sHHI5QI")
 SEGMENT_HEADER_BYTES: Final = _SEGMENT_HEADER.size
-assert min(PLAIN_MAGIC, LEAST_MAGIC) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
+assert min(SHORT_MAGIC, LEAST_MAGIC) > RECORD_BYTES_MAX, "a seal must not look like a record's length"
 _RECORD_CRC_FROM: Final = 8
 """A record's checksum covers everything after its first two fields, the length and the checksum."""
 _MEMBERSHIP: Final = int(EntryKind.MEMBERSHIP)

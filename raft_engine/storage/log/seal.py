@@ -33,13 +33,13 @@ from zlib import crc32
 
 from raft_engine.types.entry import HEADER_BYTES
 
-_PLAIN: Final = struct.Struct("<IIQ")  # magic, crc, durable
-_PLAIN_COVERED: Final = struct.Struct("<QQ")  # what the crc covers: offset, durable
+_SHORT: Final = struct.Struct("<IIQ")  # magic, crc, durable
+_SHORT_COVERED: Final = struct.Struct("<QQ")  # what the crc covers: offset, durable
 _BATCH: Final = struct.Struct("<IIQII")  # magic, crc, durable, batch_bytes, batch_crc
 _BATCH_COVERED: Final = struct.Struct("<QQII")  # what the crc covers: offset, durable, batch_bytes, batch_crc
-SEAL_BYTES: Final = _PLAIN.size
+SEAL_BYTES: Final = _SHORT.size
 BATCH_SEAL_BYTES: Final = _BATCH.size
-PLAIN_MAGIC: Final = 0xB5E1A55E
+SHORT_MAGIC: Final = 0xB5E1A55E
 LEAST_MAGIC: Final = 0x80000000
 """The smallest magic of a seal. No record is that long, so a magic cannot be mistaken for the length
 of a record.
@@ -73,7 +73,7 @@ class Seals:
         self.size = BATCH_SEAL_BYTES if covers_batches else SEAL_BYTES
         # Only the low 32 bits seed the CRC. The rest identify the log, and Python 3.15 warns about a larger seed.
         self._salt = salt & 0xFFFFFFFF
-        self.magic = (LEAST_MAGIC | self._salt) if covers_batches else PLAIN_MAGIC
+        self.magic = (LEAST_MAGIC | self._salt) if covers_batches else SHORT_MAGIC
 
     def encode(self, offset: int, durable: int, batch_bytes: int = 0, checksums: bytes = b"") -> bytes:
         """Return the seal for position `offset`, which states that bytes before `durable` were
@@ -85,7 +85,7 @@ class Seals:
                 `covers_batches`.
         """
         if not self.covers_batches:
-            return _PLAIN.pack(self.magic, crc32(_PLAIN_COVERED.pack(offset, durable), self._salt), durable)
+            return _SHORT.pack(self.magic, crc32(_SHORT_COVERED.pack(offset, durable), self._salt), durable)
         batch_crc = crc32(checksums, self._salt)
         crc = crc32(_BATCH_COVERED.pack(offset, durable, batch_bytes, batch_crc), self._salt)
         return _BATCH.pack(self.magic, crc, durable, batch_bytes, batch_crc)
@@ -98,8 +98,8 @@ class Seals:
             magic, crc, durable, batch_bytes, batch_crc = _BATCH.unpack_from(data, offset)
             covered = _BATCH_COVERED.pack(offset, durable, batch_bytes, batch_crc)
         else:
-            magic, crc, durable = _PLAIN.unpack_from(data, offset)
-            covered = _PLAIN_COVERED.pack(offset, durable)
+            magic, crc, durable = _SHORT.unpack_from(data, offset)
+            covered = _SHORT_COVERED.pack(offset, durable)
             batch_bytes = batch_crc = 0
         if magic != self.magic or crc != crc32(covered, self._salt):
             return None
