@@ -8,7 +8,7 @@ Terms:
 - The *checksum VFS* is the SQLite extension that writes and verifies the checksums.
 - A database of *format 2* has page checksums, and one of *format 1* has none. A node converts format 1 in
   the background (`conversion.py`). In both formats, each row also has a CRC of its own.
-- A *frame* is a changed page in the write-ahead log. It is *held* while a long read keeps a checkpoint from
+- A *frame* is a changed page in the write-ahead log. It is *held back* while a long read keeps a checkpoint from
   moving it into the file (`write_ahead_log.py`).
 - A *scrub* is a node's periodic read of all its data.
 
@@ -53,9 +53,9 @@ a test for each gap.
 - A frame that changes between SQLite's write and the end of that commit's checkpoint. The frame is in
   the kernel's cache then, so this needs faulty memory or another process. This is found by the row's
   CRC, or the next scrub.
-- `state-<n>.db-shm`, the shared memory in which SQLite looks up held frames. It is rebuilt at each
+- `state-<n>.db-shm`, the shared memory in which SQLite looks up held-back frames. It is rebuilt at each
   start. This is found by the next scrub.
-- Damage to a held frame, if the path of the data directory is not UTF-8. Clients normally read held frames
+- Damage to a held-back frame, if the path of the data directory is not UTF-8. Clients normally read held-back frames
   through a VFS in Python that verifies them (`verifying_vfs.py`), but APSW cannot pass such a path to that VFS.
   This is found by the CRC of the row, or the check before the next checkpoint.
 - An overflow page of the index that holds only zeros, if a client lists keys without their values, so that

@@ -100,7 +100,7 @@ class Converter:
     def _continue(self, attempt: _Attempt, changes: Mapping[bytes, Item | None]) -> Path | None:
         """Pass the changes on, and return the new file if the attempt is complete."""
         # While the attempt checks the old file, commits stay in the write-ahead log. Their checkpoint will need space.
-        require_space(self._files, attempt.source.path.parent, attempt.source.wal.held.size)
+        require_space(self._files, attempt.source.path.parent, attempt.source.wal.held_back.size)
         attempt.follow(changes)
         if not attempt.copied.done():
             return None

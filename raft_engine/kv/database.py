@@ -13,7 +13,7 @@ in an automatic one.
 
 A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into the file. A *view* (the class
 `Pinned`) is a long read transaction, such as that of a backup. While a view is open, the frames of later
-commits cannot be moved. They are then *held*, and `write_ahead_log.py` verifies them.
+commits cannot be moved. They are then *held back*, and `write_ahead_log.py` verifies them.
 
 A *remembered* result is that of a command with an idempotency key. These results are numbered, and the *window*
 is the range of the numbers that are still kept.
@@ -142,8 +142,8 @@ class Database:
 
     Attributes:
         meta: The applied log id and the counts, as of the last commit.
-        wal: The write-ahead log. `wal.held.size` is 0 unless frames are held.
-        vfs: The file layer (VFS) through which a `Reader` reads while frames are held.
+        wal: The write-ahead log. `wal.held_back.size` is 0 unless frames are held back.
+        vfs: The file layer (VFS) through which a `Reader` reads while frames are held back.
         list_reader: The reader for listings of keys, which must not delay the reads of single keys.
         looked_up: The cache of `listing.counts_after`. The lock of `list_reader` protects it.
         free_pages: By how many pages the file can shrink.
@@ -268,9 +268,9 @@ class Database:
             writer.execute("BEGIN IMMEDIATE")
             meta = self._write_rows(changes, remembered, applied, window)
             write_tags(writer, self._tag, self._files, self._descriptor)
-            # SQLite verifies neither held frames nor a page that is cut short. The statements above may have read
+            # SQLite verifies neither held-back frames nor a page that is cut short. The statements above may have read
             # either, so both are checked before their result is committed.
-            self.wal.verify(self.wal.held)
+            self.wal.verify(self.wal.held_back)
             self.check_last_page()
             writer.execute("COMMIT")
             self.free_pages = _free_pages(writer)
@@ -278,12 +278,12 @@ class Database:
             self._checkpoint_after_commit(is_urgent)
 
     def _limit_vacuum(self, vacuum_pages: int) -> None:
-        """Let the next commit give back at most `vacuum_pages` free pages, and none while frames are held.
+        """Let the next commit give back at most `vacuum_pages` free pages, and none while frames are held back.
 
-        SQLite moves pages during COMMIT, after `write` has verified the held frames, so it could copy a
-        damaged frame unnoticed. The file cannot shrink while frames are held anyway.
+        SQLite moves pages during COMMIT, after `write` has verified the held-back frames, so it could copy a
+        damaged frame unnoticed. The file cannot shrink while frames are held back anyway.
         """
-        self._writer.autovacuum_pages(lambda *_: 0 if self.wal.held.size else vacuum_pages)
+        self._writer.autovacuum_pages(lambda *_: 0 if self.wal.held_back.size else vacuum_pages)
 
     def _write_rows(
         self, changes: Mapping[bytes, Item | None], remembered: Sequence[Numbered], applied: LogId, window: tuple[int, int]
@@ -331,7 +331,7 @@ class Database:
         whether the file holds every commit.
         """
         with _translating("checkpointing the state machine", self.path):
-            self.wal.verify(self.wal.held)
+            self.wal.verify(self.wal.held_back)
             return self._checkpoint("TRUNCATE")
 
     def empty_wal_with_retries(self) -> bool:
@@ -516,7 +516,7 @@ class Database:
 class Reader:
     """Reads the newest state of a database for one caller at a time. The caller must hold `lock`.
 
-    A reader has a direct connection, and a slower one that verifies held frames. The second one is opened
+    A reader has a direct connection, and a slower one that verifies held-back frames. The second one is opened
     in advance, because opening a file through `VerifyingVfs` holds the GIL.
 
     Raises:
@@ -536,14 +536,14 @@ class Reader:
             on_failure.pop_all()
 
     def connection(self) -> apsw.Connection:
-        """Return a connection. If the write-ahead log has held frames, the connection verifies them.
+        """Return a connection. If the write-ahead log has held-back frames, the connection verifies them.
 
         Raises:
             Closed: The reader is closed.
         """
         if not bool(self._direct):  # a closed connection is false
             raise Closed("the key-value store is closed")
-        return self._verifying if self._database.wal.held.size else self._direct
+        return self._verifying if self._database.wal.held_back.size else self._direct
 
     @contextmanager
     def transaction(self) -> Iterator[apsw.Connection]:
@@ -574,7 +574,7 @@ class Pinned:
 
     Args:
         uri: A URI with options, which SQLite opens instead of `path`.
-        wal: The write-ahead log of the open database. A complete read verifies the held frames of
+        wal: The write-ahead log of the open database. A complete read verifies the held-back frames of
             that log.
         verify: False ignores the checksums of pages, so that the intact rows of a damaged page can be read.
 
@@ -588,8 +588,8 @@ class Pinned:
     def __init__(self, path: Path, uri: str | None = None, *, wal: WriteAheadLog | None = None, verify: bool = True) -> None:
         self._path = path
         self._wal = wal
-        self._held_at_start = None if wal is None else wal.held
-        """The frames that were held when the view began. The view reads no later frames."""
+        self._held_back_at_start = None if wal is None else wal.held_back
+        """The frames that were held back when the view began. The view reads no later frames."""
         self._lock = threading.RLock()
         self._why_closed = ""
         """The reason given to `close`, or "". It is set without the lock, so that a long read sees it and stops."""
@@ -614,8 +614,8 @@ class Pinned:
         return self.meta.window_to - self.meta.window_from
 
     def _verify_frames(self) -> None:
-        if self._wal is not None and self._held_at_start is not None:
-            self._wal.verify(self._held_at_start)
+        if self._wal is not None and self._held_back_at_start is not None:
+            self._wal.verify(self._held_back_at_start)
 
     def copy_to(self, path: Path) -> None:
         """Copy the pages of this view into an empty file. The copy is not synced."""

@@ -471,13 +471,13 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _wal_alarm(self, node_id: NodeId) -> Alarm | None:
         wal = self._writer.now.database.wal
-        held_bytes = wal.held.size
-        held_s = time.monotonic() - wal.held_since
-        is_held_long = held_s > ALARM_BESIDE_VIEWS_S
-        is_held_by_another_process = self._writer.held_by_others_s > ALARM_AFTER_S
-        if held_bytes <= ALARM_BYTES or not (is_held_long or is_held_by_another_process):
+        held_back_bytes = wal.held_back.size
+        held_back_s = time.monotonic() - wal.held_back_since
+        is_held_back_long = held_back_s > ALARM_BESIDE_VIEWS_S
+        is_held_back_by_another_process = self._writer.held_back_by_others_s > ALARM_AFTER_S
+        if held_back_bytes <= ALARM_BYTES or not (is_held_back_long or is_held_back_by_another_process):
             return None
-        detail = f"the write-ahead log of the database has grown to {held_bytes >> 20} MiB: a reader has been open for {held_s:.0f} s"
+        detail = f"the write-ahead log of the database has grown to {held_back_bytes >> 20} MiB: a reader has been open for {held_back_s:.0f} s"
         hint = "stop the reader: a backup, a transfer, or a process such as raft-engine inspect"
         return Alarm("wal_held", detail, hint, node_id)
 

@@ -305,7 +305,7 @@ class HeldDatabase:
         path = self.database.path.with_name(f"sending-{files.random_bits(32):08x}{COPY_SUFFIX}")
         with disk_errors("copying the state machine", path):
             # Space is needed for the copy, and for what a checkpoint may add to the file.
-            require_space(files, path.parent, self.database.file_size() + self.database.wal.held.size)
+            require_space(files, path.parent, self.database.file_size() + self.database.wal.held_back.size)
             descriptor = files.open(path, create=True)
             is_copy_in_use = False
             try:

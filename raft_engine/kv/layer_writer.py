@@ -18,7 +18,7 @@ a nearly full disk the layers are therefore smaller. The pages that a deletion f
 the file system afterwards, in small commits (a *vacuum*).
 
 After each commit, a *checkpoint* moves the write-ahead log into the database file. A long read transaction
-prevents that, and `database.wal.held` is then the part of the log that has to stay. The store's own long reads,
+prevents that, and `database.wal.held_back` is then the part of the log that has to stay. The store's own long reads,
 for snapshots and digests, are called *views*.
 """
 
@@ -152,7 +152,7 @@ class LayerWriter:
         failure: The error that has ended the thread.
         is_idle: Whether the thread has nothing to write, and must be woken after a change.
         write_s_per_byte: The writing speed, measured with the last large layer.
-        held_by_others_s: For how long an *outside reader* has prevented checkpoints, or 0 if none
+        held_back_by_others_s: For how long an *outside reader* has prevented checkpoints, or 0 if none
             does. That is any reader other than the store's own views, such as `raft-engine inspect`.
             The store raises the alarm `wal_held` from this value.
     """
@@ -184,7 +184,7 @@ class LayerWriter:
         self.is_closed = False
         self.is_idle = False
         self.write_s_per_byte = 0.0
-        self.held_by_others_s = 0.0
+        self.held_back_by_others_s = 0.0
         self.continue_from(database)  # sets `now`, `durable`, `failure`, `_frozen_bytes` and `_scale`
         self._thread = self._start_thread()
 
@@ -456,17 +456,17 @@ class LayerWriter:
         self._time_outside_reader(database, begun, had_own_views=has_views)
 
     def _time_outside_reader(self, database: Database, begun: float, *, had_own_views: bool) -> None:
-        """Update `held_by_others_s` after the write that started at `begun`.
+        """Update `held_back_by_others_s` after the write that started at `begun`.
 
         SQLite does not say which reader has prevented a checkpoint. So an outside reader is blamed only if the
         store had no view of its own.
         """
-        is_blocked_from_outside = database.wal.held.size > 0 and not had_own_views
+        is_blocked_from_outside = database.wal.held_back.size > 0 and not had_own_views
         if is_blocked_from_outside:
-            self.held_by_others_s = begun - self._last_unblocked_at
+            self.held_back_by_others_s = begun - self._last_unblocked_at
         else:
             self._last_unblocked_at = time.monotonic()
-            self.held_by_others_s = 0.0
+            self.held_back_by_others_s = 0.0
 
     def _must_hurry(self) -> bool:
         """Return whether a pause of the thread would delay a stop or the applying of entries."""
@@ -475,7 +475,7 @@ class LayerWriter:
     def _vacuum(self, database: Database, applied: LogId, window: tuple[int, int], pages: int) -> None:
         """Shrink the file by empty commits of `pages` pages each, unless the next layer or a reader is in the way."""
         until = time.monotonic() + VACUUM_S
-        while database.free_pages and not database.wal.held.size and time.monotonic() < until:
+        while database.free_pages and not database.wal.held_back.size and time.monotonic() < until:
             # Two layers are normal here: the newest one, and the one that was just written.
             is_next_layer_due = self.is_full(self.now.layers[0]) or len(self.now.layers) > 2
             if self.is_closed or is_next_layer_due:

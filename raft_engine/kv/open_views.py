@@ -2,7 +2,7 @@
 
 A *view* reads the store as it was at one moment, for a backup, a digest or a snapshot transfer. While one
 is open, SQLite cannot move the pages of later commits from the write-ahead log into the database file.
-Those pages are *held back* (`database.wal.held`), and the write-ahead log grows. There are two remedies:
+Those pages are *held back* (`database.wal.held_back`), and the write-ahead log grows. There are two remedies:
 
 - A transfer may send the database file itself, which its view keeps unchanged (a *transfer file*,
   `HeldDatabase`). If too much is held back, the transfer switches to a copy of that file and closes its view.
@@ -71,7 +71,7 @@ class OpenViews:
         """
         spare_bytes = self._state_files.free_bytes() - BULK_RESERVE_BYTES
         allowed_bytes = min(max(spare_bytes // 4, HELD_BACK_BYTES_MIN), HELD_BACK_BYTES_MAX)
-        return database.wal.held.size > allowed_bytes
+        return database.wal.held_back.size > allowed_bytes
 
     def limit(self, database: Database, *, is_disk_nearly_full: bool) -> None:
         """Keep the write-ahead log, and the checkpoint that follows, from filling the disk.
@@ -84,7 +84,7 @@ class OpenViews:
         - There is space, but too much is held back. Each transfer switches to a copy of its file.
         """
         self._reserved_file.expire()
-        held_back_bytes = database.wal.held.size
+        held_back_bytes = database.wal.held_back.size
         if not held_back_bytes:
             if is_disk_nearly_full and database.wal.size():
                 _shrink_between_listings(database)

@@ -1,9 +1,9 @@
-"""The VFS through which clients read while the write-ahead log has held frames.
+"""The VFS through which clients read while the write-ahead log has held-back frames.
 
-A frame is one changed page in that log. It is *held* if a long read transaction keeps it from being
+A frame is one changed page in that log. It is *held back* if a long read transaction keeps it from being
 moved into the database file (see `write_ahead_log`).
 
-Only a VFS learns which frames a read uses, and verifying all held frames after each read would take
+Only a VFS learns which frames a read uses, and verifying all held-back frames after each read would take
 far too long. But APSW keeps the GIL in every method that a VFS inherits, so an inherited read from a
 slow disk would stop the whole process. This VFS therefore inherits no read. It calls `pread`, which
 releases the GIL, on the descriptors that the database already has, and verifies each page itself.
@@ -21,7 +21,7 @@ from raft_engine.kv.write_ahead_log import WriteAheadLog
 
 
 class VerifyingVfs(apsw.VFS):
-    """Verifies the pages and the held frames of one database. Its connections must not write.
+    """Verifies the pages and the held-back frames of one database. Its connections must not write.
 
     Args:
         descriptor: The open database file.

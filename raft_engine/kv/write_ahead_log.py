@@ -3,12 +3,12 @@
 A frame is one changed page with a header. The checksum VFS covers only the database file.
 SQLite checks the frames of the write-ahead log at a start, but not when it reads them or moves them into
 the database file, where an altered page would get a valid checksum. So every commit is moved at once. If a
-view (a long read transaction) prevents that, the frames are *held*, and two kinds of CRC are kept in memory:
+view (a long read transaction) prevents that, the frames are *held back*, and two kinds of CRC are kept in memory:
 
 - Each page has a CRC, with which a read of a key verifies the frames that it uses (`verifying_vfs`).
-- One CRC covers all held frames, which are verified before the next commit or checkpoint.
+- One CRC covers all held-back frames, which are verified before the next commit or checkpoint.
 
-Held frames are also verified at the end of a scan. SQLite's own checkpoint on closing is switched off.
+Held-back frames are also verified at the end of a scan. SQLite's own checkpoint on closing is switched off.
 
 Source: sqlite.org/fileformat2.html, section 4; docs/internals/design.md.
 """
@@ -34,8 +34,8 @@ _CLOSED: Final = -1
 """The value of `WriteAheadLog.descriptor` after `close`."""
 
 
-class Held(NamedTuple):
-    """The size and the CRC-32 of the part of the log that is held."""
+class HeldBack(NamedTuple):
+    """The size and the CRC-32 of the part of the log that is held back."""
 
     size: int = 0
     crc: int = 0
@@ -45,9 +45,9 @@ class WriteAheadLog:
     """The write-ahead log of an open database. Only the writing thread changes it.
 
     Attributes:
-        held: The part of the log that is not completely in the database file. This part is empty if
+        held_back: The part of the log that is not completely in the database file. This part is empty if
             the database file has every frame.
-        held_since: When that part began, on the monotonic clock.
+        held_back_since: When that part began, on the monotonic clock.
 
     Raises:
         OSError: The log file cannot be opened or read. The methods raise this error too.
@@ -55,24 +55,24 @@ class WriteAheadLog:
 
     def __init__(self, database: Path, page_bytes: int, files: Files) -> None:
         self.path = database.with_name(f"{database.name}-wal")
-        self.held = Held()
-        self.held_since = 0.0
+        self.held_back = HeldBack()
+        self.held_back_since = 0.0
         self._files = files
         self._frame_bytes = _FRAME_HEADER_BYTES + page_bytes
         self._page_crcs = array("L")
-        """The CRC of the page in each held frame, by the frame's number."""
+        """The CRC of the page in each held-back frame, by the frame's number."""
         self._lock = threading.Lock()
         self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on the log file
 
     def hold(self, frames: int) -> None:
         """Record the CRCs of the first `frames` frames, as far as they are not known yet.
 
-        The held part always begins with the log's header. So its size is also the offset of the first new frame,
+        The held-back part always begins with the log's header. So its size is also the offset of the first new frame,
         and its CRC is continued over the new frames.
         """
-        size, crc = self.held
+        size, crc = self.held_back
         if not size:
-            self.held_since = time.monotonic()
+            self.held_back_since = time.monotonic()
             size = HEADER_BYTES
             crc = crc32(self._read(HEADER_BYTES, 0))
         for first in range(len(self._page_crcs), frames, _FRAMES_PER_READ):
@@ -81,7 +81,7 @@ class WriteAheadLog:
             self._page_crcs.extend(self._crcs_of_pages(data))
             size += len(data)
             crc = crc32(data, crc)
-        self.held = Held(size, crc)
+        self.held_back = HeldBack(size, crc)
 
     def _crcs_of_pages(self, frames: memoryview) -> list[int]:
         """Return the CRC of the page in each of these consecutive frames."""
@@ -91,7 +91,7 @@ class WriteAheadLog:
 
     def release(self) -> None:
         """Record that every frame is in the database file."""
-        self.held = Held()
+        self.held_back = HeldBack()
         self._page_crcs = array("L")
         # After a truncation, ext4 (auto_da_alloc) writes out the whole log file when any descriptor of it
         # is next closed. So close one now, while that costs nothing. Otherwise the end of a long view
@@ -99,23 +99,23 @@ class WriteAheadLog:
         with suppress(OSError):
             os.close(os.open(self.path, os.O_RDONLY))
 
-    def verify(self, held: Held) -> None:
-        """Check the CRC of `held`. The caller must ensure that no checkpoint has reset the log since
-        `held` was recorded.
+    def verify(self, held_back: HeldBack) -> None:
+        """Check the CRC of `held_back`. The caller must ensure that no checkpoint has reset the log since
+        `held_back` was recorded.
 
         Raises:
             Damaged: That part of the log is altered.
         """
         crc = 0
         bytes_per_read = _FRAMES_PER_READ * self._frame_bytes
-        for offset in range(0, held.size, bytes_per_read):
-            crc = crc32(self._read(min(bytes_per_read, held.size - offset), offset), crc)
+        for offset in range(0, held_back.size, bytes_per_read):
+            crc = crc32(self._read(min(bytes_per_read, held_back.size - offset), offset), crc)
         is_closed = self.descriptor == _CLOSED  # `_read` then returns nothing, so a wrong CRC is no sign of damage
-        if crc != held.crc and not is_closed:
+        if crc != held_back.crc and not is_closed:
             raise damaged_database("a frame of the write-ahead log is altered", self.path)
 
     def is_intact(self, page: bytes, offset: int) -> bool:
-        """Return whether bytes that SQLite has read are unaltered. Only the bytes of a held page
+        """Return whether bytes that SQLite has read are unaltered. Only the bytes of a held-back page
         are checked.
         """
         crcs = self._page_crcs

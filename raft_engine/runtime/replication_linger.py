@@ -45,51 +45,51 @@ class LingeringSender:
         """
         self._threads = threads
         self._clock = clock
-        self._held: list[ReplicateEntries] = []
+        self._held_ranges: list[ReplicateEntries] = []
         """Consecutive ranges of one session."""
         self._next_request_at: Millis = 0.0
         """From this time on, a new range is sent at once, with those that are held (rules 1 and 2)."""
 
     def replicate(self, command: ReplicateEntries) -> None:
         """Send a range together with the held ranges, or hold it too."""
-        if self._held and not self._continues(command):
+        if self._held_ranges and not self._continues(command):
             self.release()
         is_needed_for_quorum = not command.may_wait
-        if is_needed_for_quorum and not self._held:
+        if is_needed_for_quorum and not self._held_ranges:
             self._sender.replicate(command)
             return
         now = self._clock()
-        self._held.append(command)
-        held_entries = command.upto - self._held[0].prev.index
-        is_full = held_entries >= self._entries_max or len(self._held) >= self._ranges_max
+        self._held_ranges.append(command)
+        held_entries = command.upto - self._held_ranges[0].prev.index
+        is_full = held_entries >= self._entries_max or len(self._held_ranges) >= self._ranges_max
         is_interval_over = now >= self._next_request_at  # this includes the first request after a pause
         if is_needed_for_quorum or is_full or is_interval_over:
             self._next_request_at = now + self._linger_ms
             self.release()
-        elif len(self._held) == 1:
+        elif len(self._held_ranges) == 1:
             # Rule 3: the first held range starts a timer, in case no further batch comes.
             self._threads.later(self._linger_ms, partial(self._release_overdue, command))
 
     def _continues(self, command: ReplicateEntries) -> bool:
         """Return whether `command` and the held ranges can be one request."""
-        last = self._held[-1]
+        last = self._held_ranges[-1]
         if command.upto == command.prev.index:
             # `PeerSender` may delay entries, but handles an empty range at once. Joined to entries, it would wait too.
             return False
-        fits = command.upto - self._held[0].prev.index <= self._entries_max
+        fits = command.upto - self._held_ranges[0].prev.index <= self._entries_max
         return fits and command.session == last.session and command.prev.index == last.upto
 
     def _release_overdue(self, first: ReplicateEntries) -> None:
-        if self._held and self._held[0] is first:
+        if self._held_ranges and self._held_ranges[0] is first:
             self.release()
 
     def release(self) -> None:
         """Send the held ranges now."""
-        if not self._held:
+        if not self._held_ranges:
             return
-        first = self._held[0]
-        last = self._held[-1]
-        self._held.clear()
+        first = self._held_ranges[0]
+        last = self._held_ranges[-1]
+        self._held_ranges.clear()
         # The joined range begins at `first.prev`, and `check` says whether the target has acknowledged that entry.
         # `may_wait` stays False, and the other fields come from the newest range.
         self._sender.replicate(
@@ -110,5 +110,5 @@ class LingeringSender:
 
     def restart(self) -> None:
         """Discard what is held, sent and waiting."""
-        self._held.clear()
+        self._held_ranges.clear()
         self._sender.restart()

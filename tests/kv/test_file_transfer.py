@@ -205,7 +205,7 @@ def test_the_end_of_a_long_view_is_no_alarm(stores, monkeypatch):
     log = stores("sm")
     with closing(older_view(log)):
         fill(log, b"a")
-    assert log.store._writer.now.database.wal.held.size > 10_000
+    assert log.store._writer.now.database.wal.held_back.size > 10_000
     assert log.store.alarms(1) == ()
 
 

@@ -196,7 +196,7 @@ def test_old_frames_over_a_newer_file_refuse_every_start(log, tmp_path):
     with closing(holding(log.store)):
         log.put(KEYS[0], b"a" * 40)
         log.store.flush()
-        first_commit = log.store._writer.now.database.wal.held.size
+        first_commit = log.store._writer.now.database.wal.held_back.size
         log.put(KEYS[-1], b"b" * 40)
         log.store.flush()
         frames = (tmp_path / "sm" / "state-1.db-wal").read_bytes()

@@ -8,8 +8,8 @@ A *fast request* is one that the fast path accepts. Each request takes one of th
 
 A request with a task has a *cycle*, uvicorn's object for a request and its reply. `cycle` is the latest one, and
 `pipeline` has those that wait for their turn. Replies must keep the order of the requests, so slots and cycles are
-never in progress together. Data that must wait for earlier replies is *held*, and nothing more is read meanwhile.
-When those replies are sent, `_process_held` passes the data to `data_received` again.
+never in progress together. Data that must wait for earlier replies is *deferred*, and nothing more is read meanwhile.
+When those replies are sent, `_process_deferred` passes the data to `data_received` again.
 
 `admission` limits the number of connections.
 Source: RFC 9110 15.5.9, RFC 9112 9.
@@ -49,14 +49,14 @@ HALF_CLOSED_S: Final = 5.0
 
 
 class _Flow(FlowControl):
-    """Keeps reading paused while data is held, although uvicorn resumes reading for each request
+    """Keeps reading paused while data is deferred, although uvicorn resumes reading for each request
     and reply.
     """
 
-    is_held = False
+    is_deferred = False
 
     def resume_reading(self) -> None:
-        if not self.is_held:
+        if not self.is_deferred:
             super().resume_reading()
 
 
@@ -82,8 +82,8 @@ class Connection(ParsingConnection):
     # uvicorn's large dictionary.
     __slots__ = (
         "_closes_after_replies",
+        "_deferred",
         "_fast_path",
-        "_held",
         "_is_client_reading",
         "_partial",
         "_slots",
@@ -109,7 +109,7 @@ class Connection(ParsingConnection):
         """False while unread replies fill the socket's buffer."""
         self._partial = b""
         """The beginning of an incomplete fast-path request."""
-        self._held: bytearray | None = None
+        self._deferred: bytearray | None = None
         """Data after a request that has to wait for earlier replies."""
         self.host = ""
         self._closes_after_replies = False
@@ -159,9 +159,9 @@ class Connection(ParsingConnection):
     def data_received(self, data: bytes) -> None:
         if self.is_refused:
             return
-        if self._held is not None:
+        if self._deferred is not None:
             if not self.transport.is_closing():
-                self._held += data
+                self._deferred += data
             return
         is_answering = self.cycle is not None and not self.cycle.response_complete  # `is_answering`, inlined for speed
         if self._fast_path is None or self.is_parsing or is_answering:
@@ -251,9 +251,9 @@ class Connection(ParsingConnection):
 
     def _hold(self, data: bytes) -> None:
         """Keep data until earlier replies are sent, and read no more."""
-        self._held = bytearray(data)
+        self._deferred = bytearray(data)
         self.begun = NEVER  # the delay is not the client's fault, so it must not time out
-        self.flow.is_held = True
+        self.flow.is_deferred = True
         self.flow.pause_reading()
 
     def _release_partial(self) -> bytes:
@@ -281,34 +281,34 @@ class Connection(ParsingConnection):
         self.idle_from = self.loop.time()
         if self._partial:
             self.begun = self.idle_from
-        if self._held is not None:
-            self.loop.call_soon(self._process_held)
+        if self._deferred is not None:
+            self.loop.call_soon(self._process_deferred)
         elif self._closes_after_replies:
             # Not at once, because `_begin_fast_requests` may be on the stack, and have further requests.
             self.loop.call_soon(self._close_if_answered)
 
-    def _process_held(self) -> None:
+    def _process_deferred(self) -> None:
         """Process the data that waited for earlier replies."""
-        held = self._held
-        self._held = None
-        if held is None or self.transport.is_closing():
+        deferred = self._deferred
+        self._deferred = None
+        if deferred is None or self.transport.is_closing():
             return
-        self.flow.is_held = False
+        self.flow.is_deferred = False
         self.flow.resume_reading()
         if self.is_parsing:  # `_hold` has suspended the time limit in the middle of a request
             self.begun = self.loop.time()
-        self.data_received(bytes(held))
+        self.data_received(bytes(deferred))
         self._close_if_answered()
 
     def on_response_complete(self) -> None:
         super().on_response_complete()
-        if self._held is not None and not self.pipeline:
-            self.loop.call_soon(self._process_held)
+        if self._deferred is not None and not self.pipeline:
+            self.loop.call_soon(self._process_deferred)
         self._close_if_answered()
 
     @property
     def _owes_replies(self) -> bool:
-        return bool(self._slots or self._held or self.is_answering or self.pipeline)
+        return bool(self._slots or self._deferred or self.is_answering or self.pipeline)
 
     def _close_if_answered(self) -> None:
         """Close the connection if it is to close after its replies, and owes none any more."""
@@ -366,7 +366,7 @@ class Connection(ParsingConnection):
         for slot in self._slots:
             slot.forget()
         self._slots.clear()
-        self._held = None
+        self._deferred = None
         self._release_partial()
         self._admission.on_drained(self)
         super().connection_lost(exc)
@@ -381,8 +381,8 @@ class Connection(ParsingConnection):
         self.presence.leave()
         if self.transport.is_closing():
             return False
-        # A refusal must not overtake the replies in the slots, and held data may still complete the request.
-        may_refuse_now = not self._slots and not self._held
+        # A refusal must not overtake the replies in the slots, and deferred data may still complete the request.
+        may_refuse_now = not self._slots and not self._deferred
         if self._has_incomplete_request and may_refuse_now:
             self._refuse_incomplete_request(malformed("the connection was closed before the request was complete"))
         self._closes_after_replies = True
@@ -411,7 +411,7 @@ class Connection(ParsingConnection):
         if self._slots:
             self._send_replies()
         else:
-            self._process_held()
+            self._process_deferred()
 
 
 async def sweep(connections: Iterable[object], loop: asyncio.AbstractEventLoop) -> None:

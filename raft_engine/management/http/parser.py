@@ -96,8 +96,8 @@ class ParsingConnection(HttpToolsProtocol):
         """The value of `_body_bytes` when the time limit of the request last started again."""
         self._abort_reason: ProblemError | None = None
         """Why a callback stopped the parser."""
-        self._held_refusal: bytes | None = None
-        """The reply to an invalid request, which is held while earlier requests are being answered."""
+        self._deferred_refusal: bytes | None = None
+        """The reply to an invalid request, which is deferred while earlier requests are being answered."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         self.socket = transport
@@ -271,8 +271,8 @@ class ParsingConnection(HttpToolsProtocol):
         """Go on with the next request. `idle_from` replaces the timer that uvicorn would start after each reply."""
         if self.pipeline or self.transport.is_closing():
             super().on_response_complete()  # starts the next waiting request, unless the connection is closing
-        elif self._held_refusal is not None:
-            self._send_and_close(self._held_refusal)
+        elif self._deferred_refusal is not None:
+            self._send_and_close(self._deferred_refusal)
         else:
             self.flow.resume_reading()
             if not self.is_parsing:
@@ -312,7 +312,7 @@ class ParsingConnection(HttpToolsProtocol):
     def _refuse_in_turn(self, problem: ProblemError) -> None:
         """Send the refusal at once, or hold it until the earlier requests are answered."""
         if self.is_answering or self.pipeline:
-            self._held_refusal = self._encode_refusal(problem)
+            self._deferred_refusal = self._encode_refusal(problem)
         else:
             self._send_and_close(self._encode_refusal(problem))
 
