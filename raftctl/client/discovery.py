@@ -89,7 +89,9 @@ class Discovery:
         self.strangers: dict[str, CtlError] = {}
         """The URLs whose nodes belong to another cluster according to the last polls, each with the error that says so."""
         self.endpoints = [http.with_scheme_in_use(endpoint.rstrip("/")) for endpoint in endpoints]
-        self._trusted_addresses = {place for endpoint in self.endpoints if (place := host_and_port(endpoint)) is not None}
+        self._trusted_addresses = {
+            host_port for endpoint in self.endpoints if (host_port := host_and_port(endpoint)) is not None
+        }
         """The hosts and ports of the endpoints and the members. A redirect is followed only to these."""
         self.urls: dict[int, str] = {}
         """The URL that leads to each node, by node id."""
@@ -582,7 +584,7 @@ class Discovery:
     def _trust_addresses_of(self, members: Mapping[int, Address]) -> None:
         """Allow redirects to these members."""
         self._trusted_addresses |= {
-            place for address in members.values() if (place := host_and_port(address.management)) is not None
+            host_port for address in members.values() if (host_port := host_and_port(address.management)) is not None
         }
 
     def _is_trusted(self, url: str | None) -> bool:

@@ -13,11 +13,11 @@ def accepts_connections(address: str, timeout_s: float) -> bool:
 
     The look-up of the name has no time limit, because a slow look-up must not pass for an unused address.
     """
-    place = host_and_port(address if "://" in address else f"http://{address}")
-    if place is None:
+    host_port = host_and_port(address if "://" in address else f"http://{address}")
+    if host_port is None:
         return False
     try:
-        open_socket(*place, timeout_s, lookup_s=math.inf).close()
+        open_socket(*host_port, timeout_s, lookup_s=math.inf).close()
     except OSError:
         return False
     return True

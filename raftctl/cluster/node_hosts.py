@@ -18,8 +18,8 @@ def host_of(observed: Observation, node: NodeReport) -> str:
     its endpoint.
     """
     member = observed.membership.nodes.get(node.node_id or 0)
-    place = host_and_port(member.management if member is not None and member.management else node.management)
-    return place[0] if place is not None else ""
+    host_port = host_and_port(member.management if member is not None and member.management else node.management)
+    return host_port[0] if host_port is not None else ""
 
 
 def host_of_member(observed: Observation, node: int) -> str:

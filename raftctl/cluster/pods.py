@@ -73,9 +73,9 @@ class Pod(NamedTuple):
 
 def pod_at(url: str) -> Pod | None:
     """Return the pod that a management URL names. A short name is a pod's only if raftctl runs in a pod too."""
-    if (place := host_and_port(url)) is None:
+    if (host_port := host_and_port(url)) is None:
         return None
-    host = place[0]
+    host = host_port[0]
     if found := _FULL_NAME.fullmatch(host):
         return Pod(found["pod"], found["namespace"])
     if "KUBERNETES_SERVICE_HOST" in os.environ and (found := _SHORT_NAME.fullmatch(host)):

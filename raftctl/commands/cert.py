@@ -197,7 +197,7 @@ def _moved_machine(machine: Machine | None, typed_hosts: list[str], shared_hosts
     """
     if machine is None or not typed_hosts:
         return None
-    present_host, _port = machine.place
+    present_host, _port = machine.host_port
     if present_host in (*typed_hosts, *shared_hosts):
         return None
     return machine._replace(host=machine_host(typed_hosts[0], "HOST"))
@@ -227,7 +227,7 @@ def _tell_of_move(session: Session, folder: CertificateFolder, machine: Machine,
     tell_cluster = Command("member set-address", machine.short, **other_context(folder))
     steps = Advice(edit_settings, restart, tell_cluster)
     changed = f"{settings} has the new address. " if settings else ""
-    tell(session, f"{changed}To move node {machine.node_id} to {machine.place[0]}:", steps)
+    tell(session, f"{changed}To move node {machine.node_id} to {machine.host_port[0]}:", steps)
 
 
 @timeout_means(None)

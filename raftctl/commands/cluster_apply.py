@@ -98,7 +98,7 @@ def _prefer_name_in_directory(session: Session, folder: CertificateFolder) -> No
 def _nodes_by_host(folder: CertificateFolder) -> dict[str, int]:
     nodes = {}
     for machine in machines_in_use(folder):
-        host, _port = machine.place
+        host, _port = machine.host_port
         nodes[host] = machine.node_id
     return nodes
 

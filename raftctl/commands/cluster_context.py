@@ -108,10 +108,10 @@ def _free_context_name(folder: CertificateFolder) -> str | None:
 
 def _shares_machine(settings: Settings, folder: CertificateFolder) -> bool:
     """Return whether there is a context, and one of its endpoints is a machine of the directory."""
-    places = {one.place for one in machines_of(folder).values()}
+    host_ports = {one.host_port for one in machines_of(folder).values()}
     if settings.context_if_readable is None:
         return False
-    return any(host_and_port(url) in places for url in settings.endpoints_if_any)
+    return any(host_and_port(url) in host_ports for url in settings.endpoints_if_any)
 
 
 def _use_derived_context(session: Session, folder: CertificateFolder, name: str | None) -> None:

@@ -2,7 +2,7 @@
 needs.
 
 The *folder* is the certificate directory, normally `certs/`. The *typed* machines are those of the command line, and the
-*present* machines are those that the folder already knows. A machine's *place* is its host and management port.
+*present* machines are those that the folder already knows.
 
 When the command is repeated, its hosts mean one of three things:
 
@@ -352,7 +352,7 @@ def _check_id_is_free(
         message = f"node {node_id} was removed from cluster {name}; nothing was written"
         raise CtlError("refused", message, hint=Advice("use another id", with_next_id))
     if node_id in protected_ids:
-        move = folder.command(Command("cert node", f"{node_id}={machine.place[0]}", renew=True))
+        move = folder.command(Command("cert node", f"{node_id}={machine.host_port[0]}", renew=True))
         hint = Advice("if its machine has moved", move, "for a new machine, use another id", with_next_id)
         message = f"node {node_id} is already part of cluster {name}; nothing was written"
         raise CtlError("refused", message, hint=hint)
@@ -390,10 +390,10 @@ def _save_context(folder: CertificateFolder, name: str, admin: Wanted, changes: 
 
 def _endpoints_after(changes: _Changes, earlier_urls: Sequence[str]) -> tuple[str, ...]:
     """Return the earlier endpoints that are still valid, followed by those of the typed machines."""
-    # A dropped or replaced machine loses its endpoint, unless another machine has taken its place.
-    places_in_use = {one.place for one in (*changes.typed, *changes.untouched)}
-    stale_places = {one.place for one in changes.dropped_or_replaced} - places_in_use
-    urls = [url for url in earlier_urls if host_and_port(url) not in stale_places]
+    # A dropped or replaced machine loses its endpoint, unless another machine has its host and port.
+    host_ports_in_use = {one.host_port for one in (*changes.typed, *changes.untouched)}
+    stale_host_ports = {one.host_port for one in changes.dropped_or_replaced} - host_ports_in_use
+    urls = [url for url in earlier_urls if host_and_port(url) not in stale_host_ports]
     urls += [one.url for one in changes.typed]
     return tuple(dict.fromkeys(urls))
 
@@ -454,7 +454,7 @@ def _what_changed(folder: CertificateFolder, changes: _Changes, *, dry_run: bool
     else:
         yield "The directories are up to date."
     for old, new in changes.replaced:
-        if old.place != new.place:
+        if old.host_port != new.host_port:
             yield f"Node {new.node_id} is now {new.short} instead of {old.short}."
     for one in changes.dropped:
         yield f"{removed} node {one.node_id}, which was {one.short}."

@@ -285,7 +285,7 @@ def _needs_operator(session: Session, observed: Observation, node: int) -> bool:
 
     try:
         driver_name = driver.member_driver(session, node, None, wipes=True)
-        located = machine.locate(session, machine.EtcdState(), node, driver_name, session.etcd.place_of(node))
+        located = machine.locate(session, machine.EtcdState(), node, driver_name, session.etcd.location_of(node))
     except CtlError:
         return False  # the plan of the rebuild reports the same error
     return located.needs_person

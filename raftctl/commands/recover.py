@@ -91,10 +91,10 @@ def finish(
         has_timeout=session.has_timeout,
     )
     urls = [address.management for address in members.values() if address.management]
-    # Each host and port is asked once. A configured endpoint replaces the plan's URL for the same place.
-    by_place = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_if_any)}
-    session.aim_at(list(by_place.values()), recovery.new_cluster_id)
-    _check_plan_was_carried_out(session, recovery, plan_file, list(by_place.values()))
+    # Each host and port is asked once. A configured endpoint replaces the plan's URL for the same pair.
+    by_host_port = {host_and_port(url): url for url in (*urls, *session.settings.endpoints_if_any)}
+    session.aim_at(list(by_host_port.values()), recovery.new_cluster_id)
+    _check_plan_was_carried_out(session, recovery, plan_file, list(by_host_port.values()))
     start(session, FinishRecovery(params))
 
 

@@ -53,10 +53,10 @@ def endpoint_url(text: str, where: str = "--endpoint", scheme: str = "http") -> 
 
 
 def _is_endpoint(url: str) -> bool:
-    place = host_and_port(url)
-    if place is None or _ENDPOINT_FORM.fullmatch(url) is None:
+    host_port = host_and_port(url)
+    if host_port is None or _ENDPOINT_FORM.fullmatch(url) is None:
         return False
-    host, _port = place
+    host, _port = host_port
     return not host.isdecimal()  # a number alone is a port whose host is missing
 
 
@@ -122,8 +122,8 @@ def _with_ascii_host(url: str) -> str:
 
 def has_loopback_host(url: str) -> bool:
     """Return whether a URL of any scheme has a loopback host, which means a different machine wherever the URL is used."""
-    place = host_and_port("http://" + url.partition("://")[2])
-    return place is not None and is_loopback(place[0])
+    host_port = host_and_port("http://" + url.partition("://")[2])
+    return host_port is not None and is_loopback(host_port[0])
 
 
 def host_and_port(url: str) -> tuple[str, int] | None:

@@ -107,10 +107,10 @@ def connects_to(url: str) -> bool:
         own = [endpoint_url(text, scheme=scheme) for text in endpoints() or [DEFAULT_ENDPOINT]]
     except CtlError:
         return False
-    return _place(url) in map(_place, own)
+    return _host_port(url) in map(_host_port, own)
 
 
-def _place(url: str) -> tuple[str, object]:
+def _host_port(url: str) -> tuple[str, object]:
     return url.partition(":")[0], host_and_port(with_client_port(url))
 
 

@@ -384,7 +384,7 @@ class CertificateFolder:
             # The node's key moves: the one here is deleted, and `issue` writes a new one to the machine's directory.
             self._obsolete.append(self._key_in_folder(stem))
             self.machines[stem] = directory
-        host, _port = machine.place
+        host, _port = machine.host_port
         self.issue([wanted_node(machine.node_id, [host], days)], renew=True)
         authority = self.certificate(_AUTHORITY)
         settings = self._machine_settings(cluster, machine, directory)

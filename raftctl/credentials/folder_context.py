@@ -65,8 +65,8 @@ def record_members(folder: CertificateFolder, before: Mapping[str, str], after: 
     Nothing is recorded unless one of the members in `before` is a machine of this directory. A cluster on other
     machines, such as the rehearsal of a restore, may share the CA.
     """
-    places = {one.place for one in machines_of(folder).values()}
-    is_own_cluster = any(host_and_port(url) in places for url in before.values())
+    host_ports = {one.host_port for one in machines_of(folder).values()}
+    is_own_cluster = any(host_and_port(url) in host_ports for url in before.values())
     if not after or not is_own_cluster:
         return []
     removed = {int(node): url for node, url in before.items() if node not in after}

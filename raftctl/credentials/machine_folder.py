@@ -60,14 +60,14 @@ class Machine(NamedTuple):
         return f"https://{self.management}"
 
     @property
-    def place(self) -> tuple[str, int]:
+    def host_port(self) -> tuple[str, int]:
         """The host without brackets and the management port, as `host_and_port` returns them."""
         return self.host.strip("[]"), self.management_port
 
     @property
     def short(self) -> str:
         """The machine as commands name it. The port is included only if it is not the default port."""
-        return self.place[0] if self.management_port == MANAGEMENT_PORT else self.management
+        return self.host_port[0] if self.management_port == MANAGEMENT_PORT else self.management
 
     @property
     def full(self) -> str:

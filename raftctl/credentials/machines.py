@@ -1,8 +1,8 @@
 """The machines for which a certificate folder has nodes.
 
 The *certificate folder* holds a cluster's CA and certificates. A *machine directory* lies beside it, and holds what
-one node needs, including its addresses. It may be missing on this computer. A machine's *place* is its host and its
-management port. The *endpoints* are the places that the folder's context lists.
+one node needs, including its addresses. It may be missing on this computer. The *endpoints* are the hosts and
+ports that the folder's context lists.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def _machines_without_directory(folder: CertificateFolder, from_directories: Map
     matched from the end: with nodes 1, 2 and 3 and the ports 8001 and 8002, node 3 gets 8002, node 2 gets 8001,
     and node 1 gets the default port.
     """
-    taken_endpoints = {one.place for one in from_directories.values()}
+    taken_endpoints = {one.host_port for one in from_directories.values()}
     free_endpoints = [endpoint for endpoint in _endpoints(folder) if endpoint not in taken_endpoints]
     node_ids = set(folder.node_ids()) - from_directories.keys()
     machines = {}
@@ -96,9 +96,9 @@ def machines_in_use(folder: CertificateFolder) -> list[Machine]:
     """
     machines = machines_of(folder).values()
     former = notes_of(folder).former | _dropped_by_context(folder, machines)
-    # The machines are sorted by id, so a higher id replaces a lower one at the same place.
-    latest_by_place = {one.place: one for one in machines if one.node_id not in former}
-    return sorted(latest_by_place.values())
+    # The machines are sorted by id, so a higher id replaces a lower one with the same host and port.
+    latest_by_host_port = {one.host_port: one for one in machines if one.node_id not in former}
+    return sorted(latest_by_host_port.values())
 
 
 def can_be_services(machines: Collection[Machine]) -> bool:
@@ -121,13 +121,13 @@ def _dropped_by_context(folder: CertificateFolder, machines: Collection[Machine]
     endpoints = _endpoints(folder)
     if context is None or not endpoints:
         return set()
-    machine_places = {one.place for one in machines}
-    if any(endpoint not in machine_places for endpoint in endpoints):
+    machine_host_ports = {one.host_port for one in machines}
+    if any(endpoint not in machine_host_ports for endpoint in endpoints):
         return set()  # that endpoint may be another address of a node that only seems to be unlisted
     name, _entry = context
     reached = last_reached(name)
     member_at_url = reached.nodes if reached else {}
-    unlisted = [one for one in machines if one.place not in endpoints]
+    unlisted = [one for one in machines if one.host_port not in endpoints]
     dropped = set()
     for one in unlisted:
         was_member = member_at_url.get(one.url) == one.node_id
@@ -146,4 +146,4 @@ def _endpoints(folder: CertificateFolder) -> list[tuple[str, int]]:
     if context is None:
         return []
     _name, entry = context
-    return [place for place in map(host_and_port, entry.endpoints) if place is not None]
+    return [host_port for host_port in map(host_and_port, entry.endpoints) if host_port is not None]

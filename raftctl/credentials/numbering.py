@@ -5,8 +5,7 @@ replace the whole earlier list if they evidently repeat it (see `_spare_ids`). O
 so that a script may name one machine at a time.
 
 In this module, an earlier machine is *unused* if its node has never been a member. Its id is *spare* if a
-corrected list no longer has the machine, so that a new host may take the id. A machine's *place* is its host
-and its management port.
+corrected list no longer has the machine, so that a new host may take the id.
 
 For example, after `a b c` got the ids 1, 2 and 3, and before the cluster is formed:
 
@@ -56,7 +55,7 @@ def numbered(
     """
     unused = {node_id: one for node_id, one in earlier.items() if node_id not in members}
     typed_ids = {one.node_id for one in typed if one.node_id}
-    keepable_id_by_place = {one.place: node_id for node_id, one in unused.items() if node_id not in typed_ids}
+    keepable_id_by_host_port = {one.host_port: node_id for node_id, one in unused.items() if node_id not in typed_ids}
     may_be_corrected_list = not typed_ids  # a typed id corrects only its own machine
     remaining_spare_ids = _spare_ids(typed, unused, is_formed=bool(members)) if may_be_corrected_list else []
     highest_id = max([0, *earlier, *members, *typed_ids])
@@ -64,7 +63,7 @@ def numbered(
     for one in typed:
         if one.node_id:
             node_id = one.node_id
-        elif earlier_id := keepable_id_by_place.get(one.place):
+        elif earlier_id := keepable_id_by_host_port.get(one.host_port):
             node_id = earlier_id
         elif remaining_spare_ids:
             node_id = remaining_spare_ids.pop(0)
@@ -84,8 +83,8 @@ def _spare_ids(typed: Sequence[Machine], unused: Mapping[int, Machine], *, is_fo
     - They repeat at least one, and there are at least as many hosts as unused machines.
     - The cluster is not formed yet, and there are several hosts, exactly as many as unused machines.
     """
-    ids_at = {one.place: node_id for node_id, one in unused.items()}
-    repeated_ids = {ids_at[one.place] for one in typed if one.place in ids_at}
+    ids_at = {one.host_port: node_id for node_id, one in unused.items()}
+    repeated_ids = {ids_at[one.host_port] for one in typed if one.host_port in ids_at}
     repeats_most = 2 * len(repeated_ids) > len(unused)
     repeats_some_in_full_list = bool(repeated_ids) and len(typed) >= len(unused)
     is_as_long_as_before = not is_formed and len(typed) > 1 and len(typed) == len(unused)

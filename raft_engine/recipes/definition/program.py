@@ -11,7 +11,7 @@ programs. The check uses a neutral form of the call, in which every object of th
 `Foreign`. That form needs none of the other version's code, and nothing is built from a client's
 bytes before the check.
 
-**Renamed classes.** A *place* is something with an annotation: an attribute (`goods`), a parameter
+**Renamed classes.** An *annotated place* is something with an annotation: an attribute (`goods`), a parameter
 (`add.count`) or a result (`add.return`). An annotation *leads to* the classes that it names, and to the
 classes in their fields. A class whose name has disappeared counts as renamed if a new class has one of
 its places, and resembles it more than any other new class does. That class is its *successor*.
@@ -52,7 +52,7 @@ _LITERAL = "="
 """A `Literal`. The arguments are `ascii` of its values."""
 _COLLECTION = "*"
 """An abstract collection, such as `Sequence`. The arguments are those of the annotation."""
-_NO_PLACE: Final = ""
+_NO_ANNOTATED_PLACE: Final = ""
 """The only item in `Record.places` of an *unreachable* class, which is one that no annotation leads to. A snapshot may
 hold such a class, but a call may not.
 """
@@ -164,7 +164,7 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
 
     def reachable_classes(self) -> list[str]:
         """Return the classes that annotations lead to. Only these can be part of a call."""
-        return [name for name, record in self.classes.items() if record.places != [_NO_PLACE]]
+        return [name for name, record in self.classes.items() if record.places != [_NO_ANNOTATED_PLACE]]
 
     def successor(self, old: Record, old_names: Collection[str]) -> str | None:
         """Return the one class of this program that takes the place of `old`, or None.
@@ -181,11 +181,11 @@ class Program(msgspec.Struct, frozen=True, dict=True, omit_defaults=True):
         best = [name for name, distance in distances.items() if distance == shortest]
         return best[0] if len(best) == 1 else None
 
-    def successor_of_shape(self, shape: Shape, place: str, old_names: Collection[str]) -> str | None:
+    def successor_of_shape(self, shape: Shape, annotated_place: str, old_names: Collection[str]) -> str | None:
         """Like `successor`, for a program that was never recorded. Only one object of that program
-        is known, the object at `place`.
+        is known, the object at `annotated_place`.
         """
-        old = Record(_kind_name(shape.kind), Signature(dict.fromkeys(shape.fields), []), places=[place])
+        old = Record(_kind_name(shape.kind), Signature(dict.fromkeys(shape.fields), []), places=[annotated_place])
         return self.successor(old, old_names)
 
 
@@ -242,7 +242,7 @@ def describe(
     queries = [*queries]
     annotations = _annotations_by_place(attributes, [*commands, *queries])
     classes = names.classes()
-    places = _places_of(classes.values(), annotations, names.modules)
+    places = _annotated_places_of(classes.values(), annotations, names.modules)
     undeclared = _undeclared_attributes(owner)
     own_commands = [method.name for method in commands if not method.is_built_in]
     return Program(
@@ -263,25 +263,27 @@ def _annotations_by_place(attributes: Mapping[str, Any], methods: Iterable[Metho
     return annotations
 
 
-def _places_of(classes: Iterable[type], annotations: Mapping[str, Any], modules: Collection[str]) -> dict[type, list[str]]:
+def _annotated_places_of(
+    classes: Iterable[type], annotations: Mapping[str, Any], modules: Collection[str]
+) -> dict[type, list[str]]:
     """Return the places whose annotations lead to each class.
 
     Args:
         annotations: The annotation of each place.
-        modules: The modules of the application. Their classes without a place get `_NO_PLACE`.
+        modules: The modules of the application. Their classes without a place get `_NO_ANNOTATED_PLACE`.
     """
     places: dict[type, list[str]] = {cls: [] for cls in classes}
     mentioned = functools.cache(mentioned_by)
-    for place, annotation in sorted(annotations.items()):
+    for annotated_place, annotation in sorted(annotations.items()):
         todo = [*classes_in(annotation)]
         while todo:
             cls = todo.pop()
-            if cls in places and place not in places[cls]:
-                places[cls].append(place)
+            if cls in places and annotated_place not in places[cls]:
+                places[cls].append(annotated_place)
                 todo += mentioned(cls)
     for cls, own_places in places.items():
         if not own_places and is_record(cls) and cls.__module__ in modules:
-            own_places.append(_NO_PLACE)
+            own_places.append(_NO_ANNOTATED_PLACE)
     return places
 
 
@@ -309,13 +311,13 @@ def _changed_by(owner: Any, command: str, declared: Mapping[str, Any], undeclare
 
 
 def _records_by_name(classes: Mapping[str, type], places: Mapping[type, list[str]], names: Names) -> dict[str, Record]:
-    """Describe each class under its name and its aliases. A class with neither a place nor `_NO_PLACE` is left out."""
+    """Describe each class under its name and its aliases. A class with neither a place nor `_NO_ANNOTATED_PLACE` is left out."""
     by_name = {**names.aliases, **classes}
     return {name: _record_of(cls, places[cls], names) for name, cls in by_name.items() if places.get(cls)}
 
 
 def _record_of(cls: Any, places: list[str], names: Names) -> Record:
-    fields = _fields_of(cls, names, is_reachable=places != [_NO_PLACE])
+    fields = _fields_of(cls, names, is_reachable=places != [_NO_ANNOTATED_PLACE])
     kind = kind_of(cls)
     assert kind is not None, "only such classes have names"
     bases = [name for base in cls.__mro__ if (name := names.given_name(base))]
@@ -429,7 +431,7 @@ class Check:
             return None
         name = self._name_in_program(foreign.shape.name)
         record = self._program.classes[name] if name else None
-        is_reachable = record is not None and record.places != [_NO_PLACE]
+        is_reachable = record is not None and record.places != [_NO_ANNOTATED_PLACE]
         return record if is_reachable else None
 
     def _problem_of_fields(self, shape: Shape, parts: list[Any], record: Record) -> str:

@@ -280,7 +280,9 @@ class _AttributeReader:
         if self.programs.knows(old_name):
             new_name = self.programs.name_in(state.program, old_name)
         else:
-            new_name = state.program.successor_of_shape(shape, place=self._name, old_names=self._classes_of_writer())
+            new_name = state.program.successor_of_shape(
+                shape, annotated_place=self._name, old_names=self._classes_of_writer()
+            )
         return state.names.find(new_name or "")
 
     def _classes_of_writer(self) -> set[str]:

@@ -124,7 +124,7 @@ def same_cluster(in_snapshot: Sequence[str], known: Sequence[str], configured_ur
 
 
 def _hosts(urls: Sequence[str]) -> set[str]:
-    return {place[0] for url in urls if (place := host_and_port(url)) is not None}
+    return {host_port[0] for url in urls if (host_port := host_and_port(url)) is not None}
 
 
 def etcdutl_rules(observed: Observation, version: str, *, bumps: bool, hint: Hint) -> list[Finding]:

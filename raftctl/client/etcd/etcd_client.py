@@ -24,7 +24,7 @@ from raftctl.checks.trigger_rules import best_successor
 from raftctl.client.etcd import messages
 from raftctl.client.etcd.alarms import ALARM_NAMES, node_and_code
 from raftctl.client.etcd.channel import Channels
-from raftctl.client.etcd.messages import Member, Place, Status, hash_of, header_of, members_of, status_of
+from raftctl.client.etcd.messages import Location, Member, Status, hash_of, header_of, members_of, status_of
 from raftctl.client.etcd.naming import for_unstarted, initial_cluster_of, options_to_join
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode
@@ -313,7 +313,7 @@ class EtcdClient:
         """Return the members that one voter lists, however far behind it is."""
         return members_of(self._ask(node, "Cluster/MemberList"))
 
-    def place_of(self, node: int) -> Place:
+    def location_of(self, node: int) -> Location:
         """Return the name, the id and the URLs of a member as last listed.
 
         Raises:
@@ -323,7 +323,7 @@ class EtcdClient:
         if not member.name:
             raise CtlError("refused", f"node {node} has never started", hint=for_unstarted(node, member))
         client_url = self._poller.urls.get(node) or self._poller.urls_of(member)[0]
-        return Place(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
+        return Location(member.name, f"{member.id:x}", member.peer_urls[0], client_url)
 
     def is_silent(self, url: str) -> bool:
         reply = or_error(self._status_at, url)

@@ -40,7 +40,7 @@ class Member(msgspec.Struct, frozen=True):
     is_learner: bool = False
 
 
-class Place(msgspec.Struct, frozen=True):
+class Location(msgspec.Struct, frozen=True):
     """Where a started member runs, as raftctl records it. This is no message of etcd.
 
     `old_id` is the member's id in hexadecimal when the record was made. A run that rebuilds the member may change the id.
@@ -52,7 +52,7 @@ class Place(msgspec.Struct, frozen=True):
     client_url: str
 
     @classmethod
-    def of(cls, member: Member) -> Place:
+    def of(cls, member: Member) -> Location:
         return cls(member.name, f"{member.id:x}", member.peer_urls[0], member.client_urls[0])
 
 

@@ -17,7 +17,7 @@ Stopping and starting take the same steps in all three ways: `_ask_person`, whic
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
 are observed at the member's addresses, and a *stranger*, which is a member that answers with the wrong identity, is
-stopped. `Place.old_id` is the id that the member had when the run was planned. It is the right id until a rebuild.
+stopped. `Location.old_id` is the id that the member had when the run was planned. It is the right id until a rebuild.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from raftctl.advice import Advice
-from raftctl.client.etcd.messages import Member, Place, Status
+from raftctl.client.etcd.messages import Location, Member, Status
 from raftctl.client.etcd.naming import initial_cluster_of, options_to_join
 from raftctl.client.listening import accepts_connections
 from raftctl.errors import CtlError, usage
@@ -118,7 +118,7 @@ class MemberDriver:
         self._state = state
         self._limit_s = limit_s
         self._needs = needs
-        self._local = None if machine.process is None else LocalMember(machine.process, machine.place.client_url)
+        self._local = None if machine.process is None else LocalMember(machine.process, machine.location.client_url)
         self._report: MachineReport | None = None
         """The latest report of the machine. Reports are not saved for a later process, as the manifest may
         change meanwhile.
@@ -199,10 +199,12 @@ class MemberDriver:
         wait is `guarded`, the rules of the step are checked during it, as a person may act at any moment.
         `check_others` is called right after the command, and raises if another member has gone down.
         """
-        place = self.machine.place
+        location = self.machine.location
 
         def is_stopped() -> bool:
-            return self._run.session.etcd.is_silent(place.client_url) and not accepts_connections(place.peer_url, CONNECT_S)
+            return self._run.session.etcd.is_silent(location.client_url) and not accepts_connections(
+                location.peer_url, CONNECT_S
+            )
 
         self._ask_person(request)
         output = self._do_verb("stop", {})
@@ -219,10 +221,10 @@ class MemberDriver:
         """
         values = {"cluster": self._state.cluster, "initial_cluster": initial_cluster_of(members.values())}
         if node != self.machine.node:
-            other = Machine(node=node, driver="command", place=Place.of(members[node]), process=None, pod=None)
+            other = Machine(node=node, driver="command", location=Location.of(members[node]), process=None, pod=None)
             self._run_command(other, "start", values)
             return
-        stop_reached_right_machine = self._report is not None and self._report.name == self.machine.place.name
+        stop_reached_right_machine = self._report is not None and self._report.name == self.machine.location.name
         if stop_reached_right_machine:
             return  # its `start` would start this member, not the one that went down
         self._run_command(self.machine, "start", values)
@@ -242,7 +244,7 @@ class MemberDriver:
         return f"{status.header.member:x}" == member_id
 
     def _ask_status(self) -> Status | None:
-        return self._run.session.etcd.answer_at(self.machine.place.client_url)
+        return self._run.session.etcd.answer_at(self.machine.location.client_url)
 
     def _stop_if_stranger(self, status: Status, expected_id: str) -> None:
         """Stop the member, and raise `needs_attention`, if its status shows the wrong identity."""
@@ -258,7 +260,7 @@ class MemberDriver:
             leads = status.leader == status.header.member
             if leads and status.committed < self._state.committed:
                 self.stop_stranger("with an empty store, as a cluster of its own")
-        elif answered_id == self.machine.place.old_id:
+        elif answered_id == self.machine.location.old_id:
             self.stop_stranger(f"under its old id {answered_id}, not as {expected_id}")
         # Any other id is no fault of this member: behind a balancer, another member may answer.
 
@@ -276,7 +278,7 @@ class MemberDriver:
             result = "It is stopped now, and anything that clients wrote to it is not in the cluster"
         except CtlError as error:
             result = f"It could not be stopped, so STOP IT NOW ({error.message})"
-        message = f"{machine} answered at {machine.place.client_url} {how}. {result}"
+        message = f"{machine} answered at {machine.location.client_url} {how}. {result}"
         hint = "check its data directory, and its options --initial-cluster and --initial-cluster-state"
         raise CtlError("needs_attention", printable(message), hint=hint)
 
@@ -284,9 +286,9 @@ class MemberDriver:
 
     def start(self) -> None:
         """Start the member with its data, unless it runs, and wait until it answers; see `answers`."""
-        if not self.answers(self.machine.place.old_id):
+        if not self.answers(self.machine.location.old_id):
             self.act("start", self._start_request)
-            self._until(lambda: self.answers(self.machine.place.old_id), self._start_request)
+            self._until(lambda: self.answers(self.machine.location.old_id), self._start_request)
 
     def start_as_before(self, initial_cluster: str) -> None:
         """Undo a stop, which may or may not have taken effect.
@@ -305,7 +307,7 @@ class MemberDriver:
         # A member that has started empty is recognised by the earlier commit index, which a restore does not record.
         knows_earlier_commit_index = self._state.committed != 0
         if knows_earlier_commit_index and (status := self._ask_status()) is not None:
-            self._stop_if_stranger(status, self.machine.place.old_id)
+            self._stop_if_stranger(status, self.machine.location.old_id)
 
     @property
     def _start_request(self) -> str:
@@ -326,7 +328,7 @@ class MemberDriver:
         request = f"start node {machine.node} with an empty data directory"
 
         if machine.driver == "manual":  # for this driver, the verb `start` below does nothing
-            self._ask_person(f"{request} and these options: {options_to_join(machine.place.name, initial_cluster)}")
+            self._ask_person(f"{request} and these options: {options_to_join(machine.location.name, initial_cluster)}")
         elif machine.pod is not None:
             self._refresh_manifest(values)
 

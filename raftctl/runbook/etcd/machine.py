@@ -26,7 +26,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from raftctl.checks.findings import Finding, enforce, finding, warning
-from raftctl.client.etcd.messages import Place
+from raftctl.client.etcd.messages import Location
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import ask_each
 from raftctl.deadline import poll
@@ -79,7 +79,7 @@ class EtcdRestartState(RestartState, kw_only=True):
         stopped: The members whose stop was observed.
     """
 
-    members: dict[int, Place] = msgspec.field(default={})
+    members: dict[int, Location] = msgspec.field(default={})
     stopping: dict[int, bool] = msgspec.field(default={}, name="stopping_")
     stopped: dict[int, bool] = msgspec.field(default={}, name="stopped_")
     # The fields of `EtcdState` are repeated, because a Struct cannot inherit fields from two classes.
@@ -99,17 +99,17 @@ class Machine(msgspec.Struct, frozen=True):
 
     node: int
     driver: str
-    place: Place
+    location: Location
     process: MemberProcess | None
     pod: StaticPod | None
 
     @classmethod
-    def of(cls, state: DrivenState, node: int, driver: str, place: Place) -> Machine:
+    def of(cls, state: DrivenState, node: int, driver: str, location: Location) -> Machine:
         """Return a member that `locate` has recorded."""
-        return cls(node, driver, place, state.processes.get(node), state.pods.get(node))
+        return cls(node, driver, location, state.processes.get(node), state.pods.get(node))
 
     def __str__(self) -> str:
-        return f"node {self.node} ({self.place.name})"
+        return f"node {self.node} ({self.location.name})"
 
     @property
     def has_typed_commands(self) -> bool:
@@ -142,13 +142,13 @@ class Machine(msgspec.Struct, frozen=True):
 
     @property
     def host(self) -> str:
-        return urlsplit(self.place.peer_url).hostname or ""
+        return urlsplit(self.location.peer_url).hostname or ""
 
     def listens(self) -> bool:
         """Return whether anything listens at the member's addresses. Without a quorum, a running member may
         answer no request.
         """
-        return any(accepts_connections(url, CONNECT_S) for url in (self.place.peer_url, self.place.client_url))
+        return any(accepts_connections(url, CONNECT_S) for url in (self.location.peer_url, self.location.client_url))
 
     def words(
         self, session: Session, verb: str, values: Mapping[str, str], report: MachineReport | None = None
@@ -179,7 +179,7 @@ class Machine(msgspec.Struct, frozen=True):
         return ["sh", str(DATA_SCRIPT), verb, argument or "-", *directories]
 
     def _words_from_context(self, session: Session, verb: str, values: Mapping[str, str]) -> list[str]:
-        defaults = {"node": self.node, "host": self.host, "name": self.place.name, "member_id": self.place.old_id}
+        defaults = {"node": self.node, "host": self.host, "name": self.location.name, "member_id": self.location.old_id}
         placeholders = {**defaults, **values}
         return verb_words(session.settings.node(self.node), self.node, verb, placeholders)
 
@@ -208,7 +208,7 @@ class Machine(msgspec.Struct, frozen=True):
 
     def _member_variables(self) -> list[str]:
         """Return the environment variables that name the member to a script on a remote machine."""
-        return [f"RAFTCTL_MEMBER_NAME={self.place.name}", f"RAFTCTL_MEMBER_URL={self.place.peer_url}"]
+        return [f"RAFTCTL_MEMBER_NAME={self.location.name}", f"RAFTCTL_MEMBER_URL={self.location.peer_url}"]
 
     def run(
         self,
@@ -226,7 +226,7 @@ class Machine(msgspec.Struct, frozen=True):
             return run_users_command(session, words, what, limit_s, poll, show, stdin)
         if self.driver != "ssh":
             return run_words(words, what, limit_s, poll, show, stdin)
-        show(printable(f"{self.host}# {verb} {self.place.name}"))
+        show(printable(f"{self.host}# {verb} {self.location.name}"))
         output = run_on(self.host, words, what, stdin=stdin or b"", limit_s=limit_s, poll=poll).stdout
         for line in output.splitlines():
             show(printable(line))
@@ -241,7 +241,7 @@ class Machine(msgspec.Struct, frozen=True):
     def judge(self, report: MachineReport, needs: Needs) -> None:
         """Check a report of this machine; see `MachineReport.check`."""
         script_finds_directories = self.pod is None  # for a pod, raftctl takes them from the manifest
-        report.check(self.place.name, needs, finds_directories=script_finds_directories, peer_url=self.place.peer_url)
+        report.check(self.location.name, needs, finds_directories=script_finds_directories, peer_url=self.location.peer_url)
 
 
 def _argument_of(verb: str, values: Mapping[str, str]) -> str:
@@ -252,20 +252,22 @@ def _argument_of(verb: str, values: Mapping[str, str]) -> str:
     return values.get(placeholder, "")
 
 
-def locate(session: Session, state: DrivenState, node: int, driver: str, place: Place, *, wipes: bool = False) -> Machine:
+def locate(
+    session: Session, state: DrivenState, node: int, driver: str, location: Location, *, wipes: bool = False
+) -> Machine:
     """Record what a driver must know about a member before the member is stopped, and return the member.
 
     Raises:
         CtlError: `refused` if the member's command line or directories are not known.
     """
     if driver == "kubeadm":
-        state.pods[node] = static_pod(manifest_of(session), place.name, place.peer_url, place.client_url)
+        state.pods[node] = static_pod(manifest_of(session), location.name, location.peer_url, location.client_url)
     elif driver == "local":
         entry = session.settings.node(node)
         # With the driver `command`, `start` is not etcd's own command line.
         start = None if entry.driver == "command" else entry.start
-        state.processes[node] = process_of(place.name, place.client_url, start, wipes=wipes)
-    return Machine.of(state, node, driver, place)
+        state.processes[node] = process_of(location.name, location.client_url, start, wipes=wipes)
+    return Machine.of(state, node, driver, location)
 
 
 def check_machines(session: Session, machines: Sequence[Machine]) -> dict[int, MachineReport | CtlError]:

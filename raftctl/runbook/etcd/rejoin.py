@@ -22,7 +22,7 @@ from raftctl.actions.etcd.snapshot import save
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown
 from raftctl.checks.rejoin_rules import quorum_stays
-from raftctl.client.etcd.messages import Place
+from raftctl.client.etcd.messages import Location
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.cluster.models import index_of
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -86,8 +86,8 @@ class EtcdRejoinState(ExchangeState, kw_only=True):
     needs: Needs = Needs(wipes=True)
 
     @property
-    def place(self) -> Place:
-        return Place(self.name, self.old_id, self.peer_url, self.client_url)
+    def location(self) -> Location:
+        return Location(self.name, self.old_id, self.peer_url, self.client_url)
 
 
 class EtcdRejoin(Runbook):
@@ -133,7 +133,9 @@ class EtcdRejoin(Runbook):
             )
             hint = f'use the same node numbers as that run: member = "{state.name}" in [{table}]'
             raise CtlError("refused", printable(message), hint=printable(hint))
-        locate(session, state, self.node, self.params.driver, state.place, wipes=True)  # adds its pod or process to `state`
+        locate(
+            session, state, self.node, self.params.driver, state.location, wipes=True
+        )  # adds its pod or process to `state`
         return msgspec.structs.replace(progress, facts=facts_of(state))
 
     def broken_rules(self, observed: Observation, progress: RunProgress) -> Collection[str]:  # noqa: ARG002 (the progress is sufficient)
@@ -149,10 +151,10 @@ class EtcdRejoin(Runbook):
             # The rules refuse this run, so the plan need not examine the member's machine.
             return Plan(what=what, findings=findings, steps=self._sentences(state, "with its driver"), notes=[], state=state)
 
-        place = session.etcd.place_of(node)
-        self._record_old_member(session, state, place)
+        location = session.etcd.location_of(node)
+        self._record_old_member(session, state, location)
         state.committed = index_of(observed.leader.committed)
-        machine = locate(session, state, node, self.params.driver, place, wipes=True)
+        machine = locate(session, state, node, self.params.driver, location, wipes=True)
         state.needs = _needs(observed, node)
 
         reports = check_machines(session, [machine])
@@ -161,13 +163,13 @@ class EtcdRejoin(Runbook):
         notes = [printable(f"the options for joining are written to {file} on {machine.host}") for file in files]
         return Plan(what=what, findings=findings, steps=self._sentences(state, machine.how_driven), notes=notes, state=state)
 
-    def _record_old_member(self, session: Session, state: EtcdRejoinState, place: Place) -> None:
+    def _record_old_member(self, session: Session, state: EtcdRejoinState, location: Location) -> None:
         """Enter into `state` the member's name, id and URLs, and the member list that still has the member."""
         members = session.etcd.listed_members()
-        state.name = place.name
-        state.old_id = place.old_id
-        state.peer_url = place.peer_url
-        state.client_url = place.client_url
+        state.name = location.name
+        state.old_id = location.old_id
+        state.peer_url = location.peer_url
+        state.client_url = location.client_url
         state.peer_urls = [*members[self.node].peer_urls]
         state.members_before = initial_cluster_of(members.values())
 
@@ -381,7 +383,7 @@ class EtcdRejoin(Runbook):
 
     def _driver(self, run: Run) -> MemberDriver:
         if self._known_driver is None:
-            machine = Machine.of(self.state, self.node, self.params.driver, self.state.place)
+            machine = Machine.of(self.state, self.node, self.params.driver, self.state.location)
             self._known_driver = MemberDriver(run, self.state, machine, self.params.timeout_s, self.state.needs)
         return self._known_driver
 

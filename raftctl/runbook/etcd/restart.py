@@ -52,11 +52,11 @@ class EtcdRestart(RollingRestart):
             return None
         state = state_of(inherited.facts, EtcdRestartState)
         for node in state.order:
-            place = state.members.get(node)
+            location = state.members.get(node)
             report = observed.report(node)
-            if place is None or report is None or report.name != place.name:
+            if location is None or report is None or report.name != location.name:
                 return None  # the members or their numbers have changed
-            locate(session, state, node, self.params.drivers[node], place)  # records its pod or process in `state`
+            locate(session, state, node, self.params.drivers[node], location)  # records its pod or process in `state`
         return msgspec.structs.replace(inherited, facts=facts_of(state))
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
@@ -64,7 +64,7 @@ class EtcdRestart(RollingRestart):
         findings = _rules(observed, order, lock_holder)
         state = EtcdRestartState(cluster=observed.cluster, order=order, stops_writes=len(observed.membership.voters) < 3)
         if observed.leader is not None and observed.quorum.reached:
-            state.members = {node: session.etcd.place_of(node) for node in order}
+            state.members = {node: session.etcd.location_of(node) for node in order}
             state.initial_cluster = initial_cluster_of(session.etcd.listed_members().values())
             state.committed = index_of(observed.leader.committed)
             machines = [locate(session, state, node, self.params.drivers[node], state.members[node]) for node in order]

@@ -48,7 +48,7 @@ from raftctl.checks.etcd.revision import highest_revision
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.recovery_advice import FROM_A_DATABASE
 from raftctl.client.etcd import sightings
-from raftctl.client.etcd.messages import Member, Place
+from raftctl.client.etcd.messages import Location, Member
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.client.parallel import call_all
 from raftctl.cluster.majority import majority
@@ -556,7 +556,7 @@ class EtcdRestore(Runbook):
 
     def _driver(self, run: Run, node: int) -> MemberDriver:
         if node not in self._drivers:
-            machine = Machine.of(self.state, node, self.params.drivers[node], Place.of(self.params.members[node]))
+            machine = Machine.of(self.state, node, self.params.drivers[node], Location.of(self.params.members[node]))
             self._drivers[node] = MemberDriver(run, self.state, machine, self.params.timeout_s, self._needs)
         return self._drivers[node]
 

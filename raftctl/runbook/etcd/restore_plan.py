@@ -22,7 +22,7 @@ from raftctl.checks.etcd.restore import best_copy, etcdutl_rules, left_out_stopp
 from raftctl.checks.etcd.revision import highest_revision
 from raftctl.checks.findings import Finding, LockHolder, finding, unknown, warning
 from raftctl.checks.member_rules import no_lock
-from raftctl.client.etcd.messages import Member, Place
+from raftctl.client.etcd.messages import Location, Member
 from raftctl.client.etcd.naming import initial_cluster_of
 from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import call_all
@@ -177,7 +177,9 @@ def plan_restore(params: EtcdRestoreParams, session: Session, observed: Observat
     state = _first_state(params, session, observed, running, earlier)
     machines = []
     for node, member in sorted(params.members.items()):
-        machine = locate(session, state, node, params.drivers[node], Place.of(member))  # adds its pod or process to `state`
+        machine = locate(
+            session, state, node, params.drivers[node], Location.of(member)
+        )  # adds its pod or process to `state`
         machines.append(machine)
     moved_away = [node for node in params.members if node in params.given_up]  # restored, but at other addresses
     findings = [
@@ -263,7 +265,7 @@ def _sentences(
         prepare += f", at revision {state.revision}, with all earlier revisions compacted"
 
     replacements = [
-        f"replace the data of node {one.node} ({one.place.name} at {one.place.client_url}) {one.how_driven}"
+        f"replace the data of node {one.node} ({one.location.name} at {one.location.client_url}) {one.how_driven}"
         for one in machines
     ]
     return [

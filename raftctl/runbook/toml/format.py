@@ -161,7 +161,7 @@ def parse(text: str, file_name: str) -> RunbookFile:
         if _NAME.fullmatch(name) is None or name in BUILT_IN:
             raise _invalid(file_name, f"parameters.{name} is not a valid parameter name")
     for number, step in enumerate(file.steps, start=1):
-        _check_step(step, {*file.parameters, *BUILT_IN}, partial(place_of, text, file_name, number))
+        _check_step(step, {*file.parameters, *BUILT_IN}, partial(position_of, text, file_name, number))
     return file
 
 
@@ -209,7 +209,7 @@ def _key_line(text: str, step_number: int, key: str) -> int:
     return header
 
 
-def place_of(text: str, file_name: str, number: int, key: str = _WHOLE_STEP) -> str:
+def position_of(text: str, file_name: str, number: int, key: str = _WHOLE_STEP) -> str:
     """Return the position of a step, or of one of the step's keys, such as `night.toml, line 9: step 2`.
     Steps count from 1.
     """
@@ -270,28 +270,28 @@ def _step_keys() -> set[str]:
     return {field.encode_name for field in msgspec.structs.fields(FileStep)}
 
 
-def _check_step(step: FileStep, names: set[str], place: Callable[[str], str]) -> None:
+def _check_step(step: FileStep, names: set[str], position: Callable[[str], str]) -> None:
     """Check one step.
 
     Args:
         names: The placeholders of the runbook. Only a step with `nodes` may use `node`.
-        place: Returns the position of a key of this step, for messages.
+        position: Returns the position of a key of this step, for messages.
     """
     if step.do not in ACTIONS:
-        raise _invalid(place("do"), f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
-    _check_keys(step, place(_WHOLE_STEP))
-    _check_until(step, place("until"))
+        raise _invalid(position("do"), f"unknown action {step.do!r}", f"known actions: {', '.join(ACTIONS)}")
+    _check_keys(step, position(_WHOLE_STEP))
+    _check_until(step, position("until"))
     if step.time_limit is not None:
-        parse_duration(step.time_limit, f"{place('time-limit')}: time-limit", code="config")
+        parse_duration(step.time_limit, f"{position('time-limit')}: time-limit", code="config")
     placeholders = names if step.nodes is not None else names - {"node"}
     for key in ("nodes", "upto", "run", "undo", "say", "driver"):
-        _check_template(getattr(step, key), placeholders, f"{place(key)}: {key}", is_command=key in {"run", "undo"})
+        _check_template(getattr(step, key), placeholders, f"{position(key)}: {key}", is_command=key in {"run", "undo"})
     if step.upto is not None and "{" not in str(step.upto):  # without a placeholder, the value is already known
-        upto_index(step, {}, place("upto"))  # raises if it is not valid
+        upto_index(step, {}, position("upto"))  # raises if it is not valid
     for item in step.node_items:
         if isinstance(item, str) and item not in GROUPS and _is_plain_word(item):
             hint = f"valid values: {', '.join(GROUPS)}, or a list of ids or addresses"
-            raise _invalid(place("nodes"), f"nodes = {item!r} is not valid", hint)
+            raise _invalid(position("nodes"), f"nodes = {item!r} is not valid", hint)
 
 
 def _is_plain_word(text: str) -> bool:
@@ -334,8 +334,8 @@ def warnings_of(file: RunbookFile, text: str, file_name: str) -> Iterator[str]:
     """Yield a warning for each command that may expect a shell."""
     for number, step in enumerate(file.steps, 1):
         for key in ("run", "undo"):
-            place = f"{place_of(text, file_name, number, key)}: {key}"
-            yield from doubts_about(getattr(step, key) or "", {*file.parameters, *BUILT_IN}, place)
+            position = f"{position_of(text, file_name, number, key)}: {key}"
+            yield from doubts_about(getattr(step, key) or "", {*file.parameters, *BUILT_IN}, position)
 
 
 def values_of(file: RunbookFile, given: Sequence[str], file_name: str) -> dict[str, str]:

@@ -39,7 +39,7 @@ from raftctl.runbook.shell_values import check_harmless, fill_parameters
 from raftctl.runbook.state import Facts
 from raftctl.runbook.steps.goal import retry_on_leader_change
 from raftctl.runbook.steps.node_outage import all_healthy, not_healthy, wait_until_healthy, why_gone
-from raftctl.runbook.toml.format import FileStep, RunbookFile, digest_of, nodes_of, parse, place_of, upto_index
+from raftctl.runbook.toml.format import FileStep, RunbookFile, digest_of, nodes_of, parse, position_of, upto_index
 from raftctl.session import Session
 from raftctl.text import counted, human_seconds, node_list
 
@@ -153,7 +153,7 @@ class FileRunbook(Runbook):
         )
 
     def _where_in_file(self, number: int, key: str = "") -> str:
-        return place_of(self.params.text, self.params.where, number, key)
+        return position_of(self.params.text, self.params.where, number, key)
 
     def _check_file_step(
         self, session: Session, observed: Observation, file_step: FileStep, nodes: Sequence[int], number: int

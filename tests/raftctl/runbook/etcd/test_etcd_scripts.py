@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from raftctl.checks.findings import refusal
-from raftctl.client.etcd.messages import Place
+from raftctl.client.etcd.messages import Location
 from raftctl.config.manifest import Manifest
 from raftctl.deadline import poll
 from raftctl.errors import CtlError
@@ -52,7 +52,7 @@ def manager(request, tmp_path, monkeypatch):
 
 
 def member(name="cp1", url=URL):
-    return Machine(1, "ssh", Place(name, "a", url, ""), None, None)
+    return Machine(1, "ssh", Location(name, "a", url, ""), None, None)
 
 
 def over_ssh(machine, verb, **values):
@@ -170,7 +170,7 @@ def test_a_container_that_cannot_be_made_again_is_restarted_as_it_is(manager, tm
 @pytest.mark.parametrize("manager", ["systemd"], indirect=True)
 def test_each_failing_machine_gets_a_line_without_the_report(manager, tmp_path):
     (tmp_path / manager).write_text("ETCD_NAME=cp1\nETCD_FORCE_NEW_CLUSTER=true\n")
-    machines = [Machine(node, "ssh", member().place, None, None) for node in (1, 2)]
+    machines = [Machine(node, "ssh", member().location, None, None) for node in (1, 2)]
     error = refusal(drivers_work(machines, check_machines(SESSION, machines), Needs()), "restart")
     assert (error.rule_ids, len(error.reasons), "raftctl:" in error.message) == (("drivers-work",), 2, False)
     assert error.measured["drivers-work"]["measured"].count("force-new-cluster") == 2
