@@ -2,7 +2,8 @@
 endpoint does, and remembers every request.
 
 A test changes `nodes[n]` before the command runs, or puts into `scripted` what a path answers
-instead: a reply, an exception of httpx, or a function of the request.
+instead: a reply, an exception of httpx, or a function of the request. A node whose `version` is an earlier
+release reports only the fields of that release. Tests set `birth`, and the node reports it as `bootstrap_state` too.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ import msgspec
 import respx
 
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
+from raft_engine.management import schema
 from raftctl import __version__
 from raftctl.actions import survey
 from raftctl.client import parallel, transport
@@ -31,6 +33,27 @@ Json = dict[str, Any]
 Answer = httpx.Response | Exception | Callable[[httpx.Request], httpx.Response]
 DIGEST = "ab" * 32
 REFUSED = httpx.ConnectError("[Errno 111] Connection refused")
+STATUS_FIELDS_BY_RELEASE = {
+    "0.1.0": "cluster cluster_id node_id incarnation boot_count engine_starts version advertised birth state recovering term "
+    "vote leader last_log committed applied snapshot purged membership building_snapshot restoring transfer_to replication "
+    "last_quorum_acked_ms_ago election_timeout_max_ms runtime_config alarms fatal fatal_code free_bytes kv",
+    "0.2.0": "bootstrap_state tls",
+    "0.3.0": "run continues",
+    "0.4.0": "out_of_service scrub snapshot_is_point excluded",
+    "0.5.0": "deployment application waiting_ms stalled_members",
+    "0.6.0": "log_bytes set_aside sync_ms",
+}
+"""The fields that each earlier release added to the status."""
+
+
+def as_sent_by_its_version(status: Json) -> Json:
+    """Return a status without the fields that its `version` lacks, if that version is an earlier release."""
+    known: set[str] = set()
+    for release, added in STATUS_FIELDS_BY_RELEASE.items():
+        known.update(added.split())
+        if release == status["version"]:
+            return {name: value for name, value in status.items() if name in known}
+    return status
 
 
 def url(node: int) -> str:
@@ -94,38 +117,45 @@ class FakeCluster:
     # -- state -------------------------------------------------------------------------------------
 
     def _status(self, node: int) -> Json:
-        return {
-            "cluster": "demo",
-            "cluster_id": "c" * 32,
-            "node_id": node,
-            "incarnation": str(node) * 32,
-            "boot_count": 1,
-            "engine_starts": 1,
-            "version": __version__,
-            "advertised": self.address(node),
-            "birth": "started",
-            "state": "follower",
-            "recovering": None,
-            "term": 2,
-            "vote": {"term": 2, "node_id": 1, "committed": True},
-            "leader": 1,
-            "last_log": log_id(100),
-            "committed": log_id(100),
-            "applied": log_id(100),
-            "snapshot": log_id(50),
-            "purged": None,
-            "membership": {},
-            "building_snapshot": False,
-            "restoring": None,
-            "transfer_to": None,
-            "last_quorum_acked_ms_ago": None,
-            "election_timeout_max_ms": 300.0,
-            "runtime_config": {"enable_tick": True, "enable_heartbeat": True, "enable_elect": True, "enable_pre_vote": True},
-            "alarms": [],
-            "fatal": None,
-            "free_bytes": 10**11,
-            "kv": {"keys": 0, "bytes": 0},
-        }
+        """Return the status of a healthy follower, without the members, which `lead` adds."""
+        last = schema.LogIdBody(**log_id(100))
+        status = schema.Status(
+            cluster="demo",
+            cluster_id="c" * 32,
+            node_id=node,
+            incarnation=str(node) * 32,
+            boot_count=1,
+            engine_starts=1,
+            version=__version__,
+            advertised=schema.AddressBody(**self.address(node)),
+            bootstrap_state="started",
+            birth="started",
+            state="follower",
+            recovering=None,
+            term=2,
+            vote=schema.VoteBody(term=2, node_id=1, committed=True),
+            leader=1,
+            last_log=last,
+            committed=last,
+            applied=last,
+            snapshot=schema.LogIdBody(**log_id(50)),
+            purged=None,
+            membership=schema.MembershipBody(
+                configs=[], learners=[], nodes={}, log_id=None, committed=True, incarnations={}
+            ),
+            building_snapshot=False,
+            restoring=None,
+            transfer_to=None,
+            last_quorum_acked_ms_ago=None,
+            election_timeout_max_ms=300.0,
+            runtime_config=schema.RuntimeConfigBody(True, True, True, True),
+            alarms=[],
+            fatal=None,
+            fatal_code=None,
+            free_bytes=10**11,
+            kv=schema.KeyValueCounts(keys=0, bytes=0),
+        )
+        return msgspec.to_builtins(status)
 
     @staticmethod
     def address(node: int) -> Json:
@@ -247,12 +277,12 @@ class FakeCluster:
 
     def _as_reported(self, node: int) -> Json:
         """Return the status of a node. A leader has not heard from nodes that are down for an election timeout."""
-        status = self.nodes[node] | {"run": self._run()}
+        status = self.nodes[node] | {"run": self._run(), "bootstrap_state": self.nodes[node]["birth"]}
         for other in self.down.keys() - self.blocked:
             if (target := (status.get("replication") or {}).get(str(other))) and target["last_ack_ms_ago"]:
                 aged = target | {"last_ack_ms_ago": max(target["last_ack_ms_ago"], 300.0)}
                 status["replication"] = status["replication"] | {str(other): aged}
-        return status
+        return as_sent_by_its_version(status)
 
     def _run(self) -> Json | None:
         holder = decode_holder(self.keys.get(LOCK_KEY, (b"", 0))[0])

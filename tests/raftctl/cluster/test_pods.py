@@ -153,8 +153,10 @@ def test_a_certificate_is_renewed_outside_the_pods(advice, cluster):
         "not_before": "2000-01-01T00:00:00Z",
         "not_after": "2999-01-01T00:00:00Z",
     }
-    ended = authority | {"names": ["node-3.demo"], "issuer": "CA", "not_after": "2001-01-01T00:00:00Z"}
-    cluster.nodes[3]["tls"] = {"mode": "allow", "domain": "demo", "certificate": ended, "authorities": [authority]}
+    for node, status in cluster.nodes.items():
+        certificate = authority | {"names": [f"node-{node}.demo"], "issuer": "CA"}
+        status["tls"] = {"mode": "require", "domain": "demo", "certificate": certificate, "authorities": [authority]}
+    cluster.nodes[3]["tls"]["certificate"]["not_after"] = "2001-01-01T00:00:00Z"
     text = advice()
     assert "on your computer: raftctl cert renew node-3" in text
     assert pods.CREDENTIALS in text

@@ -1,0 +1,31 @@
+"""The fake nodes send a status that a real node could send."""
+
+from __future__ import annotations
+
+import httpx
+import msgspec
+import pytest
+
+from raft_engine.management import schema
+from tests.raftctl.fake_cluster import FakeCluster, Json, url
+
+
+def status_of(cluster: FakeCluster, node: int) -> Json:
+    return cluster.handle(httpx.Request("GET", f"{url(node)}/v1/status")).json()
+
+
+@pytest.mark.parametrize("node", [1, 2, 4], ids=["leader", "follower", "learner"])
+def test_the_status_has_exactly_the_fields_of_the_schema(node: int):
+    cluster = FakeCluster()
+    cluster.add_learner(4)
+    sent = status_of(cluster, node)
+    decoded = msgspec.json.decode(msgspec.json.encode(sent), type=schema.Status)
+    assert msgspec.json.decode(msgspec.json.encode(decoded)) == sent
+
+
+def test_a_node_of_an_earlier_release_omits_the_later_fields():
+    cluster = FakeCluster()
+    cluster.nodes[2]["version"] = "0.3.0"
+    missing = status_of(cluster, 3).keys() - status_of(cluster, 2).keys()
+    assert {"out_of_service", "deployment", "leader_priority"} <= missing
+    assert not {"birth", "tls", "run"} & missing
