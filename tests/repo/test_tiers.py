@@ -66,7 +66,7 @@ def test_every_part_of_the_full_run_is_scheduled_and_described():
     parts = re.findall(r"^part_(\w+)\(\)", (ROOT / ".ci/full").read_text(), re.MULTILINE)
     workflow = yaml.safe_load((ROOT / ".github/workflows/full.yml").read_text())
     assert workflow["jobs"]["full"]["strategy"]["matrix"]["part"] == parts
-    assert [part for part in parts if f"| `{part}` |" not in (ROOT / "CONTRIBUTING.md").read_text()] == []
+    assert [part for part in parts if f"| `{part}` |" not in (ROOT / "docs/internals/checks.md").read_text()] == []
 
 
 def test_an_unknown_part_is_refused_before_anything_runs():
