@@ -3,7 +3,7 @@ data, as a backup.
 
 The file has the format of `raftctl backup`, and is marked as possibly lacking writes.
 `raftctl backup restore-keys` puts single keys from the file back into a running cluster.
-Described in docs/disaster.md.
+Described in docs/backups.md and docs/disaster.md.
 """
 
 from __future__ import annotations

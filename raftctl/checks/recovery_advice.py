@@ -71,7 +71,7 @@ FROM_A_DATABASE: Final = Advice(
 
 def to_restore_all(observed: Observation) -> str:
     """Return where to read about the restore of a cluster that has lost all data."""
-    where = pods.RESTORE if observed.is_in_pods else 'docs/disaster.md, "Everything is gone"'
+    where = pods.RESTORE if observed.is_in_pods else 'docs/backups.md, "Restore a cluster"'
     return f"restore a backup ({where})"
 
 

@@ -1,6 +1,6 @@
 """The rules of `backup restore`: the named nodes are empty, and no running cluster has them as members.
 
-Source: docs/disaster.md.
+Source: docs/backups.md.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@ confirmation, the lock and the journal of its command. This module adds only the
 the cluster as a whole or the cluster's past. No fix is tried twice in one call. An unreachable node is left
 alone, because its state is unknown.
 
-Source: docs/rejoin.md.
+Source: docs/repairs.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""docs/disaster.md, followed literally on machines of `cluster apply`, of which several wait to join the new cluster."""
+"""Recoveries and restores, followed literally on machines of `cluster apply`, of which several wait to join the new cluster."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def machines(tmp_path):
     cluster.end()
 
 
-def reader(machines, heading):
-    page = Reader(machines, sections("disaster.md")[heading])
+def reader(machines, name, heading):
+    page = Reader(machines, sections(name)[heading])
     page.words = {"10.0.0.": machines.network, "https://n": f"https://{machines.network}"}
     return page
 
@@ -84,7 +84,7 @@ def test_a_majority_is_gone_and_two_nodes_survive(machines, was_apply_killed):
     stop_all(machines)
     shutil.rmtree(machines[2].data)
 
-    page = reader(machines, "A majority is gone")
+    page = reader(machines, "disaster.md", "A majority is gone")
     page.next()
     page.again(on(machines, 3))
     plan = page.next({'--lost 3="disk shredded"': "n3.json"}).stdout
@@ -102,7 +102,7 @@ def test_every_copy_is_damaged(machines):
         (database,) = node.data.glob("sm/*.db")
         for found in re.finditer(b"damaged everywhere", database.read_bytes()):
             flip(database, found.start())
-    page = reader(machines, "Every copy is damaged")
+    page = reader(machines, "disaster.md", "Every copy is damaged")
     for code in (14, 14, 0):
         page.next(on(machines, 1), code)
         page.again(on(machines, 2), code)
@@ -119,7 +119,7 @@ def test_everything_is_gone(machines):
     stop_all(machines)
     for node in machines:
         shutil.rmtree(node.data)
-    page = reader(machines, "Everything is gone")
+    page = reader(machines, "backups.md", "Restore a cluster")
     page.inline("cluster apply")
     page.next()
     assert_apply_keeps_all(machines)
@@ -129,7 +129,7 @@ def test_everything_is_gone(machines):
 def test_a_backup_is_restored_on_the_machines(machines):
     machines.raftctl("backup", "save", "orders.raftbackup")
     stop_all(machines)
-    page = reader(machines, "Restore on the machines")
+    page = reader(machines, "backups.md", "Restore on the machines")
     page.inline("new-cluster .*--from")
     machines[1].start()
     advice = []

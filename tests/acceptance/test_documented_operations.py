@@ -37,7 +37,8 @@ FOLLOWED = {
         *("replace-node", "Move a machine", "Move to a larger disk", "Upgrade node by node"),
         *("The way back", "Upgrade the operating system"),
     ],
-    "rejoin.md": ["rejoin-node", "Retired data", "Empty a node by hand", "Automatic repairs", "On a timer"],
+    "rejoin.md": ["rejoin-node", "Retired data"],
+    "repairs.md": ["Automatic repairs", "On a timer"],
     "runbooks.md": [RESUMING, OWN],
     "observing.md": [STATUS, DOCTOR, EXPLAIN, WATCH, HISTORY, DIGEST, "Prometheus", "Dashboard"],
     "troubleshooting.md": ["inspect"],
@@ -48,7 +49,7 @@ FOLLOWED = {
 }
 """The sections on colleagues, rotation, moving, upgrades and timers are followed in test_documented_setup.py.
 
-test_documented_start.py empties a node by hand. The sections on reboots, repairs, Prometheus and the dashboard are not typed here.
+The sections on reboots, repairs, Prometheus and the dashboard are not typed here.
 """
 _numbers = itertools.count()
 

@@ -1,4 +1,4 @@
-"""docs/disaster.md, followed literally on the lived-in cluster.
+"""docs/backups.md and docs/disaster.md, followed literally on the lived-in cluster.
 
 A writer runs meanwhile, and every write that it saw acknowledged is looked for afterwards. Each
 test begins with the cluster that the one before has left.
@@ -21,7 +21,7 @@ from tests.kv.database_files import flip
 
 pytestmark = pytest.mark.full
 
-MAJORITY, LOST_DISK, EVERYTHING = "A majority is gone", "A lost disk turns up", "Everything is gone"
+MAJORITY, LOST_DISK, EVERYTHING = "A majority is gone", "A lost disk turns up", "Restore a cluster"
 DAMAGED = "Every copy is damaged"
 SAVE, MAX_AGE, OBJECT_STORE = "Save a backup", "Notice when backups stop", "Use an object store"
 EXAMPLE = "orders-20261218T140007Z-18204.raftbackup"
@@ -80,9 +80,11 @@ def assert_sound(cluster: LivedIn, load: Load, upto: float = float("inf")) -> No
 @pytest.mark.slow
 def test_every_section_with_commands_is_followed():
     needs_root = "Daily backup"  # test_backups runs the command of its unit
-    followed = [SAVE, needs_root, MAX_AGE, OBJECT_STORE]
-    followed += ["Restore keys", MAJORITY, DAMAGED, LOST_DISK, "Two clusters", EVERYTHING]
-    assert [heading for heading, text in sections("disaster.md").items() if commands(text)] == followed
+    followed = {
+        "backups.md": [SAVE, needs_root, MAX_AGE, OBJECT_STORE, "Restore keys", EVERYTHING],
+        "disaster.md": [MAJORITY, DAMAGED, LOST_DISK, "Two clusters"],
+    }
+    assert {page: [heading for heading, text in sections(page).items() if commands(text)] for page in followed} == followed
 
 
 def test_backups(lived_in: LivedIn):
@@ -94,16 +96,16 @@ def test_backups(lived_in: LivedIn):
     with Load(lived_in, "saved/") as load:
         load.more(50)
         before = set(load.acknowledged)
-        with reading(lived_in, "disaster.md", SAVE) as page:
+        with reading(lived_in, "backups.md", SAVE) as page:
             page.next({"/backup/orders": folder})
         (file,) = folder.glob("*.raftbackup")
         assert before <= set(lived_in.raftctl("backup", "list", str(file), "saved/", "-o", "name").stdout.split())
         unit = (ROOT / "deploy/systemd/raft-backup.service").read_text()
         page.type(re.search(r"^ExecStart=/usr/local/bin/(.*)", unit, re.MULTILINE)[1], {"/var/lib/raft-backup": folder})
         assert len(list(folder.glob("*.raftbackup"))) == 2
-        with reading(lived_in, "disaster.md", MAX_AGE) as page:
+        with reading(lived_in, "backups.md", MAX_AGE) as page:
             page.next()
-        with reading(lived_in, "disaster.md", OBJECT_STORE) as page:
+        with reading(lived_in, "backups.md", OBJECT_STORE) as page:
             page.next()
             page.next()
     recorded = json.loads(lived_in[1].read("raftctl/backup"))
@@ -117,7 +119,7 @@ def test_restore_keys(lived_in: LivedIn):
         node.client.delete(f"/v1/kv/config/{name}").raise_for_status()
     for name in "def":
         lived_in.put(f"config/{name}", b"newer")
-    with Load(lived_in, "beside/") as load, reading(lived_in, "disaster.md", "Restore keys") as page:
+    with Load(lived_in, "beside/") as load, reading(lived_in, "backups.md", "Restore keys") as page:
         assert "config/a" in page.next().stdout
         page.next()
         assert (node.read("config/a"), node.read("config/d")) == (KEYS["config/a"], b"newer")
@@ -324,7 +326,7 @@ def test_everything_is_gone(lived_in: LivedIn):
         save(lived_in, "orders.raftbackup")
         lived_in.lose(*VOTERS)
     lived_in.start_empty(*VOTERS)
-    with reading(lived_in, "disaster.md", EVERYTHING) as page:
+    with reading(lived_in, "backups.md", EVERYTHING) as page:
         page.next()
     again = page.type(f"raftctl backup restore orders.raftbackup --member {lived_in.address(1)} -o json").data
     assert (again["restored_earlier"], again["voters"]) == (True, [1, 2, 3])
@@ -340,7 +342,7 @@ def test_a_backup_is_restored_on_machines_with_old_data(lived_in: LivedIn):
     lived_in.put("config/a", b"spoiled")
     for node in lived_in:
         node.kill()
-    page = Reader(lived_in, sections("disaster.md")["Restore on the machines"])
+    page = Reader(lived_in, sections("backups.md")["Restore on the machines"])
     page.inline("new-cluster .*--from", on(lived_in, 1))
     lived_in[1].start()
     for node_id in (2, 3):

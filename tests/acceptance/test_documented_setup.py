@@ -101,8 +101,8 @@ def test_a_secure_cluster_is_formed_and_grown(page):
 def test_timers_a_renewal_an_upgrade_and_the_way_back(page):
     cluster = page._cluster
     page.deploy()
-    page.follow("disaster.md", "Daily backup")
-    page.follow("rejoin.md", "On a timer")
+    page.follow("backups.md", "Daily backup")
+    page.follow("repairs.md", "On a timer")
     page.type(f"RAFTCTL_CONFIG={cluster[1].config.with_name('raftctl.toml')} raftctl backup save saved.raftbackup")
     page.type(f"RAFTCTL_CONFIG={cluster[2].config.with_name('doctor-fix.toml')} raftctl rejoin-node 3 --dry-run")
     page.follow("security.md", "Renew a certificate")
@@ -198,7 +198,7 @@ def test_a_cluster_outlives_its_lost_directory(page):
     page.type("raftctl kv put key kept")
     for place in (here / "certs", *here.glob("orders-*")):
         shutil.rmtree(place)
-    page.turn_to("cluster.md", "If `certs/` is lost")
+    page.turn_to("cluster-apply.md", "If `certs/` is lost")
     while len(page.left) > 1:
         page.next()
     result = page.type(f"{page.left.pop()} -o json", code=10).data

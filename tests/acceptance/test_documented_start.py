@@ -118,7 +118,11 @@ def test_the_quick_start(script):
     assert (
         script.data("raftctl status")["nodes"][0]["status"]["log_bytes"] == sum(one.stat().st_size for one in segments) > 0
     )
-    script.follow(comparing("rejoin.md", "Empty a node by hand"), words={"~/.local/state/raftctl/dev": directory})
+    script.run("raftctl dev stop 3")
+    script.run("raftctl trigger allow-next-revert --to 3 --yes --confirm dev")
+    shutil.rmtree(Path(directory, "n3/data"))
+    script.run("raftctl dev start 3")
+    script.run("raftctl health --wait")
     script.run("raftctl verify")
     assert script.run("raftctl kv get greeting").stdout.strip() == "again"
     script.follow(comparing(QUICKSTART, "Clean up"))

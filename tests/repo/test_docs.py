@@ -23,8 +23,9 @@ MOVED = [ROOT / "docs" / name for name in ("formats.md", "operating.md")]
 RELEASED_ADDRESSES = [
     *("cli.md", "clients.md", "etcd.md", "formats.md", "internals/formats.md", "observing.md", "operating.md"),
     *("disaster.md#every-copy-is-damaged", "disaster.md#everything-is-gone", "disaster.md#two-clusters", "security.md"),
+    *("classes.md#retire-a-flag", "classes.md#roll-back", "embedding.md#comparing-states", "rejoin.md#the-source"),
 ]
-"""What the programs of 0.1.0 to 0.4.0 print. Never remove an address."""
+"""What the programs of 0.1.0 to 0.6.0 print. Never remove an address."""
 SOURCES = [f"/{path.relative_to(ROOT)}" for path in tracked("*.py", "*.pyi")]
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
 

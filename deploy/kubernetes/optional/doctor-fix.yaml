@@ -1,5 +1,5 @@
-# Generated from deploy/helm/raft (825c4b61f844). docs/kubernetes.md says how to use your copy.
-# Lets the cluster heal itself: see docs/rejoin.md. --confirm takes the name of the cluster.
+# Generated from deploy/helm/raft (5f3f5cc07d5a). docs/kubernetes.md says how to use your copy.
+# Lets the cluster heal itself: see docs/repairs.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: raft-doctor-fix, labels: {app: raft-doctor-fix}}

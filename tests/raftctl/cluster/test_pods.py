@@ -14,7 +14,9 @@ from tests.raftctl.reports import entry, report
 from tests.samples import sections
 
 pytestmark = pytest.mark.usefixtures("clock")
-FOR_MACHINES = re.compile(r"systemctl|ssh |firewall|replace-node|recover plan|rolling-restart|SIGHUP|its machine|disaster")
+FOR_MACHINES = re.compile(
+    r"systemctl|ssh |firewall|replace-node|recover plan|rolling-restart|SIGHUP|its machine|disaster|backups.md"
+)
 IN_POD = "kubectl exec raft-2 -- raft-engine"
 
 

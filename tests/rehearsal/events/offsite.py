@@ -56,8 +56,8 @@ def restore(cluster: Cluster) -> str:
         lose_all_volumes(cluster)
         for line in shown(PAGE, RESTORE, {EXAMPLE: name}):
             operator.type(line)
-        operator.type(f"{inline('disaster.md', 'Everything is gone', 'raftctl cluster apply')} --yes")
-        operator.type(f"{shown('disaster.md', 'Everything is gone', members)[0]} --yes")
+        operator.type(f"{inline('backups.md', 'Restore a cluster', 'raftctl cluster apply')} --yes")
+        operator.type(f"{shown('backups.md', 'Restore a cluster', members)[0]} --yes")
     require(cluster.cluster_id() != old, "the cluster has kept its id without its disks")
     copy_now(cluster)
     return "the clients rested"
@@ -70,7 +70,7 @@ def arrange(cluster: Cluster) -> Host:
         cluster.vault.run("useradd", "--create-home", "copies")
         cluster.vault.run("sh", "-c", "install -D -o copies -t ~copies/.ssh ~op/.ssh/authorized_keys")
         accept_host_key(operator, cluster.vault)
-        operator.type(f"{shown('disaster.md', 'Daily backup')[0]} --yes")
+        operator.type(f"{shown('backups.md', 'Daily backup')[0]} --yes")
         for line in shown(PAGE, "Create the repository"):
             operator.type(line)
         (drop_in,) = re.findall(r"(?s)```ini\n(.*?)```", section(PAGE, "Create the repository"))

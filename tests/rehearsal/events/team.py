@@ -33,7 +33,7 @@ def diverged_copies(cluster: Cluster) -> str:
     first.type(f"{APPLY} --backups-on 1")
     _expect(cluster, valid=[bob, billing], refused=[ann, reports])
 
-    advice = partial(inline, "security.md", "When copies of the directory differ")
+    advice = partial(inline, "cluster-apply.md", "When copies of the directory differ")
     for operator, revoked, added in ((second, ann, billing), (first, bob, reports)):
         operator.type(APPLY, code=5)
         _expect(cluster, valid=[added], refused=[revoked])

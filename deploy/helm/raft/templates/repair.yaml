@@ -1,6 +1,6 @@
 {{- if .Values.repair.enabled }}
 {{- $name := print .Release.Name "-doctor-fix" -}}
-# Lets the cluster heal itself: see docs/rejoin.md. --confirm takes the name of the cluster.
+# Lets the cluster heal itself: see docs/repairs.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: {{ $name }}, labels: {app: {{ $name }}}}
