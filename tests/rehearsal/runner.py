@@ -7,13 +7,13 @@ The cluster has TLS, default timeouts and 200 MB of data. Three clients
 write and read during the events: the six triggers, three kinds of rejoin, a digest, a backup, both
 timers, a revocation, a renewal, reboots, slow, hanging and full disks, a narrow link, a removed and a replaced
 machine, a silent name server, both address families, a firewall that drops IPv6,
-two operators, a wrong setting, a version that does not start, and a restore from a copied backup.
+two operators, a wrong setting, a version that does not start, a killed rollback, and a restore from a copied backup.
 The cluster loses its majority early, so nearly all of that happens on a recovered cluster. The clients
 rest until the survivor is back, and during a restore.
 
 A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
 hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
-HAProxy. The last is Debian's etcd service, which is rebuilt, restarted and restored
+HAProxy. A fifth grows to five voters, and is recovered from two. The last is Debian's etcd service, which is rebuilt, restarted and restored
 under the same clients and a watcher, and again with each other layout of its unit.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its

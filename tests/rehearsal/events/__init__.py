@@ -33,7 +33,12 @@ from tests.rehearsal.events import (
     versions,
 )
 
-OWN_CLUSTERS: Final = {"upgrade": deploy_last_release, "adopt": deploy_by_hand, "coordination": deploy}
+OWN_CLUSTERS: Final = {
+    "upgrade": deploy_last_release,
+    "adopt": deploy_by_hand,
+    "coordination": deploy,
+    "two-survivors": deploy,
+}
 """Each of these events begins a cluster of its own. Events that are named after it use that cluster."""
 NEED_LAST_RELEASE: Final = {"upgrade", "way-back", "adopt"}
 PAUSES_MAX_S: Final = dict.fromkeys(("two-operators", "wrong-setting", "broken-version", "remove"), 1.0)
@@ -70,6 +75,7 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "wrong-setting": mistakes.wrong_setting,
     "wrong-class": mistakes.wrong_class,
     "broken-version": mistakes.broken_version,
+    "killed-rollback": mistakes.killed_rollback,
     "remove": machines.remove,
     "reboot": machines.reboot,
     "slow-disks": slowness.slow_disks,
@@ -87,5 +93,6 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "way-back": versions.way_back,
     "adopt": versions.adopt,
     "coordination": coordination.three_jobs,
+    "two-survivors": recovery.two_survivors,
     **ETCD_EVENTS,
 }

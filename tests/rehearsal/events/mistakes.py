@@ -1,16 +1,23 @@
-"""The events in which `cluster apply` gets a change with which no node can start."""
+"""The events in which `cluster apply` gets a change with which no node can work."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import APPLY, NAME
 from tests.rehearsal.events.versions import upgrade_command
 from tests.rehearsal.programs import require
 from tests.rehearsal.wheels import MISSING_MODULE, write_broken_wheels
+
+KILLED_IN_ROLLBACK: Final = f"""{{
+    {APPLY} --timeout 30s >apply.log 2>&1 &
+    while kill -0 $! && ! grep -q 'rolling back' apply.log; do sleep 0.01; done
+    kill -9 $! && cat apply.log
+}}"""
 
 
 def wrong_setting(cluster: Cluster) -> str:
@@ -40,6 +47,21 @@ def broken_version(cluster: Cluster) -> str:
     node = _fail_on_one_node(cluster, upgrade_command("broken-wheels"), cause=MISSING_MODULE)
     _require_nothing_left(cluster)
     return f"node {node} was rolled back"
+
+
+def killed_rollback(cluster: Cluster) -> str:
+    """A node runs on a port that no peer knows, and raftctl dies before it has taken that back. The same command repairs it."""
+    before = _installed(cluster)
+    with _edited(cluster, ":7101", ":7102"):
+        cluster.operator.type(KILLED_IN_ROLLBACK)
+    changed = [node for node, old, new in zip(cluster.hosts, before, _installed(cluster), strict=True) if old != new]
+    require(len(changed) == 1, f"one node should have kept the wrong port, but these differ: {changed}")
+    restarted = cluster.operator.data(APPLY)["restarted"]
+    require(restarted == changed, f"node {changed[0]} needed the repair, but these were restarted: {restarted}")
+    require(_installed(cluster) == before, "the corrected settings have not reached the machine")
+    cluster.expect_restart(*changed)
+    _require_nothing_left(cluster)
+    return f"node {changed[0]} got its port back"
 
 
 def _fail_on_one_node(cluster: Cluster, command: str, *, cause: str) -> int:
