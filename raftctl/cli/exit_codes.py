@@ -12,7 +12,7 @@ EXIT_CODES: Final = {
     ExitCode.USAGE: "wrong command line, or a confirmation is missing",
     ExitCode.CONFIG: "wrong configuration",
     ExitCode.UNREACHABLE: "no node answers",
-    ExitCode.REFUSED: "refused because a check failed; nothing was changed",
+    ExitCode.REFUSED: "refused because a rule failed; nothing was changed",
     ExitCode.CONFLICT: "conflict: the cluster changed meanwhile, or another run holds the lock; nothing was changed",
     ExitCode.NOT_OBSERVED: "the effect was not observed, usually because `--timeout` expired; the change may still happen",
     ExitCode.UNDONE: "a runbook failed and was rolled back",

@@ -61,7 +61,7 @@ With -o json, a result is one document on standard output:
 An error is a document of the kind "error" on standard error:
   exit_code      as in: raftctl help exit-codes
   code           a stable name to branch on
-  rule_ids       the checks that failed
+  rule_ids       the rules that failed
   message, hint  text for people, which may change in any release
   hint_commands  the commands in the hint, as argument lists
 

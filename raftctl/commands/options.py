@@ -101,8 +101,8 @@ _COMMON_DECLARATIONS: Final = (
     option("--yes -y", "Answer yes to questions."),
     option("--confirm NAME", "Cluster name; required for dangerous actions."),
     option("--no-input", "Never ask; fail instead."),
-    option("--dry-run", "Show the plan and its checks; change nothing."),
-    option("--override RULE", "Continue even if this check fails; repeatable."),
+    option("--dry-run", "Show the plan and its rules; change nothing."),
+    option("--override RULE", "Continue even if this rule fails; repeatable."),
     option("--reason TEXT", "Reason, kept in the journal and the audit logs."),
     option("--token-file FILE", "File with the bearer token (or RAFTCTL_TOKEN)."),
     option("--cacert FILE", "CA certificate of the nodes."),
@@ -113,7 +113,7 @@ _COMMON_DECLARATIONS: Final = (
     option("--password-file FILE", "File with the user's password (or RAFTCTL_PASSWORD)."),
     option("--color WHEN", "auto, always or never; NO_COLOR is respected.", case_sensitive=False),
     option("--quiet -q", "Print no notes on stderr."),
-    option("--verbose -v", "Print every request, and every check of a plan, on stderr."),
+    option("--verbose -v", "Print every request, and every rule of a plan, on stderr."),
     option("--progress", "With -o json: print each step of a run on stderr, as a line of JSON."),
 )
 """The options of every command. Each sets the field of `Flags` that has its name."""

@@ -658,7 +658,7 @@ class Run:
         if (error := refusal(findings, what)) is not None:
             # The error must not claim that the cluster is unchanged, as earlier steps may have changed it.
             reasons = "; ".join(str(one) for one in findings if one.verdict.refuses)
-            raise restated(error, error.code, f"a check failed before {what}: {reasons}")
+            raise restated(error, error.code, f"a rule failed before {what}: {reasons}")
         for one in findings:
             is_quorum_at_risk = one.rule == "quorum-stays" and one.verdict is not Verdict.OK
             if is_quorum_at_risk and str(one) not in self.output.warnings:

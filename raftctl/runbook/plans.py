@@ -111,7 +111,7 @@ def _as_warnings(run: Run, observed: Observation, rules: Rules | None) -> list[F
 
 
 def _notes(why_final: str, *, undo: bool) -> list[str]:
-    repeated = "the checks are repeated before each step"
+    repeated = "the rules are checked before each step"
     if why_final:
         final = f"a rollback is no longer possible, because {why_final}"
         return [final] if undo else [final, repeated]

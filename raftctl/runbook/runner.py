@@ -605,7 +605,7 @@ def _brief_refusal(session: Session, error: CtlError, plan: Plan) -> CtlError:
     """Return the refusal without the numbers, which the plan has just shown."""
     if not session.output.for_people or session.flags.quiet:
         return error
-    failed = f"{by_count(len(error.rule_ids), 'the check', 'the checks')} {listed(error.rule_ids)} failed"
+    failed = f"{by_count(len(error.rule_ids), 'the rule', 'the rules')} {listed(error.rule_ids)} failed"
     return restated(error, error.code, f"refused to {plan.what}: {failed}", unchanged=True)
 
 
@@ -810,7 +810,7 @@ def _showing_if_unreachable(run: Run, file: RunFile, plan_so_far: Plan) -> Itera
         yield
     except CtlError as error:
         if error.exit_code is ExitCode.UNREACHABLE:
-            run.session.output.warn("cannot run the checks of the remaining steps")
+            run.session.output.warn("cannot check the rules of the remaining steps")
             _show_rehearsal(run, file, plan_so_far)
         raise
 
@@ -935,7 +935,7 @@ def _check_rest(run: Run, plan: Plan) -> None:
         CtlError: `refused` if a rule of the next step does not hold.
     """
     if (error := refusal(plan.findings, plan.what)) is not None:
-        error.add_hint(run.how_to_continue(way_back=True, when="once the checks pass"))
+        error.add_hint(run.how_to_continue(way_back=True, when="once the rules pass"))
         raise _brief_refusal(run.session, error, plan)
 
 

@@ -90,7 +90,7 @@ def explained(explanation: Explanation) -> list[Part]:
         view += ["", rules_table(explanation.rules)]
     if explanation.refused:
         return [*view, "", Cell("This would be refused.", Tone.BAD)]
-    return [*view, "", Cell("No check would refuse this.", Tone.GOOD)]
+    return [*view, "", Cell("No rule would refuse this.", Tone.GOOD)]
 
 
 def _quorum_table(cases: Sequence[Case]) -> Table:

@@ -10,14 +10,14 @@ from raftctl.text import counted, printable
 
 
 def rules_summary(findings: Sequence[Finding], *, verbose: bool) -> list[Table | str]:
-    """Return how many checks passed, and a line for each failed check. With `verbose`, return a table of all checks."""
+    """Return how many rules passed, and a line for each failed rule. With `verbose`, return a table of all rules."""
     if not findings:
         return []
     if verbose:
         return [rules_table(findings)]
     passed = sum(item.verdict in {Verdict.OK, Verdict.STEP} for item in findings)
     part = f"{passed} of " if passed < len(findings) else ""
-    count = f"{part}{counted(len(findings), 'check')} passed."
+    count = f"{part}{counted(len(findings), 'rule')} passed."
     return [count, *(f"  {item.verdict}  {printable(str(item))}" for item in findings if item.verdict.refuses)]
 
 

@@ -69,7 +69,7 @@ def test_leadership_is_transferred_and_seen(cluster: EtcdCluster):
     result = cluster.data("transfer-leader", "--to", str(target), "--yes")
     assert (result["leader"], leader_of(cluster)) == (target, target)
     assert "already leads" in cluster.done("transfer-leader", "--to", str(target), "--yes")
-    assert "No check would refuse this" in cluster.done("explain", "transfer-leader", "--to", str(target % 3 + 1))
+    assert "No rule would refuse this" in cluster.done("explain", "transfer-leader", "--to", str(target % 3 + 1))
     assert "leadership transferred" in cluster.done("transfer-leader", "--yes")
 
 

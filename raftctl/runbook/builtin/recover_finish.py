@@ -197,7 +197,7 @@ class FinishRecovery(Runbook):
     def _pin_context(self, run: Run) -> str:
         """Pin the context to the new cluster, and return the step's summary. The step has checked its rules already."""
         run.session.pin_context(run.session.observe())
-        return "all checks passed"
+        return "all rules passed"
 
     # -- steps -------------------------------------------------------------------------------------
 

@@ -195,7 +195,7 @@ class EtcdRejoin(Runbook):
         return [
             Step(
                 name="preflight",
-                title="Repeat the checks, and save a snapshot",
+                title="Check the rules again, and save a snapshot",
                 rules=self._rules_to_remove,
                 do=self._prepare,
             ),

@@ -44,9 +44,9 @@ def away_rules(observed: Observation, node: int, lock_holder: LockHolder | None)
     return rules
 
 
-def preflight(rules: Rules, do: Callable[[Run], str] = lambda _run: "all checks passed") -> Step:
+def preflight(rules: Rules, do: Callable[[Run], str] = lambda _run: "all rules passed") -> Step:
     """Return the step that checks the rules of the plan again: time has passed at the prompt."""
-    return Step(name="preflight", title="Repeat the checks", rules=rules, do=do)
+    return Step(name="preflight", title="Check the rules again", rules=rules, do=do)
 
 
 def target_member(observed: Observation, node: int) -> Finding:

@@ -49,7 +49,7 @@ def test_a_question_fits_with_its_plan(cluster, screen, line):
     assert code == ExitCode.DECLINED, shown
     assert_fits(shown.rpartition("error:")[0])
     assert "Plan: " in shown
-    assert re.search(r"^\d+ (of \d+ )?checks? passed\.$", shown, re.MULTILINE)
+    assert re.search(r"^\d+ (of \d+ )?rules? passed\.$", shown, re.MULTILINE)
 
 
 @pytest.mark.slow
@@ -63,7 +63,7 @@ def test_a_refusal_fits(cluster, screen, line, down):
 def test_only_the_rules_that_fail_are_shown(cluster, screen):
     cluster.nodes[3]["free_bytes"] = 1000
     shown = screen("rejoin-node 3")[1]
-    assert "10 of 11 checks passed.\n  fail  space: " in shown
+    assert "10 of 11 rules passed.\n  fail  space: " in shown
     assert "no-lock" not in shown
 
 

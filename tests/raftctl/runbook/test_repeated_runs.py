@@ -80,7 +80,7 @@ def test_while_no_node_answers_a_dry_run_shows_the_steps_and_fails_like_the_comm
     killer.again()
     cluster.down.update(dict.fromkeys((1, 2, 3), REFUSED))
     line = f"runs {verb} {the_run().run_id} --yes"
-    assert "cannot run the checks" in raftctl(f"{line} --dry-run", code=4).err
+    assert "cannot check the rules" in raftctl(f"{line} --dry-run", code=4).err
     assert "wipe" in raftctl(f"{line} --dry-run -o json", code=4).data["steps_begun"]
     raftctl(line, code=4)
 

@@ -752,7 +752,7 @@ def test_numbers_that_the_table_has_shown_are_not_repeated(cluster, raftctl):
     cluster.target(2).update(lag=6000)
     err = raftctl(LINE, code=5).err
     assert err.count("6000 entries behind") == 1
-    assert "error: refused to rejoin node 3 of cluster demo: the check others-healthy failed; nothing was changed\n" in err
+    assert "error: refused to rejoin node 3 of cluster demo: the rule others-healthy failed; nothing was changed\n" in err
 
 
 def test_an_override_is_offered_only_if_it_is_sufficient(cluster, raftctl):
