@@ -359,7 +359,7 @@ _OPERATE: Final = {
         etcd=Works(
             "Restore all members from one snapshot, or from the survivor of a lost quorum.\n\nIt needs etcdutl on this "
             "machine. The revision is bumped and marked as compacted, so that no client trusts its cache. Old data is "
-            "set aside. For machines that no driver reaches, it prints the commands and waits.",
+            "kept. For machines that no driver reaches, it prints the commands and waits.",
             "/backups/cp.db --dry-run",
             options={
                 "file": "A snapshot file, or a copy of a member's database.",
