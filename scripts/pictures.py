@@ -1,4 +1,4 @@
-"""Takes the pictures of docs/images that show the programs: a terminal during a rejoin, and the status page.
+"""Takes the pictures of docs/images that show the programs: a terminal with a status and a rebuild, and the status page.
 
 Run it from the top of the clone with `make pictures`. It starts the cluster of the demo, and removes it afterwards.
 """
@@ -25,7 +25,8 @@ from tests.browser import chromium
 from tests.screens import left_on_screen
 
 IMAGES: Final = demo.ROOT / "docs" / "images"
-COLUMNS: Final = 80
+COLUMNS: Final = 100
+"""The longest line that is legible in the README. The terminal is twice as wide, so that raftctl folds no such line."""
 QUESTION: Final = re.compile(rb"to continue:(\x1b\[\d*m)* \Z")
 
 
@@ -38,7 +39,7 @@ def main() -> None:
             writer.more(100)
         demo.raftctl("purge-log --upto snapshot --snapshot --all --yes", quiet=True)
         demo.raftctl("transfer-leader --to 1 --yes", quiet=True)
-        draw_terminal("rejoin-node 3")
+        draw_terminal("status", "rejoin-node 3")
         photograph_status_page()
     finally:
         demo.take_down()
@@ -47,7 +48,7 @@ def main() -> None:
 def on_a_terminal(line: str) -> str:
     """Run raftctl on a terminal, type the name of the cluster when asked, and return what the terminal shows."""
     near, far = pty.openpty()
-    environment = demo.ENVIRONMENT | {"COLUMNS": str(COLUMNS), "TERM": "dumb", "RAFTCTL_COLOR": "always"}
+    environment = demo.ENVIRONMENT | {"COLUMNS": str(2 * COLUMNS), "TERM": "dumb", "RAFTCTL_COLOR": "always"}
     shown = b""
     with subprocess.Popen([demo.RAFTCTL, *shlex.split(line)], env=environment, stdin=far, stdout=far, stderr=far) as process:
         os.close(far)
@@ -61,12 +62,18 @@ def on_a_terminal(line: str) -> str:
     return left_on_screen(shown.decode())
 
 
-def draw_terminal(line: str) -> None:
-    console = Console(record=True, width=COLUMNS, file=io.StringIO())
-    console.print(Text(f"$ raftctl {line}", style="bold"))
-    for shown in Text.from_ansi(on_a_terminal(line)).split():
-        if shown.plain.strip():  # an erased progress bar leaves an empty line
-            console.print(shown)
+def draw_terminal(*lines: str) -> None:
+    """Draw a session in which these commands are typed. The output has raftctl's own colours."""
+    session: list[Text] = []
+    for line in lines:
+        session.append(Text.assemble(("$ ", "bold magenta"), (f"raftctl {line}", "bold cyan")))
+        session += Text.from_ansi(on_a_terminal(line).strip()).split(allow_blank=True)
+        session.append(Text())
+    longest = max(session, key=len)
+    if len(longest) > COLUMNS:
+        raise demo.DemoError(f"this line has more than {COLUMNS} columns; shorten the message: {longest}")
+    console = Console(record=True, width=len(longest), file=io.StringIO())
+    console.print(*session[:-1], sep="\n")
     picture = console.export_svg(title="raftctl", theme=MONOKAI, unique_id="terminal")
     without_web_fonts = re.sub(r"\s*@font-face {.*?}", "", picture, flags=re.DOTALL)
     (IMAGES / "rejoin.svg").write_text(without_web_fonts, "utf-8")

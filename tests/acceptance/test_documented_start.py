@@ -105,6 +105,18 @@ def test_the_readme_sets_up_three_machines_as_the_tested_page_does():
     assert commands(sections("../README.md")["On three machines"]) == tested
 
 
+@pytest.mark.full
+@needs_jq
+def test_the_readme_follows_an_expiring_key_and_takes_a_lock(script):
+    script.run("raftctl dev up")
+    # The watch must see both changes even if it starts after the key has expired.
+    words = {"9101": script.port, "--ttl 10s": "--ttl 2s", "--for 15s": "--after 1 --count 2"}
+    lines = commands(sections("../README.md")["Keys, watches and locks"])
+    printed = [script.run(re.sub("|".join(words), lambda found: str(words[found[0]]), line)).stdout for line in lines]
+    assert "blue" in printed
+    assert re.search(r"put +web/1 .*\n.*delete +web/1", "".join(printed))
+
+
 @pytest.mark.slow
 def test_the_quick_start(script):
     script.follow(comparing(QUICKSTART, "Start a cluster"))
