@@ -158,7 +158,7 @@ def _typer(**settings: Any) -> typer.Typer:
 
 
 def _callback(typer_context: typer.Context, flags: Flags, version: bool) -> None:
-    """Operate Raft clusters safely: check first, act, and verify the effect."""
+    """Inspect, maintain and safely repair Raft clusters of raft_engine or etcd."""
     invocation: Invocation = typer_context.find_root().obj
     invocation.begin(flags)
     if version:
