@@ -108,10 +108,15 @@ docs: $(SITE_TOOLS) ## Serve the manual at http://127.0.0.1:8000/
 test-all: test test-rest ## The tests that CI runs for each change
 
 # ROWS="puts reads" measures some rows, TLS=peers or TLS=all the cost of TLS, and BESIDE=COMMIT that commit too.
+# A run without options is published, and needs a quiet machine. PUBLISH=0 only measures, and PUBLISH=1 publishes ROWS.
+PUBLISH_0 := --no-publish
+PUBLISH_1 := --publish
+BENCH_OPTIONS = --tls $(TLS) --beside "$(BESIDE)" --sizes "$(SIZES)" --systems "$(SYSTEMS)" \
+	$(if $(PUBLISH),$(or $(PUBLISH_$(PUBLISH)),$(error PUBLISH takes 0 or 1))) $(ROWS)
 bench: $(TOOLS) ## Measure every claim of speed beside its peers
-	@$(BIN)/python benchmarks/run.py --list --tls $(TLS) --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS) >/dev/null
+	@$(BIN)/python benchmarks/run.py --list $(BENCH_OPTIONS) >/dev/null
 	@sh benchmarks/install.sh
-	@.bench/venv/bin/python benchmarks/run.py --tls $(TLS) --beside "$(BESIDE)" --sizes "$(SIZES)" --systems "$(SYSTEMS)" $(ROWS)
+	@.bench/venv/bin/python benchmarks/run.py $(BENCH_OPTIONS)
 	@$(BIN)/python -m scripts.generate
 
 release: $(TOOLS) ## Build and try the sdist and the wheels; uploads nothing

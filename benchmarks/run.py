@@ -8,13 +8,16 @@ table at the end.
     python benchmarks/run.py --beside COMMIT      has any row become worse than in that commit?
     python benchmarks/run.py operations --sizes keys --systems ours
     python benchmarks/run.py rejoin --beside COMMIT --rounds 2 --publish
+    python benchmarks/run.py --no-publish         all groups, even on a busy machine
     python benchmarks/run.py --list
 
 Results are kept in benchmarks/results/: one JSON file a run, with date, commit and machine, the
 table, and a plot of the ratios. A complete run without options also replaces published.json there,
-from which the manual takes its figures. With `--publish`, a run of some groups replaces only its own rows
-in that file. Exit code 1: a group was not measured, or the results could not be
-kept; 130: interrupted. What was measured before is kept. A missed goal is a result, not an error.
+from which the manual takes its figures. With `--publish`, a run replaces only the rows of the groups that it
+has completed. A run that would publish does not begin on a busy machine, or without the compiled build.
+
+Exit code 1: a group was not measured, or the results could not be kept; 2: the run was refused; 130: interrupted.
+What was measured before is kept. A missed goal is a result, not an error.
 """
 
 from __future__ import annotations
@@ -43,8 +46,8 @@ from rejoin_rows import rejoin
 from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
 from slow_rows import SLOW_GROUPS
-from surroundings import ROOT, about, at_least_one, end_on_sigterm, stem_for
-from systems import NO_TLS, TLS_MODES, BenchError
+from surroundings import ROOT, about, at_least_one, busy_processors, end_on_sigterm, stem_for
+from systems import NO_TLS, TLS_MODES, BenchError, is_compiled
 from tls_rows import TLS_GROUPS
 
 GROUPS = (
@@ -65,8 +68,10 @@ QUICK_TLS_S = 4.0
 """In one second, a busy machine may not get beyond the handshakes."""
 QUICK_SIZES = ("2000x100",)
 QUICK_EXPIRING_KEYS = 2000
-BUSY_LOAD = 0.5
-"""A machine with a higher load is not idle: other programs run on it."""
+BUSY_PROCESSORS = 0.5
+"""If other programs use more processors than this, the machine is busy."""
+WATCHED_S = 10
+"""How long the machine is watched before a run that publishes. Other runs watch it for one second."""
 STEADY = 1.5
 """Rates of rounds on an otherwise idle machine differ by no more than this factor."""
 TICKS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50)
@@ -75,8 +80,8 @@ TICKS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50)
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         description=(__doc__ or "").split("\n", maxsplit=1)[0],
-        epilog="exit code 1: something was not measured or not kept; 2: wrong words, or nothing can be kept; 130: interrupted; "
-        "a missed goal is a result, no error",
+        epilog="exit code 1: something was not measured or not kept; 2: wrong words, or nothing can be kept or published; "
+        "130: interrupted; a missed goal is a result, no error",
     )
     parser.add_argument("groups", nargs="*", metavar="GROUP", help="what to measure; default: everything")
     parser.add_argument(
@@ -105,7 +110,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         default="",
         help='of operations: "ours etcd" (default); one takes the other from its last run. rejoin: "ours" leaves out etcd',
     )
-    parser.add_argument("--publish", action="store_true", help="replace the measured rows in the manual's results")
+    parser.add_argument(
+        "--publish",
+        action=argparse.BooleanOptionalAction,
+        help="replace the measured rows in the manual's results (default: only after a complete run without options)",
+    )
     parser.add_argument("--list", action="store_true", help="name the groups and what they measure")
     parser.add_argument("--name", default=None, help="of the files in benchmarks/results (default: date and commit)")
     options = parser.parse_args(arguments)
@@ -133,12 +142,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     stem = stem_for(options.name, parser)
     end_on_sigterm()
     signal.signal(signal.SIGINT, _interrupted)
-    load_before = os.getloadavg()[0]
-    if load_before > BUSY_LOAD:
-        print(
-            f"the load of the last minute was {load_before:.1f}: unless that was the set-up, other programs run here, and figures will differ",
-            file=sys.stderr,
-        )
+    is_whole = options == parser.parse_args([])
+    busy_before = _check_fit_to_publish(parser) if is_whole or options.publish else _warn_if_busy()
     how = (
         Options(
             1,
@@ -152,26 +157,47 @@ def main(arguments: Sequence[str] | None = None) -> int:
         else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)
     )
     how.sizes, how.systems = sizes, systems or how.systems
-    rows, trouble, is_interrupted = _measured(chosen, how)
-    if rows and (problem := write(rows, how, stem, load_before)):
+    rows, complete, trouble, is_interrupted = _measured(chosen, how)
+    if rows and (problem := write(rows, how, stem, busy_before)):
         trouble.append(problem)
-    if not trouble and options == parser.parse_args([]):
+    elif is_whole and not trouble:
         print(f"published: {shutil.copyfile(f'{stem}.json', stem.with_name(PUBLISHED)).relative_to(ROOT)}")
-    elif not trouble and options.publish:
-        _publish_rows(Path(f"{stem}.json"), stem.with_name(PUBLISHED))
+    elif options.publish and complete:
+        _publish_rows(Path(f"{stem}.json"), complete, stem.with_name(PUBLISHED))
     _show_goals(rows)
     for each in trouble:
         print(f"  not measured, not all of it, or not kept: {each}")
     return 130 if is_interrupted else 1 if trouble else 0
 
 
-def _publish_rows(results: Path, published: Path) -> None:
-    """Put the rows of a partial run into the published results. Each of them says where it was measured."""
+def _check_fit_to_publish(parser: argparse.ArgumentParser) -> float:
+    """End the program unless the figures of this run would be fit for the manual. Return the number of busy processors."""
+    otherwise = "To measure without publishing: make bench PUBLISH=0, or run.py --no-publish"
+    if not is_compiled():
+        problem = "the manual's figures are those of the compiled build, which is missing"
+        parser.exit(2, f"error: {problem}\nInstall gcc and python3-dev, and run make bench again.\n{otherwise}\n")
+    os.sync()  # or the files of the set-up would be written meanwhile
+    print(f"watching the machine for {WATCHED_S} s, because this run will be published", flush=True)
+    if (busy := busy_processors(WATCHED_S)) > BUSY_PROCESSORS:
+        problem = f"other programs keep {busy:.2f} processors busy; a published run allows {BUSY_PROCESSORS}"
+        parser.exit(2, f"error: {problem}\nEnd those programs (top lists them), and start again.\n{otherwise}\n")
+    return busy
+
+
+def _warn_if_busy() -> float:
+    """Return the number of busy processors."""
+    if (busy := busy_processors(1)) > BUSY_PROCESSORS:
+        print(f"warning: other programs keep {busy:.1f} processors busy, so the figures will differ", file=sys.stderr)
+    return busy
+
+
+def _publish_rows(results: Path, names: set[str], published: Path) -> None:
+    """Put the named rows of a run into the published results. Each of them says where it was measured."""
     run, document = (json.loads(path.read_text("utf-8")) for path in (results, published))
     rows = {row["name"]: row for row in document["rows"]}
-    rows |= {row["name"]: row | {"about": run["about"]} for row in run["rows"]}
+    rows |= {row["name"]: row | {"about": run["about"]} for row in run["rows"] if row["name"] in names}
     published.write_text(json.dumps(document | {"rows": list(rows.values())}, indent=1, ensure_ascii=False) + "\n", "utf-8")
-    print(f"published: {len(run['rows'])} rows in {published.relative_to(ROOT)}; make fix puts them into the manual")
+    print(f"published: {len(names)} rows in {published.relative_to(ROOT)}; make fix puts them into the manual")
 
 
 def _show_goals(rows: list[Row]) -> None:
@@ -184,26 +210,29 @@ def _show_goals(rows: list[Row]) -> None:
             print(f"  missed: {row.name}: {row.ratio(peer):.2f} times {peer}, wanted {bound} {row.goals[peer]:g}")
 
 
-def _measured(groups: Mapping[str, Group], how: Options) -> tuple[list[Row], list[str], bool]:
-    """Measure groups; return the rows, what could not be measured and why, and whether it was
-    interrupted.
+def _measured(groups: Mapping[str, Group], how: Options) -> tuple[list[Row], set[str], list[str], bool]:
+    """Measure groups; return the rows, the names of those whose group is complete, what could not be
+    measured and why, and whether the run was interrupted.
     """
     rows: list[Row] = []
+    complete: set[str] = set()
     trouble: list[str] = []
     for position, (name, group) in enumerate(groups.items()):
         print(f"-- {name} ({position + 1} of {len(groups)}): {_first_line(group)}", flush=True)
+        first = len(rows)
         try:
             for row in group(how):
                 if how.beside in row.samples and not row.is_count:
                     row.goals.setdefault(how.beside, 1 + WORSE_MAX if row.below else 1 - WORSE_MAX)
                 print(as_text(row), flush=True)
                 rows.append(row)
+            complete.update(row.name for row in rows[first:])
         except BenchError as error:
             trouble.append(f"{name}: {error}")
             print(f"{name}: not measured: {error}", file=sys.stderr, flush=True)
         except KeyboardInterrupt:
-            return rows, trouble + [f"{left}: interrupted" for left in list(groups)[position:]], True
-    return rows, trouble, False
+            return rows, complete, trouble + [f"{left}: interrupted" for left in list(groups)[position:]], True
+    return rows, complete, trouble, False
 
 
 def _first_line(group: Group) -> str:
@@ -269,14 +298,14 @@ def _with_spread(values: list[float]) -> str:
     return f"{statistics.median(values):,.1f}{spread}"
 
 
-def write(rows: list[Row], how: Options, stem: Path, load_before: float) -> str:
+def write(rows: list[Row], how: Options, stem: Path, busy_before: float) -> str:
     """Print the table and keep it, as `stem` with several suffixes; return why that was not
     possible, or nothing.
     """
     now = dt.datetime.now(dt.UTC)
     where = {
         **about(),
-        "load_before": round(load_before, 2),
+        "busy_before": round(busy_before, 2),
         "rounds": how.rounds,
         "seconds": how.seconds,
         "repetitions": how.repetitions,
@@ -297,7 +326,7 @@ def write(rows: list[Row], how: Options, stem: Path, load_before: float) -> str:
             for row in rows
         ],
     }
-    title = f"{now:%Y-%m-%d}, {where['commit']}, {where['machine']}, load {load_before:.1f} before"
+    title = f"{now:%Y-%m-%d}, {where['commit']}, {where['machine']}, {busy_before:.1f} processors busy before"
     table = as_markdown(rows, title)
     print(f"\n{table}")
     try:

@@ -12,11 +12,13 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 RESULTS = Path(__file__).resolve().parent / "results"
+PROCESSOR_TIMES = Path("/proc/stat")
 
 
 def end_on_sigterm() -> None:
@@ -67,6 +69,23 @@ def about() -> dict[str, object]:
         "version": tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"],
         "machine": f"{os.cpu_count()} processors of {_processor()}, {_memory_gib()} GiB, {_python()}",
     }
+
+
+def busy_processors(seconds: float) -> float:
+    """Watch the machine for `seconds`, and return how many processors were working or waiting for a disk, on average.
+
+    The load average would not do: it shows the installation and the compiler for minutes after they have ended.
+    """
+    before = _ticks()
+    time.sleep(seconds)
+    busy, idle = (now - then for then, now in zip(before, _ticks(), strict=True))
+    return (os.cpu_count() or 1) * busy / (busy + idle)
+
+
+def _ticks() -> tuple[int, int]:
+    """Return the busy and the idle time of all processors."""
+    user, nice, system, idle, *waits_and_interrupts = map(int, PROCESSOR_TIMES.read_text().split()[1:9])
+    return user + nice + system + sum(waits_and_interrupts), idle
 
 
 def _commit() -> str:

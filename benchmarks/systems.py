@@ -398,8 +398,12 @@ def installed_build() -> Path:
     """Return the tree with what an installation runs: the compiled build, if there is one for the
     Python that measures.
     """
-    engine = COMPILED / "raft_engine" / "core" / f"engine{sysconfig.get_config_var('EXT_SUFFIX')}"
-    return COMPILED if engine.is_file() else ROOT
+    return COMPILED if is_compiled() else ROOT
+
+
+def is_compiled() -> bool:
+    """Return whether there is a compiled build for the Python that measures."""
+    return (COMPILED / "raft_engine" / "core" / f"engine{sysconfig.get_config_var('EXT_SUFFIX')}").is_file()
 
 
 def tree_of(commit: str) -> Path:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -31,7 +33,20 @@ def results(tmp_path, monkeypatch) -> Path:
     monkeypatch.setattr(run, "end_on_sigterm", lambda: None)
     monkeypatch.setattr(signal, "signal", lambda *_: None)
     monkeypatch.setattr(run, "about", lambda: {"commit": "abc", "machine": "one"})
+    monkeypatch.setattr(run, "is_compiled", lambda: True)
+    monkeypatch.setattr(os, "sync", lambda: None)
+    keep_busy(monkeypatch, tmp_path, user=1)
     return tmp_path
+
+
+def keep_busy(monkeypatch, directory: Path, *, user: int = 0, nice: int = 0, iowait: int = 0) -> None:
+    """Simulate two processors that have worked hard until now. Of their next 200 ticks, those not given are idle."""
+    times = directory / "stat"
+    times.write_text("cpu  90000 0 0 0 0 0 0 0 0 0\ncpu0 …")
+    later = f"cpu  {90000 + user} {nice} 0 {200 - user - nice - iowait} {iowait} 0 0 0 0 0\ncpu0 …"
+    monkeypatch.setattr("surroundings.PROCESSOR_TIMES", times)
+    monkeypatch.setattr("surroundings.time", SimpleNamespace(sleep=lambda _: times.write_text(later)))
+    monkeypatch.setattr(os, "cpu_count", lambda: 2)
 
 
 def measuring(monkeypatch, *groups) -> None:
@@ -41,6 +56,11 @@ def measuring(monkeypatch, *groups) -> None:
 def fine(_how: Options) -> Iterator[Row]:
     """What can be measured."""
     yield a_row(90.0, 95.0, 100.0)
+
+
+def never(_how: Options) -> Iterator[Row]:
+    """What must not begin."""
+    raise AssertionError("measured")
 
 
 def ill(_how: Options) -> Iterator[Row]:
@@ -90,10 +110,6 @@ def test_lost_puts_are_kept_although_a_peer_lost_none(results, monkeypatch, caps
 
 
 def test_nothing_is_measured_whose_results_could_not_be_kept(results, monkeypatch, capsys):
-    def never(_how: Options) -> Iterator[Row]:
-        """What must not begin."""
-        raise AssertionError("measured")
-
     measuring(monkeypatch, never)
     with pytest.raises(SystemExit) as ended:
         run.main(["--name", "nodir/kept"])
@@ -140,6 +156,56 @@ def test_a_partial_run_replaces_only_its_rows_and_names_their_origin(results, mo
     assert run.main(["group-1", "--publish"]) == 0
     document = json.loads(published.read_text("utf-8"))
     assert [row.get("about", document["about"])["commit"] for row in document["rows"]] == ["abc", "old"]
+
+
+def test_publish_takes_the_complete_groups_of_a_run_with_a_failure(results, monkeypatch):
+    def half(_how: Options) -> Iterator[Row]:
+        """What fails after its first row."""
+        yield Row("reads", "1/s", {}, samples={"ours": [1.0]})
+        raise BenchError("there is no etcd")
+
+    published = results / "published.json"
+    published.write_text(json.dumps({"about": {}, "rows": []}))
+    measuring(monkeypatch, half, fine)
+    assert run.main(["--publish"]) == 1
+    assert [row["name"] for row in json.loads(published.read_text("utf-8"))["rows"]] == ["appends"]
+
+
+@pytest.mark.parametrize("words", [[], ["group-1", "--publish"]])
+@pytest.mark.parametrize("work", ["user", "nice", "iowait"])
+def test_a_run_that_would_publish_does_not_begin_on_a_busy_machine(results, monkeypatch, capsys, words, work):
+    keep_busy(monkeypatch, results, **{work: 60})
+    measuring(monkeypatch, never)
+    with pytest.raises(SystemExit) as ended:
+        run.main(words)
+    assert ended.value.code == 2
+    error = capsys.readouterr().err
+    assert "0.60 processors busy" in error
+    assert "make bench PUBLISH=0" in error
+
+
+def test_a_run_that_would_publish_does_not_begin_without_the_compiled_build(results, monkeypatch, capsys):
+    monkeypatch.setattr(run, "is_compiled", lambda: False)
+    measuring(monkeypatch, never)
+    with pytest.raises(SystemExit):
+        run.main([])
+    assert "compiled build" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("words", [["--no-publish"], ["group-1"]])
+def test_a_busy_machine_is_measured_without_publishing(results, monkeypatch, capsys, words):
+    keep_busy(monkeypatch, results, user=200)
+    measuring(monkeypatch, fine)
+    assert run.main(words) == 0
+    assert "2.0 processors busy" in capsys.readouterr().err
+    assert not (results / "published.json").exists()
+
+
+def test_a_compilation_that_has_just_ended_does_not_count_as_load(results, monkeypatch):
+    monkeypatch.setattr(os, "getloadavg", lambda: (2.0, 1.5, 1.0))
+    measuring(monkeypatch, fine)
+    assert run.main([]) == 0
+    assert json.loads((results / "published.json").read_text("utf-8"))["about"]["busy_before"] == 0.01
 
 
 def test_a_peer_that_answers_nothing_leaves_the_others_measured(results, monkeypatch, capsys):
