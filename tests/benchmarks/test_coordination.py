@@ -27,7 +27,7 @@ from coordination_rows import (
 from rows import Options
 from systems import BenchError, Etcd, Ours, newest_etcd
 
-from scripts import generate_performance
+from scripts import published_results
 
 
 @pytest.fixture(params=["ours", "etcd"])
@@ -85,7 +85,7 @@ def mass_expiry_rows(monkeypatch, ours, etcd):
 
 def test_the_time_of_an_unfinished_peer_is_shown_as_a_lower_bound(monkeypatch):
     gone, _, _ = mass_expiry_rows(monkeypatch, ours=100, etcd=99)
-    shown = generate_performance.Row(vars(gone))
+    shown = published_results.Row(vars(gone))
     assert (shown.figure("ours"), shown.figure("etcd 3.5")) == ("10 s", "at least 120 s")
 
 

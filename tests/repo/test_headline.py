@@ -1,13 +1,17 @@
-"""Do the README and the manual show the published rows, and compare with etcd at its best?"""
+"""Do the README and the manual follow the published rows, and compare with etcd at its best?"""
 
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
-from scripts import generate_performance
-from scripts.generate_performance import PAGE, PUBLISHED, Row
+from scripts import generate_performance, published_results
+from scripts.generate_performance import DEVELOPERS_PAGE, PAGE, PLOT, README
+from scripts.published_results import BYTES, KEYS, OUTAGE, PUBLISHED, TRANSFER, Row
+
+QUIET = {"date": "2030-01-01", "version": "9.0.0", "machine": "8 processors of Z80", "busy_before": 0.04, "seconds": 7.0}
 
 
 @pytest.mark.parametrize(
@@ -19,29 +23,79 @@ def test_a_rate_is_compared_with_grpc_or_names_the_gateway(ratios, peer, interfa
     assert (row.best_peer, row.interface) == (peer, interface)
 
 
-def page_with(row, tmp_path, monkeypatch):
-    """Return the manual's page after `row` has been published."""
-    run = json.loads(PUBLISHED.read_text("utf-8"))
-    run["rows"].append({"goal_is_at_most": True, "ratios": {}} | row)
-    (tmp_path / "run.json").write_text(json.dumps(run))
-    monkeypatch.setattr(generate_performance, "PUBLISHED", tmp_path / "run.json")
-    return generate_performance.pages()[PAGE]
+@pytest.fixture
+def pages_with(tmp_path, monkeypatch):
+    """Return a function that publishes a whole quiet run with some changed rows, and returns the unwrapped pages."""
+
+    def publish(changes: dict[str, dict], about: dict = QUIET) -> dict[Path, str]:
+        rows = json.loads(PUBLISHED.read_text("utf-8"))["rows"]
+        for row in rows:
+            row.pop("about", None)
+            row["notes"] = [note for note in row["notes"] if ": version " not in note]
+            row.update(changes.get(row["name"], changes.get("*", {})))
+        (tmp_path / "run.json").write_text(json.dumps({"about": about, "rows": rows}))
+        monkeypatch.setattr(published_results, "PUBLISHED", tmp_path / "run.json")
+        return {path: " ".join(text.split()) for path, text in generate_performance.pages().items()}
+
+    return publish
 
 
-def test_the_lost_puts_of_a_transfer_are_shown_for_both_systems(tmp_path, monkeypatch):
-    name = "planned transfer of leadership: puts that failed or got no answer"
-    row = {"name": name, "unit": "puts", "samples": {"ours": [0], "best etcd": [7]}}
-    assert " transfers | 0 | 7 |" in page_with(row, tmp_path, monkeypatch)
+def beside_etcd(ours: list[float], etcd: list[float], ratio: float) -> dict:
+    return {"samples": {"ours": ours, "etcd 3.5": etcd}, "ratios": {"etcd 3.5": ratio}}
 
 
-def test_a_rejoin_is_shown_beside_etcd_and_the_earlier_version(tmp_path, monkeypatch):
+def test_a_whole_run_leaves_nothing_of_earlier_runs(pages_with):
+    pages = pages_with({})
+    assert "| all | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in pages[PAGE]
+    assert "| 3 of 7 s |" in pages[PAGE]
+    for text in (pages[PAGE], pages[PLOT], pages[README].partition("## Performance")[2]):
+        assert "9.0.0" in text
+        assert [word for word in ("†", "0.6.0", "0.7.0", "**busy**", "was busy") if word in text] == []
+
+
+def test_pieces_of_one_version_and_machine_get_no_footnote(pages_with):
+    later = {"about": QUIET | {"date": "2030-01-02", "busy_before": 0.11}}
+    page = pages_with({"*": later, TRANSFER + OUTAGE: {"about": QUIET}}, about={"version": "0.1.0"})[PAGE]
+    assert "| Compared with etcd (1 of 18 rows) | 9.0.0 | 8 processors of Z80 | 0.04 processors in use |" in page
+    assert "0.11 processors in use" in page
+    assert "†" not in page
+
+
+def test_a_row_of_another_version_or_of_a_busy_run_says_so(pages_with):
+    earlier = {"date": "2029-01-01", "version": "8.0.0", "machine": QUIET["machine"], "load_before": 3.4}
+    pages = pages_with({f"{KEYS}rejoin, until a voter": {"about": earlier}})
+    assert "| 8.0.0 † | 8 processors of Z80 | load average 3.40, **busy** |" in pages[PAGE]
+    for text in (pages[README], pages[PLOT]):
+        assert "† marks a separate run of version 8.0.0." in text
+        assert "was busy" in text
+
+
+@pytest.mark.parametrize(("ratio", "is_loss"), [(0.5, False), (1.04, False), (2.0, True)])
+def test_the_readme_names_the_losses_of_the_run(pages_with, ratio, is_loss):
+    changed = beside_etcd([ratio], [1], ratio)
+    readme = pages_with({f"frozen disk of the leader: {OUTAGE}": changed, f"{BYTES}list keys": changed})[README]
+    assert ("disk hangs" in readme, "list keys (1 GiB of large values)" in readme) == (is_loss, is_loss)
+
+
+def test_the_worst_transfer_and_the_lost_puts_are_shown_for_both_systems(pages_with):
+    page = pages_with(
+        {
+            TRANSFER + OUTAGE: beside_etcd([9, 12, 150], [8, 10, 40], 1.2),
+            f"{TRANSFER}the same, 99th percentile": beside_etcd([150], [40], 3.75),
+            f"{TRANSFER}puts that failed or got no answer": {"samples": {"ours": [0], "etcd 3.5": [7]}},
+        }
+    )[PAGE]
+    assert "a planned transfer | 12 ms (9 to 150) | 10 ms (8 to 40) | 1.20 | gateway | 3 |" in page
+    assert "the worst of these transfers | 150 ms | 40 ms | 3.75 |" in page
+    assert "in all these transfers | 0 | 7 |" in page
+
+
+def test_a_rejoin_beside_an_earlier_version_is_shown_only_to_developers(pages_with):
     row = {
-        "name": "262,144 keys of 4,096 bytes: rejoin, without failure tolerance",
-        "unit": "ms",
         "samples": {"ours": [500], "abc": [10_000], "etcd 3.5": [5000]},
         "ratios": {"abc": 0.05, "etcd 3.5": 0.1},
         "notes": ["abc: version 0.6.0"],
     }
-    page = page_with(row, tmp_path, monkeypatch)
-    assert "| ÷ etcd | 0.6.0 | ÷ 0.6.0 |" in page
-    assert "| without failure tolerance | 500 ms | 5 s | 0.10 | 10 s | 0.05 |" in page
+    pages = pages_with({f"{BYTES}rejoin, without failure tolerance": row})
+    assert "| 500 ms | 5 s | 0.10 | 1 |" in pages[PAGE]
+    assert "| 0.6.0 | 500 ms | 10 s | 0.05 |" in pages[DEVELOPERS_PAGE]
