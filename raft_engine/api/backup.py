@@ -5,7 +5,7 @@ A backup is a verified snapshot that covers every acknowledged write, in the for
 and is kept until the backup is closed. The checksum after the data follows etcd's `snapshot save`.
 
 `BackupMaker.make` returns such a `Backup`. For the key-value store there is also `BackupMaker.stream`,
-which needs no snapshot. It encodes a *view*, the store's state at one applied entry, during the download.
+which needs no snapshot. It encodes a view of the store during the download.
 """
 
 from __future__ import annotations
@@ -192,7 +192,7 @@ class BackupMaker:
 
     Attributes:
         hold_present: Builds a full snapshot of the present state. It is used if the newest snapshot
-            is a *point*, which has no data and only says that the state machine has stored its state itself.
+            is a point.
     """
 
     me: PeerId

@@ -1,7 +1,7 @@
 """A backup of the key-value store that is encoded while it is downloaded, in one pass over a view.
 
-A *view* is the store's state at one applied entry. A thread encodes it a little ahead of the reader.
-The bytes just behind the reader are kept, so that an interrupted download can resume:
+A thread encodes a view of the store a little ahead of the reader. The bytes just behind the reader are kept, so that an
+interrupted download can resume:
 
     dropped | about BEHIND_BYTES | about AHEAD_BYTES | not encoded yet
                                  ^ _reader_at        ^ _encoded_bytes

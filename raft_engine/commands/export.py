@@ -11,7 +11,6 @@
 Check the file with `head -n -1 FILE | sha256sum`. Data after a damaged place cannot be exported:
 `complete` is false then.
 
-A *point* is a snapshot without data of its own, which only says that the database has applied an entry.
 For a point, the content of the database is exported.
 """
 

@@ -66,7 +66,7 @@ def _resume_replication(
 def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox) -> None:
     """Send a target the applied state, which the runtime has opened as a snapshot.
 
-    The newest snapshot may be a *point*, which has no data to send (`snapshotting`). The applied state
+    The newest snapshot may be a point, which has no data to send (`snapshotting`). The applied state
     is then sent in its place. Nothing is sent if the snapshot chosen for the target is not a point, or if
     the opened state is older than that point.
     """

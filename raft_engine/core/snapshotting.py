@@ -1,7 +1,6 @@
 """Decides when a snapshot is built, and what happens after a snapshot is finished.
 
-A *full snapshot* holds a copy of the state. A *point* holds none: it only records that the state
-machine's own storage is durable up to an entry. The *policy* builds snapshots without a request.
+The *policy* builds snapshots without a request.
 
 Rules:
 1. One build at a time. A request during a build waits for that build. If that snapshot does not

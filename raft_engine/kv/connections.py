@@ -8,9 +8,7 @@ Terms:
 - The *checksum VFS* is the SQLite extension that writes and verifies the checksums.
 - A database of *format 2* has page checksums, and one of *format 1* has none. A node converts format 1 in
   the background (`conversion.py`). In both formats, each row also has a CRC of its own.
-- A *frame* is a changed page in the write-ahead log. It is *held back* while a long read keeps a checkpoint from
-  moving it into the file (`write_ahead_log.py`).
-- A *scrub* is a node's periodic read of all its data.
+- A *frame* is a changed page in the write-ahead log.
 
 **Free pages.** SQLite shrinks the file by moving pages through the write-ahead log, which needs space.
 So a commit removes at most 1 MiB of free pages, and the others wait. The list of free pages has

@@ -11,9 +11,8 @@ After a crash the file may be old, but it must never be torn. That rules out `sy
 with `MDB_NOSYNC`. The store runs each checkpoint itself, because SQLite would not report a failed sync
 in an automatic one.
 
-A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into the file. A *view* (the class
-`Pinned`) is a long read transaction, such as that of a backup. While a view is open, the frames of later
-commits cannot be moved. They are then *held back*, and `write_ahead_log.py` verifies them.
+A *checkpoint* moves the *frames* (changed pages) of the write-ahead log into the file. A view (the class `Pinned`) is a
+long read transaction. `write_ahead_log.py` verifies the frames that it holds back.
 
 A *remembered* result is that of a command with an idempotency key. These results are numbered, and the *window*
 is the range of the numbers that are still kept.

@@ -1,9 +1,8 @@
 """Digests of the state at marked entries, computed in a separate thread.
 
 A blank entry with the data `digest` is called a mark. When a node applies that entry, it takes a
-*view*, which keeps showing the state at that entry. So the nodes' digests can be compared while all
-nodes continue. A view uses memory for later changes, so the digest of a view is either computed soon
-or abandoned, and only the latest marks are kept.
+view. So the nodes' digests can be compared while all nodes continue. A view uses memory for later changes, so the digest
+of a view is either computed soon or abandoned, and only the latest marks are kept.
 
 One thread computes one digest at a time. After each block of data it chooses again (`_most_urgent`):
 

@@ -17,15 +17,12 @@ Reads search the layers, newest first, then the cache, then the database. A laye
 the list after its commit, so a read finds each change either in a layer or in the database. The writer
 keeps the current layers, cache and database together in one `Contents` value, its attribute `now`.
 
-A snapshot or a digest reads a *view*, which is the state at one entry. Taking a view ends (*freezes*) the
-current layer. Right after the thread has committed that layer, it begins a read transaction, which *pins* the view.
-A snapshot without data needs no view: the thread only syncs the database at that moment (`make_durable`).
+A snapshot or a digest reads a view. Taking a view ends (*freezes*) the current layer. Right after the thread has
+committed that layer, it begins a read transaction, which *pins* the view. A snapshot without data needs no view: the
+thread only syncs the database at that moment (`make_durable`).
 
-A *mark* is an entry at which every node computes a digest (`digests.py`).
-
-For a transfer, the database file is *held*: it is checkpointed, and a view keeps it unchanged while it is
-verified, hashed and sent. A *reserved* file is held ahead of time, at a mark, so that a later transfer finds
-it verified already (`reserved_file.py`).
+For a transfer, the database file is held: it is checkpointed, and a view keeps it unchanged while it is
+verified, hashed and sent.
 
 A read of one key normally runs on the event loop too, because its pages are in the kernel's cache. Once a read
 has had to wait for the disk, `is_slow` tells callers to use a thread, until `QUICK_READS` reads in a row were fast.

@@ -1,6 +1,6 @@
 """Sends the database file from a leader, and checks the received file on a follower.
 
-After a complete checkpoint the file holds the whole state. The sender then opens a *view*, which is a
+After a complete checkpoint the file holds the whole state. The sender then opens a view, which is a
 read transaction. While the view is open, later commits stay in the write-ahead log and the file is
 unchanged. So the live file is normally sent. A copy is sent instead in two cases:
 

@@ -18,8 +18,8 @@ a nearly full disk the layers are therefore smaller. The pages that a deletion f
 the file system afterwards, in small commits (a *vacuum*).
 
 After each commit, a *checkpoint* moves the write-ahead log into the database file. A long read transaction
-prevents that, and `database.wal.held_back` is then the part of the log that has to stay. The store's own long reads,
-for snapshots and digests, are called *views*.
+prevents that, and `database.wal.held_back` is then the part of the log that has to stay. The store's own long reads are
+its views.
 """
 
 from __future__ import annotations

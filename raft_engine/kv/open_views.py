@@ -1,14 +1,11 @@
 """Keeps the open views of the key-value store on disk from filling that disk.
 
-A *view* reads the store as it was at one moment, for a backup, a digest or a snapshot transfer. While one
-is open, SQLite cannot move the pages of later commits from the write-ahead log into the database file.
-Those pages are *held back* (`database.wal.held_back`), and the write-ahead log grows. There are two remedies:
+While a view is open, SQLite cannot move the pages of later commits from the write-ahead log into the database file. Those
+pages are held back (`database.wal.held_back`), and the write-ahead log grows. There are two remedies:
 
 - A transfer may send the database file itself, which its view keeps unchanged (a *transfer file*,
   `HeldDatabase`). If too much is held back, the transfer switches to a copy of that file and closes its view.
 - If the disk is about to be full, all views are cancelled.
-
-The *reserved file* is the database file, kept unchanged for a transfer that is expected (`reserved_file`).
 """
 
 from __future__ import annotations

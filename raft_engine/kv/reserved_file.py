@@ -6,7 +6,7 @@ would have to verify and hash that state too. So it sends the state at the mark,
 from its log. One read then serves to compare the leader's data with the other voter's, verifies the
 file, and gives the digest that the rebuilt node must have.
 
-The node may also fetch the file before its wipe, as an *early copy* (`lifecycle/early_copy.py`). The leader then
+The node may also fetch the file before its wipe, as an early copy (`lifecycle/early_copy.py`). The leader then
 hashes the file's bytes, in a read of its own. That read precedes the read of the rows, so any damage that the hash
 covers is found by the check. Once the node has its copy, the hash and the digest suffice, and the file may change.
 

@@ -8,10 +8,9 @@ names of the keys that are lost.
 Suppose that rows 40 and 70 of 100 cannot be read. The walks from both ends copy rows 1 to 39 and 71 to 100.
 The index then leads to some row between the two, and the walks from there copy rows 41 to 69.
 
-A flipped bit in the header of a page can cost several keys. The missing keys are called *gaps*. A backup
-lists at most 512 KiB of their names (`backup_format.LEFT_OUT_BYTES_MAX`), and a key whose name is damaged
-is only counted. The log entries that follow the database's state are applied afterwards, so a later write
-to a missing key restores it.
+A flipped bit in the header of a page can cost several keys. A backup lists at most 512 KiB of the names of these gaps
+(`backup_format.LEFT_OUT_BYTES_MAX`), and a key whose name is damaged is only counted. The log entries that follow the
+database's state are applied afterwards, so a later write to a missing key restores it.
 
 `--skip-damaged` needs none of this if a full snapshot and the log have the same writes as the database.
 It then reads those instead, and nothing is left out.

@@ -260,8 +260,7 @@ class KeyValueStore(ABC):
     def digest_at(self, index: LogIndex) -> Digest | None:
         """Return the digest of the mark at `index`, or None if the store has no such mark yet.
 
-        A *mark* is a blank entry with the data `digest`, at which every node takes a view of its state.
-        A `Digest` is a handle whose `value` another thread computes from that view.
+        A `Digest` is a handle whose `value` another thread computes from the view that is taken at a mark.
 
         This call also requests the computation, even if the entry is not applied yet. A digest that no
         caller requests may be abandoned, and only the last 8 marks are kept.

@@ -1,8 +1,5 @@
 """The VFS through which clients read while the write-ahead log has held-back frames.
 
-A frame is one changed page in that log. It is *held back* if a long read transaction keeps it from being
-moved into the database file (see `write_ahead_log`).
-
 Only a VFS learns which frames a read uses, and verifying all held-back frames after each read would take
 far too long. But APSW keeps the GIL in every method that a VFS inherits, so an inherited read from a
 slow disk would stop the whole process. This VFS therefore inherits no read. It calls `pread`, which

@@ -3,7 +3,7 @@
 A frame is one changed page with a header. The checksum VFS covers only the database file.
 SQLite checks the frames of the write-ahead log at a start, but not when it reads them or moves them into
 the database file, where an altered page would get a valid checksum. So every commit is moved at once. If a
-view (a long read transaction) prevents that, the frames are *held back*, and two kinds of CRC are kept in memory:
+view prevents that, the frames are held back, and two kinds of CRC are kept in memory:
 
 - Each page has a CRC, with which a read of a key verifies the frames that it uses (`verifying_vfs`).
 - One CRC covers all held-back frames, which are verified before the next commit or checkpoint.

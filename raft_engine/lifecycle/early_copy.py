@@ -3,7 +3,7 @@
 The problem: from its stop until it has caught up, a node counts for no quorum. Sending the data takes most of that time.
 
 So the node fetches the leader's reserved file (`kv/reserved_file.py`) while it still votes, and stores it as an
-*early copy* (`storage/early_copy_file.py`). After the wipe, the leader offers only the hash of that file, and the node
+early copy (`storage/early_copy_file.py`). After the wipe, the leader offers only the hash of that file, and the node
 installs its copy if the hashes are equal (`runtime/shipments.py`). In any other case the leader sends its data as usual.
 So no failure here is more than a delay, and none reaches the engine.
 

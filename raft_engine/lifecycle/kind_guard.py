@@ -217,7 +217,7 @@ def format_of_data(path: Path) -> str:
 
 
 def _format_with_point(path: Path) -> str:
-    """Return the format if the newest snapshot is a *point*, which leaves the data in the state machine's files."""
+    """Return the format if the newest snapshot is a point."""
     if not _has_database(path):
         return _format_of_commands(path)
     if _format_of_commands(path) == STORE_FORMAT:

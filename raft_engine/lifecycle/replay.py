@@ -6,8 +6,6 @@ is a full snapshot, the state machine's own files, a leader's database file that
 yet installed, or the empty state. The directory is inspected first, and the intact beginning that
 leads to the latest entry is used. Nothing in the directory is changed.
 
-A *point* is a snapshot without data. It records that the state machine's own files hold the state.
-To *salvage* a damaged database is to copy its intact rows, and its *gaps* are the keys that are then missing.
 A `Report` is the result of the inspection, as a dictionary with a section for each part of the directory.
 """
 

@@ -9,9 +9,7 @@ long.
 - Entries that are no longer in memory are first read by a thread.
 
 Snapshots:
-- A *point* is a snapshot without data. It records that the state machine's own files durably hold the
-  state up to an entry (see `durable_points`).
-- A *view* is the state at one entry, as the chunks that `StateMachine.snapshot` returns.
+- A view consists of the chunks that `StateMachine.snapshot` returns.
 - A thread saves a point, or writes a full snapshot from a view of the state, while more entries are applied.
 - A thread restores a received snapshot. No entries are applied meanwhile.
 - Both kinds of work are abandoned when the engine ends, because the next start does not need them.

@@ -1,8 +1,5 @@
 """The log worker for builds that have the C extension. For a plain append, its thread runs no Python.
 
-A batch is a *plain append* if it only appends entries, and these continue the term of the last entry,
-change no membership, and fit into the active segment.
-
 A thread that runs Python needs the GIL four times for each batch, and each time that thread or the
 event loop may be put to sleep. Here the loop encodes the batch (`storage/log/tail.py`), and the
 thread only makes system calls (`storage/_appender.c`). The thread returns to Python for all other

@@ -1,7 +1,6 @@
 """Saves and installs snapshots that are points.
 
-A *point*, which the manual calls a checkpoint snapshot, has no copy of the state. It records that the
-state machine's own files durably hold the state up to an entry. The order of the steps makes a crash safe:
+The order of the steps makes a crash safe:
 
     saving       the entries are durable in the log, as only those are applied; the state machine
                  makes them durable; the point is written. Only then may the core purge.
@@ -87,7 +86,7 @@ class Points:
     def hold_file(self, applied: LogId, membership: StoredMembership, copy_at: int = 0) -> tuple[LogId, HeldState]:
         """Return a file to send, and its last entry. No entry after `applied` may be applied during the call.
 
-        Normally that is the present file. But before another node is rebuilt, the store may have *reserved* a
+        Normally that is the present file. But before another node is rebuilt, the store may have reserved a
         verified file with an earlier state. That file is preferred if it includes both of these entries:
 
         - The last entry of the newest snapshot. The target continues with the log, which may be purged up to there.

@@ -1,9 +1,8 @@
 """Writes the log in one thread: all waiting commands at once, followed by one sync.
 
 While the disk syncs, the next batch is collected (group commit). After a sync the log writes its
-*seal*, a mark of how far it is durable. Only a later start reads the seal, so the sync is reported
-first, and the seal is skipped if another batch is waiting. After a failure nothing is written or
-reported any more, because the content of the disk is unknown then.
+seal. Only a later start reads the seal, so the sync is reported first, and the seal is skipped if another batch is
+waiting. After a failure nothing is written or reported any more, because the content of the disk is unknown then.
 Source: dissertation 10.2.1; SimpleQueue was chosen over executors by measurement
 (docs/internals/design.md).
 """

@@ -1,9 +1,7 @@
 """Sends snapshots.
 
-A stored snapshot is either *full*, or a *point*, which only names the last entry that is durable in the
-state machine's files (see the module `durable_points`). A full snapshot is sent as it is. For a point,
-the leader sends its present state instead, in a transfer called a *shipment*. A shipment's data is
-*held*: it stays readable and unchanged until the shipment is released.
+A full snapshot is sent as it is. For a point, the leader sends its present state instead, as a shipment, whose data is
+held until the shipment is released.
 
 The leader first asks which file format the target takes:
 
@@ -23,7 +21,7 @@ of the answer decides what the shipment holds:
 - If it is empty or names another format, the leader builds a full snapshot and sends that. A version
   that does not know the field leaves it empty.
 
-The answer may also name an *early copy* of the leader's reserved file (`lifecycle/early_copy.py`). The shipment is then
+The answer may also name an early copy of the leader's reserved file (`lifecycle/early_copy.py`). The shipment is then
 a single chunk without data, which has the hash and the digest of that file. If the copy has another hash, the target
 deletes it and reports 0 stored bytes. The leader then asks for the format again.
 

@@ -1,9 +1,8 @@
 """Loads the state of a node at its start, and makes log, snapshot and state machine consistent
 after a crash.
 
-- If the state machine is behind the snapshot, it is restored from the snapshot. A *point* is a
-  snapshot without data, so it can be restored only if a file from the leader waits to be installed
-  (`durable_points`).
+- If the state machine is behind the snapshot, it is restored from the snapshot. A point has no data, so it can be
+  restored only if a file from the leader waits to be installed (`durable_points`).
 - If the log does not hold the snapshot's last entry, the node crashed after it had installed a leader's
   snapshot, and before it had reset the log. The log is reset now.
 - If the snapshot is a point, but this node keeps only full snapshots, a full one replaces it.

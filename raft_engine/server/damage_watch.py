@@ -151,7 +151,7 @@ class DamageWatch:
 
         A read error may be transient, so at first no repair is advised. The usual repair rebuilds the node from
         the others. Where that is impossible, the node can rebuild its state from its own snapshot and log. That
-        needs a full snapshot: a *point* snapshot only refers to the damaged database.
+        needs a full snapshot: a point only refers to the damaged database.
         """
         reads_keep_failing = self.in_doubt.is_set() and self._loop.time() - self._doubted_since >= LASTING_S
         if not self.is_proven and not reads_keep_failing:

@@ -1,5 +1,5 @@
 """Keeps disk space free for the log during bulk work: a snapshot transfer, a backup, a long read
-of the store (a *view*), or the conversion of its database to a newer format.
+of the store (a view), or the conversion of its database to a newer format.
 
 The node follows these rules. This module checks the first. The write-ahead log is that of the key-value
 store's database, which grows as long as any read of the database lasts.

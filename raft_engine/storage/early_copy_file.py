@@ -1,4 +1,4 @@
-"""The file of an *early copy*: the leader's database, which a node fetches before it is wiped (`lifecycle/early_copy.py`).
+"""The file of an early copy (`lifecycle/early_copy.py`).
 
 The file lies directly in the data directory, where a wipe leaves it and no store looks for data:
 

@@ -1,8 +1,8 @@
 """Links a log to the vote that belongs to it.
 
 A wipe moves a log aside and begins a new log, and an undo restores the old log. Each time, the log
-that is in place afterwards gets a new name, its *generation*: a time in UTC and 64 random bits. The
-name is in the file `log/generation`. A log that was never wiped has no generation.
+that is in place afterwards gets a new generation: a time in UTC and 64 random bits.
+It is in the file `log/generation`. A log that was never wiped has no generation.
 
 Two generations are stored with the vote:
 

@@ -90,7 +90,7 @@ class KnowsSizes(Protocol):
 class SealsLater(Protocol):
     """An optional interface for a log whose `sync` also writes a seal.
 
-    A *seal* tells the next start which data was durable. With this interface, the runtime acknowledges
+    A seal tells the next start which data was durable. With this interface, the runtime acknowledges
     first and seals afterwards, so no client waits for the seal.
     """
 

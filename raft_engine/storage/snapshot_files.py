@@ -5,9 +5,8 @@ except for the configured number of copies (by default none). A file that is bei
 so the transfer can end even if the snapshot was removed. Incomplete files are removed at the next
 start after a crash, and at once after an error, as the disk may be full.
 
-A *point* is a snapshot without data, for a state machine that keeps its own state durable
-(`runtime/durable_points.py`). For a point, a leader sends its state machine's file. That file waits here
-under the point's id, until the receiver's state machine takes it.
+For a point, a leader sends its state machine's file. That file waits here under the point's id, until the receiver's
+state machine takes it.
 
 Deleting a large file at once would delay the syncs on its disk. So `unname` removes only its name and keeps it
 open, and `free` then truncates it step by step (`gradual_delete`). That is allowed only if it has no reader left.

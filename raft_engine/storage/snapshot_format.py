@@ -6,9 +6,9 @@
 
 There are two kinds of snapshot:
 
-- A *full* snapshot has version 1. The metadata in its header has `size_bytes` 0, because the header is
+- A full snapshot has version 1. The metadata in its header has `size_bytes` 0, because the header is
   written before the size is known. The trailer has the size.
-- A *point* has version 2. It has no chunks, because the state machine keeps its own state durable, and
+- A point has version 2. It has no chunks, because the state machine keeps its own state durable, and
   its `size_bytes` is the size of the state machine's files.
 
 The checksum of each chunk follows LevelDB's blocks, and that of the whole follows etcd's snapshot hash.

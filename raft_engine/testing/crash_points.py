@@ -160,7 +160,7 @@ class _Exploration(Generic[S, V]):
     - An *operation* is a request of the store to the disk, such as a write or a rename.
     - A *step* is a change or a sync in the journal.
     - A *loss* is one possible result of a power failure: a choice of the unsynced changes that survive.
-    - `S` is the type of the open store. `V` is the type of a *view*: the store's content as a comparable value.
+    - `S` is the type of the open store. `V` is the type of a view: the store's content as a comparable value.
 
     `legal` lists the contents that the store may show, `where` describes the crash point for the message
     of a failure, and `kind` is the name under which a check is counted in the report.

@@ -5,7 +5,7 @@ A store learns about its disk only through `Files`. So two disks look the same t
 have the same names, and differ only in files that the store does not read. An example is a torn
 temporary file that the store removes.
 
-What a store shows is its *view*: everything that it holds, as a value of the type `V`.
+A store's view is everything that it holds, as a value of the type `V`.
 
 Which files a start reads is known only afterwards. So the cache keeps each view under three keys:
 

@@ -272,7 +272,7 @@ _FREE_ALL_SEGMENTS: Final = (_fill(1, 1, 17), SYNC, _reset_to(2, 30))
 def _rest_of_first_sector(seal_bytes: int) -> bytes:
     """Return the data with which the first entry of a segment reaches the end of the first sector.
 
-    Before each batch of entries stands a *seal* (`storage/log/seal`), which is longer in a reused file.
+    Before each batch of entries stands a seal (`storage/log/seal`), which is longer in a reused file.
     """
     return bytes(SECTOR_BYTES - SEGMENT_HEADER_BYTES - seal_bytes - HEADER_BYTES)
 

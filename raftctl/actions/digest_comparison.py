@@ -1,7 +1,7 @@
 """Compares the state machines of all nodes by their digests at one log entry.
 
-Idle nodes are at the same entry anyway; they are *at rest*. While writes are in progress, the leader appends an
-empty entry as a marker (a *mark*), and every node computes its digest at that entry.
+Idle nodes are at the same entry anyway; they are *at rest*. While writes are in progress, the leader appends a mark, and
+every node computes its digest at that entry.
 
 Nodes that run different versions of an application may hold the same data in different forms, so
 a node can only differ from nodes with the same *program*, which identifies the version.

@@ -1,7 +1,6 @@
 """Routes that prove something about a cluster's data: the barrier, and digests of the state
 machine.
 
-A *mark* is a barrier entry at which every node takes a digest, so that the nodes can be compared (`kv/digests.py`).
 If a node has dropped a digest before raftctl asks for it, raftctl repeats the comparison at a new entry.
 """
 

@@ -562,8 +562,7 @@ class DataDir:
     def _ensure_snapshot_of_purged(self, log: SegmentLog, snapshots: SnapshotFiles) -> None:
         """Make sure that a snapshot covers the purged entries, or refuse the directory.
 
-        If the snapshot is lost but the state machine still has its files, the *spare point* takes the snapshot's
-        place. That is a copy of the snapshot's last log id and membership, without its data (`spare_point`).
+        If the snapshot is lost but the state machine still has its files, the spare point takes the snapshot's place.
         """
         purged = log.state().purged
         newest = snapshots.newest()

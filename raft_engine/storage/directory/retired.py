@@ -1,6 +1,6 @@
 """Lists and deletes the directories `retired-<time>`, which wipes and new clusters leave behind.
 
-A retired directory holds either the data of a *wipe*, or a whole former data directory that was *replaced*. It may be
+A retired directory holds either the data of a wipe, or a whole former data directory that was *replaced*. It may be
 deleted only if the node's present cluster is known to hold all of its writes.
 
 That depends on the directory's *era*. Each replaced directory that names another cluster, or may do so, ends an era.

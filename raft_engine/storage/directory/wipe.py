@@ -14,8 +14,8 @@ A wipe has these steps, and the next start completes an interrupted wipe:
 An undo also stores its plan first, as `restore.json`, and is completed in the same way.
 
 Retired data can be restored only for the wipe that the node is recovering from. That data is
-identified by the *generation* of its log, a unique name that a log gets in a wipe or an undo (`generations`).
-Two generations are stored beside the vote (`_Stored`): that of the *current* log, and that of the *restorable* log.
+identified by the generation of its log. Two generations are stored beside the vote (`_Stored`): that of the *current*
+log, and that of the *restorable* log.
 
                       log in place                 current   restorable
     at first          A                            A         none

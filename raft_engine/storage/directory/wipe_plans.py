@@ -1,11 +1,10 @@
 """The plans of a wipe and of its undo.
 
-A wipe *retires* a node's data: it moves the data into a directory of its own, and begins a new log. An
+A wipe moves a node's data into a directory of its own, and begins a new log. An
 undo brings the retired data back. The module `wipe` executes the plans.
 
-A *generation* is the name of one log of a node. Each wipe and each undo gives the log in place a new
-generation. The hard state records that generation, and also the *restorable* one: the generation of the
-retired log that may still come back (`storage/generations.py`).
+Each wipe and each undo gives the log in place a new generation. The hard state records that generation, and also the
+*restorable* one: the generation of the retired log that may still come back (`storage/generations.py`).
 
 A plan is stored before its operation, so that the operation can be completed after a crash. `Wipe` is
 stored as `wipe.json` and `Restore` as `restore.json`, and their attributes are the JSON fields.

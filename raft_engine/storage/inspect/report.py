@@ -226,9 +226,7 @@ class _Inspection:
     to `notes`. Later parts are compared with what was read before, so the order matters: identity,
     hard state, log, snapshots, state machine.
 
-    A *point* is a snapshot without data of its own. It marks an entry that the state machine holds durably.
-    *Retired* data is what a wipe has put aside. It may be inspected too, but needs no identity and no vote.
-    The log's *marks* name its last purged entry, and the first index of its newest segment (`log/checks.py`).
+    Retired data may be inspected too, but needs no identity and no vote.
     """
 
     def __init__(self, path: Path, progress: Progress) -> None:
@@ -435,7 +433,7 @@ class _Inspection:
     def _check_belongs_to_vote(self, directory: Path) -> None:
         """Check that the vote and the log belong together.
 
-        The hard state names the log that it belongs to by a *generation* (`generations.py`). That is checked
+        The hard state names the log that it belongs to by a generation (`generations.py`). That is checked
         only if the vote is right, because a wrong hard state makes an intact log look foreign.
         """
         problem_count = len(self.problems)
@@ -460,10 +458,7 @@ class _Inspection:
         return reports
 
     def _check_purged_are_covered(self, directory: Path, *, are_all_readable: bool) -> SnapshotMeta | None:
-        """Check that a snapshot covers the purged entries. Return the spare point if a start would use it instead.
-
-        The *spare point* is a description of the newest snapshot that the node keeps beside its log (`spare_point.py`).
-        """
+        """Check that a snapshot covers the purged entries. Return the spare point if a start would use it instead."""
         log = self._log_state
         covered = self._newest_snapshot.last_log_id.index if self._newest_snapshot is not None else 0
         if log is None or log.purged.index <= covered:

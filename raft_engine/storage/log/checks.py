@@ -1,12 +1,10 @@
 """Checks that the segments of a log match one another and the marks.
 
-The *log marks* are a small file beside the segments that durably says which segments must exist (`LogMarks`).
 If a segment is missing or does not follow the previous segment, or if durable records are altered,
 acknowledged entries are lost and the log must not be used.
 
-The *owner* is a random number that the marks and all segments of one log share. If a segment and the
-marks have different owners, one of the two files comes from another data directory, and the node does
-not start. Releases before 0.4 leave the owner at 0, which matches every owner.
+If a segment and the marks have different log owners, one of the two files comes from another data directory, and the node
+does not start. Releases before 0.4 leave the owner at 0, which matches every owner.
 
 Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 """

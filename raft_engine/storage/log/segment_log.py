@@ -9,7 +9,7 @@ The log consists of these files:
                      zeros, or *reused*: a purged segment that still has its old records.
     marks            A small file that says where the log begins and which segment is active (`checks.LogMarks`).
 
-Inside a segment, a *seal* stands before each batch and after the last sync (`seal`):
+Inside a segment, a seal stands before each batch and after the last sync (`seal`):
 
     header | seal | records | seal | records | seal | unused space
                                              ^ end                ^ size
@@ -275,8 +275,7 @@ class SegmentLog:
             return
         assert entries[0].index == self._last.index + 1, f"{entries[0]} does not follow {self._last}"
         assert entries[-1].index == entries[0].index + len(entries) - 1, "entries are not consecutive"
-        # A wipe keeps the old log aside as the *retired* log, so that the wipe can be undone. If restoring that
-        # log would lose these entries, the hard state must forbid it before they are written.
+        # If restoring the retired log would lose these entries, the hard state must forbid it before they are written.
         self._hard_state.forbid_restore(entries[-1].index)
         self._hard_state.sync()
         while entries:
@@ -475,7 +474,7 @@ class SegmentLog:
         if self._marks.newest == _NO_SEGMENT:
             self._before_first_segment()
         salt = self._files.random_bits(32)
-        # The *owner* is a random number that identifies the whole log. A new log uses its first salt.
+        # A new log uses its first salt as its owner.
         owner = self._known_owner() or salt
         owner_and_salt = owner << 32 | salt  # the header has one field for both
         with self._spare.lock:

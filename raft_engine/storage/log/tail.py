@@ -2,11 +2,10 @@
 
 The log lends a `Tail` to the event loop (`SegmentLog.lend_tail`, `runtime/direct_log_worker.py`), which
 then appends through it. The writing thread stays in `SegmentLog.append_lent` meanwhile, so the log does
-nothing else. That call takes the tail back when the loop has any work other than a *plain append*.
+nothing else. That call takes the tail back when the loop has any work other than a plain append.
 
-Its entries continue the term of the last entry, change no membership, and fit
-before `limit`. A plain append writes the same bytes as `SegmentLog.append`, `sync_unsealed` and
-`seal`. One append is in progress at a time, so everything before that append is durable.
+A plain append must fit before `limit`. It writes the same bytes as `SegmentLog.append`, `sync_unsealed` and `seal`. One
+append is in progress at a time, so everything before that append is durable.
 """
 
 from __future__ import annotations

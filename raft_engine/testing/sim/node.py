@@ -758,7 +758,7 @@ class _LogWorker(LogWorker):
     def _sync_batch(self, io_id: IoId) -> None:
         """Sync and report the batch that ends with `io_id`, and begin the next one.
 
-        If no batch waits, *seal* the log, as the real worker does: mark in the log that its bytes so far are durable.
+        If no batch waits, seal the log, as the real worker does.
         """
         node = self._node
         self._sync()

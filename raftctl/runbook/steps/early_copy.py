@@ -1,6 +1,6 @@
 """Has the target of a rebuild copy the leader's data while that node still votes.
 
-The node fetches this *early copy* while the voters compare their data (`source_check.py`). The copy is only a shortcut:
+The node fetches this early copy while the voters compare their data (`source_check.py`). The copy is only a shortcut:
 without it, the leader sends its data after the wipe. So no failure of the copy fails the run, and the journal records
 nothing about it. The node deletes a copy by itself when the run stops asking for it.
 
