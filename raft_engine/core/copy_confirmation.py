@@ -11,8 +11,7 @@ taken. The other nodes can make up for both losses:
 So after its start the node asks all other voters, in rounds, until their answers are sufficient. This
 module judges one round, and `lifecycle/copied_directory.py` does the asking. The model is spec/Copies.tla.
 
-A *boot* is one start of a node on its directory, and the *lineage* lists the directory's latest boots,
-newest first. They tell a copy from its original.
+Boots and their lineage tell a copy from its original.
 
 A directory counts as *moved* if its last run stopped cleanly. Any other copy may have been taken from a running node.
 

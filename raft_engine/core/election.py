@@ -1,8 +1,8 @@
 """Elections: rounds of pre-votes and votes, and the start of a leader's term.
 
-A *round* is one attempt to collect pre-votes or votes, and `state.candidate` holds it. A node that hears
+A *round of an election* is one attempt to collect pre-votes or votes, and `state.candidate` holds it. A node that hears
 from a leader promises to help elect no other node until `state.promised_until`. This promise is that node's
-*lease* of the leader, and the leader serves reads by it. In a *transfer*, the leader itself asks a node to
+lease of the leader, and the leader serves reads by it. In a *transfer*, the leader itself asks a node to
 campaign, so leases do not apply. `voting.why_not_grant` lists the reasons for a refusal, such as "lease".
 
 Rules:

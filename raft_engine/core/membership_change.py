@@ -1,9 +1,8 @@
 """Membership changes: learners in one step, voters through a joint configuration.
 
 `Membership.configs` is `(voters,)`, or `(old voters, new voters)` in a joint configuration. So `configs[-1]`
-is always the newest set. Voters and learners map a node's id to its *incarnation*, the random id of its data
-directory. A node that returns *blank*, with an emptied directory, has the same id but a new incarnation.
-`state.membership` is the newest configuration in the log, committed or not, and `state.effective` adds its log id.
+is always the newest set. Voters and learners map a node's id to its incarnation. `state.membership` is the newest
+configuration in the log, committed or not, and `state.effective` adds its log id.
 
 Rules:
 1. Only a leader whose own first entry is committed changes members, one change at a time. Otherwise its
@@ -419,7 +418,7 @@ def _add_returned_node_as_learner(
 
 
 def _may_return(state: RaftState, progress: Progress, now: Millis) -> bool:
-    """Return whether an operator has permitted this node's return (it is *armed*), or the settings permit every return."""
+    """Return whether an operator has permitted this node's return (it is armed), or the settings permit every return."""
     return progress.is_armed(now) or state.config.allow_log_reversion
 
 

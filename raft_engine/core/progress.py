@@ -5,13 +5,11 @@
     SNAPSHOT   entries that it needs are purged: a snapshot is being sent
     REVERTED   it lacks acknowledged entries without permission: it counts for no quorum
 
-A *target* is another member, to which the leader replicates. To *revert* is to lose acknowledged
-entries. A target in mode REVERTED is called *fenced*. A target is *armed* while an operator permits
-it to revert (`reverting`).
+A target in mode REVERTED is fenced.
 
 A session groups requests with their answers. Whenever requests in flight become meaningless
 (connection lost, conflict, permission given), a new session begins and answers of older sessions
-are ignored. A *round* is one numbered heartbeat to every target.
+are ignored.
 Source: dissertation 10.2.1; etcd `tracker/progress.go`; openraft `progress/entry/`; docs of the
 revert permission.
 """

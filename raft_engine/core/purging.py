@@ -1,7 +1,6 @@
 """Purge log entries that a snapshot covers.
 
 A purge is requested by an operator, or follows a snapshot according to the settings (the *policy*).
-A *target* is a member to which the leader replicates.
 
 A purge passes three stages, and the state has the last entry of each: `purge_upto` is scheduled,
 `purge_submitted` was given to the log, and `purged` is durable.

@@ -13,7 +13,7 @@ Rules:
 5. A node that is recovering, excluded or out of service (`damage`) serves no read.
 6. While a stalled disk holds up the entries that a read needs, the read is refused at the next tick.
 
-A *round* is one heartbeat to every other member. Reads that arrive during a round share the next one.
+Reads that arrive during a round share the next one.
 
 The reads of one event wait under one *number*, which is their key in `state.read_waiters`. Numbers rise.
 The id of a follower's request is the number of the newest read that the request covers. For example,

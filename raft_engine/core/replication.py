@@ -1,9 +1,8 @@
 """Replication: the leader appends entries, sends them, counts acknowledgements and backs off.
 
-A *target* is another member, and its `Progress` has one of four modes: PROBE searches for the last common
-entry, REPLICATE streams entries, SNAPSHOT sends a snapshot, and REVERTED is fenced (rule 4). Each request
-carries two numbers, which its answer repeats. The *session* changes whenever the requests in flight to the
-target become meaningless. The *round* counts the leader's heartbeats, and so dates an answer.
+A target's `Progress` has one of four modes: PROBE searches for the last common entry, REPLICATE streams entries, SNAPSHOT
+sends a snapshot, and REVERTED is fenced (rule 4). Each request carries its session and its round, which its answer
+repeats.
 
 Rules:
 1. Only entries of the leader's own term are committed by counting. Earlier entries are committed
@@ -12,8 +11,7 @@ Rules:
 3. The answer of a target counts only in the session of its request, and only for the incarnation
    that the configuration names. No two terms share a session number, so no two processes do.
 4. A target that lacks an entry which it acknowledged has lost a part of its log. With permission
-   (`Progress.is_armed`) its replication starts over; otherwise it is *fenced*, that is, excluded
-   from every quorum. The commit index never decreases.
+   (`Progress.is_armed`) its replication starts over; otherwise it is fenced. The commit index never decreases.
 5. If a target holds entries of this leader's term that this leader never sent, another run of this
    node led the term. This node's disk or memory was then restored from an older state, so the node
    stops. To detect this, a target reports the end of its log after it connects, before it is sent

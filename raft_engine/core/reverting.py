@@ -1,9 +1,5 @@
 """The permission for one node to return with less than it acknowledged.
 
-To *revert* is to lose acknowledged entries. A target is *armed* while it has the permission to do so.
-It is *fenced* (in the mode `REVERTED`) if it has reverted without the permission, and then counts for
-no quorum.
-
 Rules:
 1. Only the leader gives the permission, and keeps it in memory. The permission ends when it is
    used, when it expires, or when the leader changes. The permission covers only the entries that

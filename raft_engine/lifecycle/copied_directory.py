@@ -17,7 +17,6 @@ So the node detects that its directory is a copy (`storage/identity`), and its p
     a peer knows a later run  the node is fenced permanently, and only a new incarnation can rejoin
     the cluster was replaced  the node is fenced in the same way
 
-A *boot* is one start of a node on its directory. A *fenced* node is one that is excluded permanently.
 A voter's answer is a `Recollection`. The answers of one round give a `Verdict`, which has one of three fields:
 
     `outdated`     why the node must be fenced

@@ -6,11 +6,10 @@ at an operator's request, and after a transient failure of the disk (`may_pass`)
 locked meanwhile. The engine of a blank member is passive: it answers bootstrap requests, and follows a
 leader that adds the member.
 
-A member is *blank* until it takes part in a bootstrap or gets a log from a leader. It is *fenced* if it is
-excluded permanently, because its directory is an outdated copy or its cluster was replaced.
+A member is blank until it takes part in a bootstrap or gets a log from a leader. It is fenced if its directory is an
+outdated copy or its cluster was replaced.
 
-A *boot* is one start of the process on the directory, and may run several engines in turn. What follows
-a failed start of an engine depends on the error:
+A boot may run several engines in turn. What follows a failed start of an engine depends on the error:
 
     a failure of the disk that may pass   another start after a pause (`_plan_retry`)
     damage that a rebuild repairs         no retry: the member has the alarm `cannot_start`, and *waits for a rebuild*
@@ -350,8 +349,7 @@ class Member:
         kept.
 
         Args:
-            recover_until: The *barrier*: an entry beyond all that this node has acknowledged. The node is
-                recovering until its new log reaches that entry.
+            recover_until: The barrier. The node is recovering until its new log reaches that entry.
 
         Raises:
             WouldLose: The barrier is older than the stop of the engine.
@@ -697,7 +695,6 @@ class Member:
     def restart(self, halted: Raft) -> None:
         """Begin to restart a halted engine, unless it ends first.
 
-        An engine *halts* if its state machine is damaged or cannot be read: it applies no more entries, but still votes.
         The scrub calls this method once the data can be read again.
         """
         self._tasks.start(self._replace_engine(halted, "its data can be read again"))

@@ -4,11 +4,10 @@ after the loss of a majority.
 The node must be stopped. It becomes the only voter of a new cluster, and its old data are moved to
 another directory. Other nodes join with empty directories.
 
-A *survivor* is a node that still has its data. `raftctl recover plan` compares the survivors' *reports*, which
-come from `raft-engine inspect`. Its *plan* names the *chosen* survivor, whose state the new cluster begins with.
+`raftctl recover plan` compares the survivors' *reports*, which come from `raft-engine inspect`. Its *plan* names the
+*chosen* survivor, whose state the new cluster begins with.
 
-A node *has promised* if it may have voted or acknowledged an entry, and is *blank* otherwise. A *boot* is one
-start of a node on its directory.
+A node *has promised* if it may have voted or acknowledged an entry, and is blank otherwise.
 
 Described in docs/disaster.md.
 """

@@ -19,8 +19,7 @@ Snapshots:
 An error of the state machine ends the engine, because the state may then differ from the state of
 other nodes. Two kinds of error do not:
 - An error while a snapshot is built only raises an alarm, until a later snapshot succeeds.
-- After damage or a failed read, the worker *halts* if the `DamageListener` agrees. It then applies no
-  more entries, but the node continues to vote.
+- After damage or a failed read, the worker halts if the `DamageListener` agrees.
 
 Source: openraft `core/sm/`; dissertation 5.1.
 """

@@ -6,8 +6,7 @@ requires. The unanswered bytes are limited (`WINDOW_BYTES`), so a slow target de
 requests, which wait here as ranges without data. The size limit follows the speed of the link, which
 `RequestSizing` measures by timing one request at a time.
 
-The core begins a new *session* when it starts over with a target. That invalidates all earlier requests,
-so a session starts with an empty window.
+A new session invalidates all earlier requests, so a session starts with an empty window.
 Source: dissertation 10.2.1 (pipelining); openraft `replication/`; TCP's window.
 """
 

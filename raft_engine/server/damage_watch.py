@@ -13,10 +13,9 @@ machine's data. So a restart does not forget them, and whatever replaces that da
 Damage is *proven* if data fail their checksum, or the state differs from that of the majority. A failed
 read proves nothing about the data, so it is not kept in the note, and has an alarm of its own.
 
-A *halted* node applies no entries, but still votes. `Scrub.examine` restarts its engine only after it has
-read the whole state without an error, because a restart that failed would cost the cluster that vote. If
-the application passed its state machine as an object instead of a factory, the node stays halted, because
-that object may hold part of a batch.
+`Scrub.examine` restarts a halted node's engine only after it has read the whole state without an error, because a restart
+that failed would cost the cluster that vote. If the application passed its state machine as an object instead of a
+factory, the node stays halted, because that object may hold part of a batch.
 
 Other modules act on the findings as follows:
 

@@ -12,10 +12,9 @@ Two generations are stored with the vote:
 The node refuses to start on any other log. Such a log was moved into place by hand, and would lack
 entries that the node has acknowledged.
 
-The *barrier* is an entry that the leader wrote after the node had stopped for the wipe. A wiped node
-is recovering until its log reaches the barrier. If an operator moves the retired log back by hand
-during that time, the node continues with that log and keeps recovering. `retired` is cleared before
-the current log gets an entry beyond the barrier, because the retired log would lack that entry.
+A wiped node is recovering until its log reaches the barrier. If an operator moves the retired log back by hand during
+that time, the node continues with that log and keeps recovering. `retired` is cleared before the current log gets an
+entry beyond the barrier, because the retired log would lack that entry.
 
 Described in docs/rejoin.md.
 """

@@ -3,8 +3,6 @@
 A lost connection is reported at once, so that a dead leader is noticed before any timeout. The
 delay before the next attempt doubles after each failure. If another node, cluster or incarnation
 answers at the address, the longest delay applies.
-
-A *boot* is one start of a node on a data directory (`rollback_detection.py`).
 """
 
 from __future__ import annotations

@@ -1,15 +1,14 @@
 """Incoming connections: decide which peers may connect, and keep the connections for answers.
 
-The first frame of a connection is the *hello*, which says what the dialer wants. A *boot* is one start
-of a node, and a peer's hello lists its latest boots, newest first. An unknown boot is *verified* by
-dialing the member's own address, where the same boot must answer (`rollback_detection`).
+The first frame of a connection is the *hello*, which says what the dialer wants. A peer's hello has its lineage. An
+unknown boot is *verified* by dialing the member's own address, where the same boot must answer (`rollback_detection`).
 
 A peer passes these checks in turn before its messages count:
 
 1. `_on_hello`: its certificate names the node that it claims to be.
 2. `_on_peer`: it belongs to this cluster, and wants this incarnation of this node.
 3. `_admit_or_verify`: its boot is known, or is verified now, unless this node cannot know the peer's address.
-4. `_admit_unless_stale`: its boot is not *stale*, that is, it does not run on an older copy of its data directory.
+4. `_admit_unless_stale`: its boot is not stale.
 """
 
 from __future__ import annotations
@@ -334,8 +333,8 @@ class Listener:
     def _refuse_stale(self, connection: Connection, peer: PeerId, why: str) -> None:
         """Refuse a peer that runs on an older copy of its data directory.
 
-        A refusal with `is_stale` *fences* the peer, that is, excludes it from the cluster. A node that is
-        itself excluded (*muted*) must not fence anyone: what it knows of the peer may come from an older copy.
+        A refusal with `is_stale` fences the peer. A muted node must not fence anyone: what it knows of the peer may come
+        from an older copy.
         """
         self.warnings.warn("a peer on an older copy of its data directory is refused", f"{peer}: {why}", peer)
         reason = f"{self.identity.me} refuses {peer}: {why}"

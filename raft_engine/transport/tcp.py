@@ -6,7 +6,6 @@ opened. So each side detects the failure of the other on its own connection, and
 leader whose address it does not know. Nothing here waits: a message that cannot be sent is dropped,
 as the interface says.
 
-A *boot* is one start of a node on a data directory (`rollback_detection.py`).
 Source: dissertation 10.2.1 (pipelining); etcd `rafthttp`; openraft `network/v2/`.
 """
 

@@ -5,9 +5,7 @@ message for another incarnation never reaches the core. Appends and snapshot chu
 vote, the replication session and the heartbeat round. Their answers repeat these values, so that late
 answers are recognised.
 
-The leader begins a new *session* with a target whenever the requests in flight become meaningless, as after
-a lost connection or a conflict. A *round* numbers the leader's heartbeats. An answer shows that the target
-still followed the leader after that round began.
+An answer shows that the target still followed the leader after the round of its request began.
 
 Source: Raft paper figure 2, 13; dissertation 3.10, 6.4, 9.6; openraft `raft/message/`; etcd `tracker/`.
 """

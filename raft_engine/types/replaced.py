@@ -4,7 +4,6 @@ After the loss of a majority, a new cluster is made from the log of a surviving 
 old cluster that starts again must not serve the old cluster again. But an old node that has never
 stopped shows that the majority was not really lost.
 
-A *boot* is one start of a node on a data directory.
 Source: docs/disaster.md.
 """
 

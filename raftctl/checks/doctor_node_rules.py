@@ -5,10 +5,7 @@ A rule gets two polls, `facts.before` and `facts.now`, and yields its findings. 
 One cause often shows in several ways, so a rule skips what another rule explains better.
 
 - A command in a fix is *automatic* if `doctor --fix` may run it.
-- An *incarnation* identifies a node's data directory. The membership names the incarnation that it expects.
-- To *retire* outdated data is to set it aside, so that the node can rejoin empty.
 - A node is *misplaced* if the wrong node answers at its address, such as a node of another cluster.
-- A *target* is the leader's view of its replication to one node.
 - A *site* says where and how a node runs. `site.fit` adapts a command to that machine or pod.
 """
 
@@ -504,7 +501,7 @@ def _may_revoke_automatically(facts: DoctorInput, node: int) -> bool:
 
 
 def _timers(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report runtime switches that are off. A node is *drained* if it starts no election."""
+    """Report runtime switches that are off."""
     for status in facts.now.statuses:
         off = [f"enable_{name}" for name in status.runtime_config.switched_off]
         # A drain is only a remark as long as another voter can start an election.

@@ -2,9 +2,7 @@
 other run.
 
 `target` is the member that the runbook works on. `observed.targets` is unrelated: it has the leader's replication to
-each other member. A node is *blank* if its data directory is empty, and *fenced* if it is excluded from every quorum.
-A *revert* is a node's return with less data than it has acknowledged. The leader accepts a revert only with a
-permission (`revert_armed`).
+each other member.
 """
 
 from __future__ import annotations

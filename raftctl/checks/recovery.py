@@ -7,13 +7,13 @@ By the election rule every later leader held everything that was committed befor
 longer log contains the shorter log. The length of a log alone, or the number of applied entries, would not be
 a safe criterion.
 
-A node with a report is a *survivor*. Its data may be damaged, so `Report` answers three questions:
+A node with a report is a survivor. Its data may be damaged, so `Report` answers three questions:
 
     has_state          Can the new cluster start from this directory?
     has_vote_and_log   Does its log still have every entry that the node acknowledged?
     is_sound           Could the node simply be started again, and count towards a quorum?
 
-An *incarnation* identifies a data directory. A survivor counts as a voter only if the membership names its incarnation.
+A survivor counts as a voter only if the membership names its incarnation.
 
 Source: Raft paper 5.4.1 and figure 8; docs/disaster.md.
 """

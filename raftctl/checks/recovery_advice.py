@@ -5,17 +5,17 @@ A node that was only stopped still has its vote, and is simply started. A node w
 directory rejoins with a new incarnation, which only a quorum of the other voters can admit. Without
 that quorum the old directories are needed.
 
-An *incarnation* identifies a data directory. A node can lack its data in these ways:
+A node can lack its data in these ways:
 
 - Its directory is not the one that the membership names (`is_new_incarnation`). That directory is either empty, or
   left from an earlier incarnation.
-- Its directory is an *older copy*, such as a restored disk image, so its vote cannot be trusted. Either the node
-  reports that, or the leader sees a *revert*: the node's log lacks entries that the node has acknowledged.
-- It was *wiped*, which keeps its vote, and is `recovering`. To the leader, this looks like a revert too.
+- Its directory is an older copy, such as a restored disk image, so its vote cannot be trusted. Either the node
+  reports that, or the leader sees a revert.
+- It was wiped, which keeps its vote, and is `recovering`. To the leader, this looks like a revert too.
 - Its directory was removed while it ran (`directory_gone`).
 
 The advice depends on two questions. `lacks_acknowledged_entries` asks whether the node has forgotten entries, and so
-perhaps its vote. `must_retire` asks whether its data must be set aside (*retired*) before it can rejoin. An operator
+perhaps its vote. `must_retire` asks whether its data must be retired before it can rejoin. An operator
 can *permit* a revert with `allow-next-revert`.
 
     The node has                      lacks_acknowledged_entries   must_retire

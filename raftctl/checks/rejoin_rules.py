@@ -1,11 +1,10 @@
 """The rules of `rejoin-node`, which check the identity of the node, and that enough other voters are up.
 
-There are two procedures. A node that has its data directory is wiped and keeps its vote (`rejoin_rules`). A *blank*
-node has an empty directory, and so has lost its vote. It is admitted with a new incarnation (`blank_rules`).
+There are two procedures. A node that has its data directory is wiped and keeps its vote (`rejoin_rules`). A blank node
+has lost its vote. It is admitted with a new incarnation (`blank_rules`).
 
-An *incarnation* is the id of one data directory, and the membership names the incarnations that it expects. A node
-that runs on an *older copy* of its directory may have forgotten a vote too. So that directory is *retired*, which
-means that it is set aside, and the node is then admitted like a blank one.
+A node that runs on an older copy of its directory may have forgotten a vote too. So that directory is retired, and the
+node is then admitted like a blank one.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """The rules before a single change: transfer, election, purge, permission to revert.
 
 The module also words what a start or restart means for a drained node.
-
-A *drained* node has its elections switched off. A *fenced* node has returned with less data than it had acknowledged,
-and counts for no quorum. The *permission to revert* lets a node return in that state once.
 """
 
 from __future__ import annotations

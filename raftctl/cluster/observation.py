@@ -16,9 +16,6 @@ Each of these terms is stricter than the one before:
 
 So a recovering node is not up, but is not in `down` either.
 
-An *incarnation* identifies a node's data directory. A node that returns with a new directory has the same id, but
-another incarnation.
-
 No I/O: a client gathers the replies. Nothing here needs a leader, so reads work without one.
 Source: docs/concepts.md (which nodes count as up).
 """

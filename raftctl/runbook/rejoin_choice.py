@@ -4,9 +4,9 @@
     its directory is empty, or is an older copy           `RejoinBlank`
     its process is down, and its driver can start it      start it, and then choose
 
-`Rejoin` wipes the node's data, but keeps its vote and its *incarnation*, the id of its data directory. A node that
-has lost its vote could vote twice in one term. So `RejoinBlank` *admits* it: the membership accepts the node with a
-new incarnation. `--blank` asks for that procedure.
+`Rejoin` wipes the node's data, but keeps its vote and its incarnation. A node that has lost its vote could vote twice in
+one term. So `RejoinBlank` *admits* it: the membership accepts the node with a new incarnation. `--blank` asks for that
+procedure.
 
 An unfinished run keeps its procedure, because its own steps change how the node looks: an admitted node is no
 longer empty, and a wiped node may be fenced like an older copy. The choice protects no data. Each procedure

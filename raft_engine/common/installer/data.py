@@ -1,6 +1,6 @@
 """Gives a service its data directory, and never points a node that has data at a directory without that data.
 
-Apart from the directory that `data_dir` names (the *target*), the data may be in three places:
+Apart from the directory that `data_dir` names (the *target directory*), the data may be in three places:
 
 - In the directory that `data_dir` named before. The operator must copy it (`check_move`).
 - In the default directory. The operator must correct `data_dir`, or give the data up (`why_data_is_elsewhere`).

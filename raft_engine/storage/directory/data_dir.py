@@ -22,9 +22,8 @@ created shows such a loss, and the directory is then refused:
 Only the cluster's first entry is written before that flag is set, because it can be written again
 (`ensure_first_entry`).
 
-Each start of a node is a *boot*, with a number and a random name. The identity stores the latest boots,
-so that peers can recognise an older copy of the directory. Opening the directory counts the boot, and
-`name_boot` adds its name.
+The identity stores the latest boots, so that peers can recognise an older copy of the directory. Opening the directory
+counts the boot, and `name_boot` adds its name.
 
 A start recognises a copy by the creation time of the file `hard_state`, which then differs from the time
 in the identity. A node on a copy takes no part in Raft until the copy is confirmed.

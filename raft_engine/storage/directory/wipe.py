@@ -1,7 +1,7 @@
 """Moves a node's data aside while its vote is kept, and restores it.
 
-The *barrier* is an entry that the leader wrote after this node had stopped. The *recovery marker*,
-which is stored beside the vote, says that the node is recovering until its log reaches the barrier.
+The *recovery marker*, which is stored beside the vote, says that the node is recovering until its log reaches the
+barrier.
 
 A wipe has these steps, and the next start completes an interrupted wipe:
 

@@ -37,10 +37,9 @@ class SimCluster(ABC):
     `chaos` supplies the random streams, and numbers and counts the faults. It leaves out the faults whose
     numbers (*serials*) are in `without`. A node's `engine` is None while the node is down.
 
-    Each start of a node is a *boot*. In the handshake of a connection, a process reports its *lineage*,
-    the list of its latest boots, and its peer may refuse it (`sim/handshake.py`). A node's `handshakes`
-    is None while the node is down, and always if `Faults.exchanges_starts` is off. A running node without
-    handshakes accepts every peer and every message, and answers no probe of its address.
+    In the handshake of a connection, a process reports its lineage, and its peer may refuse it (`sim/handshake.py`). A
+    node's `handshakes` is None while the node is down, and always if `Faults.exchanges_starts` is off. A running node
+    without handshakes accepts every peer and every message, and answers no probe of its address.
     """
 
     def __init__(

@@ -8,13 +8,12 @@ Terms:
 - A copy is *put back* when it replaces the directory on which the node runs. The node then lacks
   everything that it has stored since the copy was made.
 - A node on a copy is *excluded*: it takes no part in Raft until the other voters have *confirmed*
-  the copy (`sim/copy_confirmation`). If they know a later run of the node, it is *fenced* instead,
-  which excludes it permanently.
+  the copy (`sim/copy_confirmation`). If they know a later run of the node, it is fenced instead.
 - The *worst moment* to put a copy back is when a quorum has just needed the node for writes that
   the copy lacks, and the leader is about to die (`WorstMoment`).
 - The *original* is the directory that a copy has replaced. Until the copy is confirmed, the node keeps
   it as `original_until_confirmed`, and `takes_no_part` is set. Afterwards the copy has *participated*.
-- A *boot* is one start of a node. Nodes store each other's boots to recognise old directories (`sim/handshake`).
+- Nodes store each other's boots to recognise old directories (`sim/handshake`).
 
 The faults stay within *limits*, so that a cluster can survive them:
 - A copy is put back only while the other voters know what the copy lacks. At most a minority of the

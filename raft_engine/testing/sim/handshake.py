@@ -1,13 +1,12 @@
 """Decides which process of a node the other nodes accept, by applying the transport's rule to every
 simulated message.
 
-Each start of a node is a *boot*, and has a number and a random name. A process reports its *lineage*: its own
-boot, followed by the earlier boots of its directory. Suppose that a node knows boot 6a of a peer:
+A process reports its lineage. Suppose that a node knows boot 6a of a peer:
 
     the peer reports    the node
     6a, 5a, ...         accepts the boot, which is *known*
     7a, 6a, ...         accepts and learns the boot, if the same boot answers at the peer's address
-    6b, 5a, ...         refuses the boot as *stale*, because it runs on a copy from before 6a
+    6b, 5a, ...         refuses the boot as stale, because it runs on a copy from before 6a
 
 `Boots` in `transport/rollback_detection` makes these comparisons. As in a real node, the known boots reach the
 disk a little later, so a crash may lose them.
@@ -154,7 +153,7 @@ class Handshakes:
     def _tell_refused(self, dialer: Process, lineage: Lineage, why: str) -> None:
         """Tell the process that reported `lineage` why it is refused.
 
-        If this node is itself excluded from the cluster, it gives no reason (it is *muted*). It may run on an
+        If this node is itself excluded from the cluster, it is muted, and gives no reason. It may run on an
         older copy of its own directory, so the boots that it knows may be outdated.
         """
         dialer_handshakes = dialer.handshakes

@@ -13,7 +13,7 @@ run. From then on, `feed` gives it each event, and `later` schedules the work of
 
 Some runs put a *copy* of a node's directory in the place of the *original* (`sim/copies`). A copy may lack
 acknowledged data, so the node takes no part in Raft until the other voters have *confirmed* the copy. They
-recognise an old directory by its *boots*, the list of its latest starts (`sim/handshake`).
+recognise an old directory by its lineage (`sim/handshake`).
 
 Source: FoundationDB simulation; TigerBeetle VOPR.
 """

@@ -81,7 +81,7 @@ class Operators:
 
         The steps are those of the runbook:
         1. Stop the node, so that it acknowledges nothing after the barrier.
-        2. Ask the leader for the *barrier*, an entry that a quorum holds without the node.
+        2. Ask the leader for the barrier, an entry that a quorum holds without the node.
         3. `on_barrier`: ask the leader to permit the node's return.
         4. `wipe_after_barrier`: wipe the node, and start it.
 

@@ -1,10 +1,5 @@
 """rejoin-node: wipes a voter, keeps its vote, and rebuilds it from the other nodes.
 
-A *barrier* is a log entry that marks a point in time: a voter that holds it also holds every earlier entry. The
-*permission* lets the leader accept that the node comes back with a shorter log (`runbook/steps/leadership.py`).
-The leader reports an unused permission as `revert_armed`, and `disarm` revokes it. A wipe moves the old data aside on
-the node, where it is called *retired* data. Each start of the node's engine begins a new *engine run*.
-
 The steps are:
 
 1. Compare the leader with another voter. Meanwhile the node copies the leader's data (`runbook/steps/early_copy.py`).

@@ -1,8 +1,5 @@
 """rejoin-node: re-admits a voter that lost its data directory, and with it its vote.
 
-An *incarnation* identifies one data directory of a node, so a node with an empty (*blank*) directory has a new one.
-The leader reports an unused *permission* to admit such a node as `revert_armed`, and `disarm` revokes it.
-
 For Raft a blank node is a new server with the id and addresses of the old server. With permission, the leader
 adds the node as a learner. Once the node has caught up, the leader replaces the old incarnation with the new
 incarnation in one joint change. This runbook grants the permission, waits, and compares the data. If the

@@ -5,8 +5,8 @@ node is back and the cluster is healthy. The driver `http` restarts the engine i
 node.toml again; the other drivers restart the process, which an upgrade needs. Rollback: a stopped node is
 started.
 
-Each start of a node's engine begins a new *engine run*. A node's engine run is recorded before the stop, so a
-different engine run later shows that the node was restarted, even after a crash of raftctl.
+A node's engine run is recorded before the stop, so a different engine run later shows that the node was restarted, even
+after a crash of raftctl.
 
 Source: etcd operations guide (one member at a time, the leader last).
 """

@@ -1,6 +1,6 @@
 """The plan of `backup restore` on etcd: the parameters, the rules, the warnings about lost data, and the initial state.
 
-The data comes from a snapshot file, or from a *survivor*: a member that still answers although the quorum is lost.
+The data comes from a snapshot file, or from a survivor, which still answers although the quorum is lost.
 The new cluster's revision is *bumped* above every revision that a client may have seen, so that it never goes back.
 """
 

@@ -1,7 +1,7 @@
 """Waits until a wiped node has caught up: shows progress, and detects a stall.
 
 A leader fences a node that comes back with less data than it has acknowledged, unless the leader has granted that
-node the *permission* to rejoin (`grant_permission`). The permission exists only in that leader's memory, so it is
+node the permission to rejoin (`grant_permission`). The permission exists only in that leader's memory, so it is
 granted again after a change of leader.
 
 Source: docs/rejoin.md.
@@ -120,7 +120,7 @@ def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit:
 
     A new leader fences the node, because the permission belonged to the previous leader. The permission is
     then granted again, which is safe under any leader. Before the wipe, enough other voters stored a new entry,
-    the *barrier*, and with it every entry that this node had acknowledged.
+    the barrier, and with it every entry that this node had acknowledged.
 
     Raises:
         CtlError: `needs_attention` if the node failed, is stuck, or did not finish in time.

@@ -1,9 +1,6 @@
 """Requests of runbooks to the leader: transfer, new learner, barrier, permission to rejoin. If the leader
 changes, the requests are sent to the new leader.
 
-The *permission to rejoin* lets the leader accept, once, that a node comes back with a shorter log than it has
-acknowledged. The engine's API calls that loss a *revert*, and calls a node that has the permission *armed*.
-
 Source: docs/rejoin.md.
 """
 

@@ -1,12 +1,9 @@
 """Wipes a node, and undoes a wipe, safely even after a crash or a lost reply.
 
-Terms:
-
-- Before a wipe, the node's engine is stopped, and the leader appends a *barrier*. Once enough other voters hold
+- Before a wipe, the node's engine is stopped, and the leader appends a barrier. Once enough other voters hold
   that entry, every later leader has all entries up to it, even if the node loses its data.
-- A wipe deletes nothing. It moves the old data aside on the node, where it is called *retired data*.
-- The wiped node reports that it is *recovering*, until its log holds the barrier again.
-- A *run of the engine* lasts until the engine is started again. The parameter `run` is the run of the runbook.
+- The wiped node reports that it is recovering, until its log holds the barrier again.
+- The parameter `run` is the run of the runbook, not an engine run.
 
 The problem: a wipe is the one step that destroys data, and raftctl often cannot know whether the wipe
 happened. The reply may be lost, raftctl may be killed, and a command of the context may exit with 0 without
