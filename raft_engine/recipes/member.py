@@ -1,9 +1,7 @@
 """Carries out calls on a member, both from its own process and from clients of `connect`.
 
-A call has two encodings (codec.py). The *exact* form keeps the types of the arguments. The *plain* form is the
-msgpack of 0.3.0, which may change them. A call is first tried in the exact form, and `PlainOnly` means that it must
-be sent again in the plain form. That happens if a member is too old for exact calls, or if the cluster *keeps plain
-calls*, that is, behaves as 0.3.0 did until all members pass `exact_calls=True`.
+A call is first tried in the exact form, and `PlainOnly` means that it must be sent again in the plain form. That happens
+if a member is too old for exact calls, or if the cluster keeps plain calls (state.py).
 
 The members *know sessions* once each of them has reported version 2 of the recipes or a later one.
 """

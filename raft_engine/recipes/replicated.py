@@ -19,10 +19,6 @@ every node has the same result. Changes that the command made before the excepti
 Each call is carried out once, even if the leader dies before it replies. `recipes/calling/once.py` retries
 the call, and the sessions in the replicated state hold the results of earlier attempts.
 
-A call has one of two encodings (codec.py). The *exact* form keeps the types of its values. The *plain*
-form is the ordinary msgpack of 0.3.0 and earlier, which a cluster from that time keeps using until its
-members ask for exact calls (state.py). A *program* describes one version of the class (program.py).
-
 The *state* has a version of its own, which does not depend on the form of a call. state.py explains these:
 
 - 2, `SORTED`: snapshots sort dicts and sets, so their order may differ between members.

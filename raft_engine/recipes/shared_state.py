@@ -2,7 +2,7 @@
 
 The objects that callers use are in shared.py, locks.py and queues.py.
 
-A held lock, a claim on an item, and a place in a lock's queue are *leases*: each expires unless it is
+A held lock, a claim on an item, and a place in a lock's queue are leases: each expires unless it is
 renewed within its `ttl_ms` (leases.py). Two names stand for log indexes throughout this file. They are
 stored and sent, so they cannot be renamed:
 

@@ -503,9 +503,6 @@ class ServedMachine:
     its own purposes. The prefixes `raft_` and `_raft_` keep a hook apart from the names that an
     application gives to its commands. The underscore does not mean private: other modules call both kinds.
     Both prefixes exist only because a hook must not be renamed once it is released.
-
-    Two terms come from the recipes. A *program* describes one member's version of the class. An attribute is
-    *set aside* while another member's program lacks it: the changes that commands make to it are undone.
     """
 
     @abstractmethod

@@ -97,9 +97,8 @@ class MemoryCluster:
     def _announce(self) -> None:
         """Write the entries in which the members tell each other what they run.
 
-        A member writes two kinds of entries: *reports* of the versions of commands and recipes that it
-        understands, and an *announcement* of its program, which describes its class. The announcement may
-        have to wait until the reports are applied (`due_entries`), so each member is asked twice.
+        A member writes version reports, and an announcement of its program. The announcement may have to wait until the
+        reports are applied (`due_entries`), so each member is asked twice.
         """
         for _ in range(2):
             for node, machine in self.nodes.items():

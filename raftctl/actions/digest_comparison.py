@@ -4,7 +4,7 @@ Idle nodes are at the same entry anyway; they are *at rest*. While writes are in
 every node computes its digest at that entry.
 
 Nodes that run different versions of an application may hold the same data in different forms, so
-a node can only differ from nodes with the same *program*, which identifies the version.
+a node can only differ from nodes with the same program.
 """
 
 from __future__ import annotations

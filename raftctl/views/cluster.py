@@ -341,7 +341,7 @@ def run_lines(run: RunSummary | None, observed: Observation, dead_run: str | Non
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:
     """Return a line for each alarm, followed by its fix. Alarms that a step of `run` is expected to cause are left out.
 
-    The last lines name the attributes of a replicated class that are *set aside*: a deploy discards their changes.
+    The last lines name the attributes of a replicated class that are set aside.
     """
     lines: list[Part] = []
     for status in observed.statuses:

@@ -1,6 +1,5 @@
 """Encodes and decodes calls and results.
 
-There are two forms. The *exact* form keeps the Python types, and the older *plain* form is ordinary msgpack.
 The exact form is the default from version 4 of the recipes on (state.py lists the versions). The plain form is
 always read, but written only for:
 
@@ -20,8 +19,8 @@ Values are encoded as in snapshots, in pieces called *frames* (values/exact.py).
     call     the msgpack array `[name, time in ms, {argument: value}]`
     report   a call with an empty name and the arguments `{node, version}`
 
-In a *report*, a node states a version that it supports. For example, node 3 reports the version of the
-application's commands with `node` = 3, and the version of the recipes with `node` = -3.
+In its version reports, node 3 states the version of the application's commands with `node` = 3, and the version of the
+recipes with `node` = -3.
 
 **Sessions**
 
@@ -90,8 +89,7 @@ WATCHED: Final = "watched"
 class ExactCall(msgspec.Struct, frozen=True, array_like=True):
     """An encoded command or query.
 
-    The member that receives a command sets its time and its program. A *program* describes one member's version
-    of the application's class (program.py).
+    The member that receives a command sets its time and its program.
 
     Attributes:
         values: The frames of the arguments, with one value for each of `parameters`.

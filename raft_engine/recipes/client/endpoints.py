@@ -3,8 +3,7 @@
 This module keeps the credentials, chooses a member, and turns the member's refusals
 into exceptions.
 
-A call has two encodings. The *exact* form (`values/exact.py`) is tried first. The *plain* form
-(`values/plain.py`) is for older members, which refuse the exact form as malformed.
+A call is first tried in the exact form. The plain form is for older members, which refuse the exact form as malformed.
 
 A request goes either to the leader or to the *current URL*. That is one of the client's URLs, and the next one
 takes its place when it fails. A *long poll* is a query that waits for a change. `unless` in its body stands for

@@ -4,7 +4,7 @@ The client has no directory, no copy of the state and no vote. It opens a sessio
 same numbered write to one member after the other until a member answers. So any member may die at
 any moment.
 
-`endpoints.py` chooses the member. It also explains long polls, and the *exact* and *plain* forms of a call.
+`endpoints.py` chooses the member. It also explains long polls, and the exact and plain forms of a call.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Commands and queries: their decorators, their errors, and the plain form of their calls.
 
-The *plain* form is the ordinary msgpack of 0.3.0 and earlier. codec.py has the newer, exact form.
+codec.py has the exact form.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Keeps the first values of an object's attributes, and observes which attributes its commands use.
 
-The *first value* of an attribute is its value in a new object. An attribute with an annotation is
-*declared*, and is always part of the state. An undeclared attribute becomes state, or *used*, when one
-of these holds:
+An attribute with an annotation is *declared*, and is always part of the state. An undeclared attribute becomes state, or
+*used*, when one of these holds:
 
 - A command has assigned it or changed its value, directly or through any function.
 - The bytecode of the class's commands assigns it, or reads it and its value is mutable (uses.py).
@@ -26,8 +25,7 @@ A command can change an unused attribute in three ways, and each is detected dif
 If commands use an attribute that cannot be stored, a snapshot fails unless leaving the attribute out
 loses no data. A *local* attribute, which the class lists in `raft_local`, is never state.
 
-An attribute that some member's class lacks is *set aside* for a command: the command sees its first
-value, and its changes to the attribute are undone (see `Tracker.command`). A query sees the first value too.
+An attribute that some member's class lacks is set aside for a command (see `Tracker.command`), and for a query.
 """
 
 from __future__ import annotations

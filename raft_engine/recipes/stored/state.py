@@ -3,9 +3,6 @@ and the ages of leases.
 
 state_writing.py specifies how the state is encoded, and state_reading.py restores it.
 
-A *program* describes one member's version of the application's class: its commands, queries and attributes.
-Data is *exact* if its encoding keeps the Python types, and *plain* if it is ordinary msgpack.
-
 **Versions**
 
 The application numbers the versions of its commands, and releases have names such as 0.4.0. Any other version
@@ -18,7 +15,7 @@ version  constant  what it adds
 4        RECORDED  the members' programs, and exact calls
 5        TRACKED   the attributes that commands use, and the members' code
 
-A *report* is an entry that sets one key of `State.versions` (announcing.py sends them). Each node reports the
+A version report sets one key of `State.versions` (announcing.py sends them). Each node reports the
 version that it knows, and the state moves to a version once all members know it. The snapshots of every release hold
 this one table of integers, so it serves several purposes:
 

@@ -297,7 +297,7 @@ def _belongs_to_class(state: State, attribute: _Attribute, programs: Programs) -
     name = attribute.name
     if name.startswith("-"):  # such as the sessions, which every version has
         return True
-    has_first_value = name in state.tracker.first  # a *first value* is the value in a new object
+    has_first_value = name in state.tracker.first
     if not has_first_value:
         return _may_come_from_helper(state, attribute, programs)
     is_declared_or_used_by_commands = name in state.tracker.used

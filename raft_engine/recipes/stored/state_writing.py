@@ -15,7 +15,7 @@ If the map cannot hold some value of the state, snapshots and digests use versio
 
 **The state, version 3**
 
-This encoding is *exact*: it keeps all types and the order of dicts.
+This encoding is exact: it keeps all types and the order of dicts.
 
 A snapshot is the bytes `c1 03`, followed by frames. A frame is a 4-byte big-endian length and a msgpack
 array of tokens (values/exact.py). The frames hold `-versions`, `-sessions` and then the attributes. Each of these
@@ -32,8 +32,7 @@ ttl_ms]`. A released claim is stored under the negated token.
 A snapshot begins with `c1 04`, and has two further values, each as msgpack. Classes of the engine have
 names that begin with `raft.`.
 
-A *program* describes one version of the class. A lease is identified by the index of the entry that
-created or renewed it.
+A lease is identified by the index of the entry that created or renewed it.
 
     value      field       content
     -programs  encoded     Every program that was announced, by id

@@ -4,9 +4,9 @@ The member that receives a call runs this check, whether the call comes from its
 a client. That member also puts its own time into the entry, so a client's clock has no effect on
 the state.
 
-A call arrives in the exact or the plain form (codec.py). It is checked against the *program* of each
-member, which describes that member's version of the class (program.py). Before a rollback, the application
-gives the earlier class to `prepare_deploy`. That class counts as one more member, with the id `EXPECTED`.
+A call arrives in the exact or the plain form (codec.py). It is checked against the program of each member. Before a
+rollback, the application gives the earlier class to `prepare_deploy`. That class counts as one more member, with the id
+`EXPECTED`.
 
 The *version of the state* is another matter. It is the version of the recipes that all members know:
 
@@ -254,7 +254,7 @@ def _expectation(state: State, call: ExactCall, members: Collection[int]) -> byt
 def _attributes_to_set_aside(state: State, command: str, members: Collection[int]) -> list[str]:
     """Return this node's attributes that another member lacks.
 
-    These are *set aside* for the command: it sees their first values, and its changes to them are undone.
+    These are set aside for the command.
 
     Raises:
         NotYetSupported: The command changes such an attribute, and its effect could be lost.

@@ -3,9 +3,9 @@
 Members may run different releases of this package, and different versions of the application's class. So each
 member tells the others through the log what it runs:
 
-1. It *reports* the versions that it knows, in a form that all releases read.
-2. Once every member has reported version 4, it *announces* its *program*, the description of its class (program.py).
-   The first announcement moves the cluster to version 4.
+1. It reports the versions that it knows, in a form that all releases read.
+2. Once every member has reported version 4, it announces its program. The first announcement moves the cluster to version
+   4.
 
 Numbers such as "version 4" refer to the format of this package's entries, and `RECIPES_VERSION` lists them.
 `state.is_exact` is true from version 3 on, and `state.is_recorded` from version 4 on.
@@ -18,8 +18,8 @@ Numbers such as "version 4" refer to the format of this package's entries, and `
     Report(7, 2)                     Node 7 knows version 2 of the application's commands.
     Report(-7, 5)                    Node 7 knows version 5 of this package's entries.
     Report(CLUSTER, SORTED)          All nodes must sort their dicts when version 3 begins.
-    Report(CALLS, _PLAIN_CALLS)      The cluster uses *plain* calls, which are ordinary msgpack.
-    Report(CALLS + 7, _EXACT_CALLS)  Node 7 wishes for *exact* calls, which keep the Python types.
+    Report(CALLS, _PLAIN_CALLS)      The cluster uses plain calls.
+    Report(CALLS + 7, _EXACT_CALLS)  Node 7 wishes for exact calls.
 
 **Formats**
 

@@ -1,10 +1,8 @@
 """Records a member's program, and settles the first values of its attributes.
 
-A *program* describes a member's version of the class, and each member announces its program in a log entry.
-
-The *first value* of an attribute is its value in a new object. Two versions of a class may disagree on
-it. So the announcement of a program carries the first values, and all nodes adopt those of the first
-announcement that names an attribute. The attribute is then *settled*.
+Two versions of a class may disagree on the first value of an attribute. So the announcement of a program carries the
+first values, and all nodes adopt those of the first announcement that names an attribute. The attribute is then
+*settled*.
 """
 
 from __future__ import annotations
@@ -121,9 +119,9 @@ def record(state: State, announcement: Announcement) -> None:
 def _keep_exact_calls(state: State) -> None:
     """Keep the encoding of calls unchanged when the state moves from version 4 to version 5.
 
-    Calls have two encodings, the older *plain* one and the *exact* one ("Plain calls" in state.py). The entry
-    `versions[CALLS]` can ask for plain calls. A state of version 4 ignores that entry and always uses exact calls,
-    but a state of version 5 obeys it. If the entry stayed, calls would become plain again, and results would change.
+    The entry `versions[CALLS]` can ask for plain calls ("Plain calls" in state.py). A state of version 4 ignores that
+    entry and always uses exact calls, but a state of version 5 obeys it. If the entry stayed, calls would become plain
+    again, and results would change.
     """
     state.versions.pop(CALLS, None)
 

@@ -4,9 +4,8 @@ The node stops only if the recorded programs prove that it would lose an effect 
 differences cause only a warning. After a deploy, all nodes replay old entries with the changed code, so
 a stricter rule would stop them all.
 
-A version of the class has two identities. Its *program* describes its commands, queries and attributes
-(program.py). Its *code* is a hash of its source text, which even a comment changes. An attribute that some
-member lacks is *set aside*: a command sees its first value, and cannot change it.
+A version of the class has two identities: its program, and its *code*. The code is a hash of its source text, which even
+a comment changes.
 
 The *writer* of an entry is the member that received the call. The entry has the id of the writer's program in
 `call.program`, and the attributes that the writer has set aside in `call.without`.

@@ -6,7 +6,7 @@ aside, so the returning code runs with its flag off. There are two histories:
 
 - The members were rolled back to code from before the flag. That code equals the returning code with its flag off, so
   all nodes agree. But the flag comes on again when the deploy ends, which causes a warning.
-- The members have *retired* the flag, so their code always behaves as if it were on. The nodes would store different
+- The members have retired the flag, so their code always behaves as if it were on. The nodes would store different
   data, so the returning version is refused.
 
 **Evidence.** The recorded programs are in the order in which they first ran, and either of two things in that order

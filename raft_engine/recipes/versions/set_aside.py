@@ -1,8 +1,5 @@
 """Reports the attributes that admission.py sets aside during a deploy or after `prepare_deploy`.
 
-An attribute is *set aside* while some member's version of the class lacks it. Commands and queries then
-see its initial value, and changes to it are discarded.
-
 The report follows the programs in the log, so it includes members that are down. It is not an alarm,
 because a released raftctl fails `health` for any alarm that it does not know, which would stall rolling deploys.
 """
