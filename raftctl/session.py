@@ -1,9 +1,6 @@
 """What a command works with: settings, output, deadline, and the client of the cluster.
 
-A *context* is a named entry of the configuration file, with the endpoints and credentials of one cluster. A
-*cluster's directory* is the folder with its certificates and tokens file, which also lists its machines. If nothing
-else names a cluster, a context is derived from that directory. A *poll* asks every node for its status, and its
-result is an `Observation`.
+If nothing else names a cluster, a context is derived from the certificate directory.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ If the cluster was recovered without that disk, the two logs may fork:
     1 ... common -+- ... last    the log on the disk
                   +- ... kept    the log that the recovery kept, which the cluster continues
 
-The result decides which keys are restored. A plain restore brings back old values. A *replay* (`--after`) repeats
+The result decides which keys are restored. A plain restore brings back old values. A replay (`--after`) repeats
 writes that the cluster never had, such as those on the disk's branch.
 
 Source: Raft paper 5.3 (log matching), 5.4.1 (which log is more up to date).

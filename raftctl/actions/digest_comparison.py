@@ -1,6 +1,6 @@
 """Compares the state machines of all nodes by their digests at one log entry.
 
-Idle nodes are at the same entry anyway; they are *at rest*. While writes are in progress, the leader appends a mark, and
+Nodes at rest are at the same entry anyway. While writes are in progress, the leader appends a mark, and
 every node computes its digest at that entry.
 
 Nodes that run different versions of an application may hold the same data in different forms, so

@@ -1,8 +1,7 @@
 """Compares the machines of a cluster's directory with the members, for `cluster apply` and `doctor`.
 
-The *directory* is the folder with the cluster's certificates, and it knows a *machine* for each node's certificate.
-A machine is *in use* unless the local files show that it is a former member's, or a node with a higher id has its
-host and port (`machines_in_use`). The *context* is the cluster's entry in raftctl's configuration.
+The certificate directory knows a *machine* for each node's certificate. A machine is *in use* unless the local files show
+that it is a former member's, or a node with a higher id has its host and port (`machines_in_use`).
 
 A machine that is not a member is either *removed* or waits to join. `cluster apply` disables a removed machine, so
 that takes evidence. The directory records former members, but misses a removal that was made in another copy of it, or

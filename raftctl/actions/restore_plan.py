@@ -5,7 +5,7 @@ Backup and cluster are read side by side, once, in the order of the keys. The ch
 temporary file, so memory does not grow with the number of keys, and the backup may be a pipe.
 
 A recovery keeps the log of the survivors, and so may lose writes that only a lost node had. If that node's disk is
-found, `--after` copies these writes from a backup of the disk. That is a *replay*.
+found, `--after` copies these writes from a backup of the disk. That is a replay.
 
 A key's revision is the log index of its last write. `History` (`backup_history.py`) has the limits with which
 revisions are compared. For example, a replay treats the writes on a disk with 100 entries like this:

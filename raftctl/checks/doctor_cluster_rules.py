@@ -1,8 +1,7 @@
 """Rules of `raftctl doctor` about the cluster as a whole, and about the connection to it.
 
 A rule gets two polls, `facts.before` and `facts.now`, and yields its findings. `RULES` at the end has the rules' ids.
-A node has *moved* if it advertises another raft address than the membership lists. An address is *misplaced* if the
-wrong node answers there, such as a node of another cluster.
+A node has *moved* if it advertises another raft address than the membership lists.
 """
 
 from __future__ import annotations

@@ -5,7 +5,6 @@ A rule gets two polls, `facts.before` and `facts.now`, and yields its findings. 
 One cause often shows in several ways, so a rule skips what another rule explains better.
 
 - A command in a fix is *automatic* if `doctor --fix` may run it.
-- A node is *misplaced* if the wrong node answers at its address, such as a node of another cluster.
 - A *site* says where and how a node runs. `site.fit` adapts a command to that machine or pod.
 """
 

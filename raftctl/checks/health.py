@@ -144,8 +144,8 @@ def _quorum(observed: Observation) -> Check:
 def _absences(observed: Observation) -> list[str]:
     """Describe each member that is not up, and each endpoint that fails the check of the members."""
     unidentified = [report for report in observed.nodes if report.node_id is None]
-    # An endpoint without a node id may merely be outdated. It fails the check only if the wrong node answers there
-    # (it is *misplaced*), or if the members are unknown, so that it may belong to one of them.
+    # An endpoint without a node id may merely be outdated. It fails the check only if it is misplaced, or if the members
+    # are unknown, so that it may belong to one of them.
     failing_endpoints = [report for report in unidentified if report.is_misplaced or not observed.knows_members]
     absent = [f"node {node_id} {_member_absence(observed, node_id, why)}" for node_id, why in observed.absences.items()]
     return absent + [f"{report.management} {_endpoint_absence(report)}" for report in failing_endpoints]

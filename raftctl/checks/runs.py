@@ -1,6 +1,6 @@
 """Tells the planned effects of a runbook from faults, so that `doctor` advises no fix for a step in progress.
 
-A *run* is one execution of a runbook, and there are two records of it:
+There are two records of a run:
 
 - The cluster's lock (`facts.run`) is visible from every machine. If the run's process is killed, the run still
   counts as `running` until the lock expires.

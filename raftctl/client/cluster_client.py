@@ -10,8 +10,7 @@ A request takes one of three routes:
 - `_send_with_one_retry` is for keys, and needs no poll first. It tries the endpoints until one can serve the request.
   To choose among them it sends *probes*, which are quick requests for `/livez`.
 
-`Discovery` knows the URLs, which of them are *silent* (do not answer), and which lead to *strangers* (nodes of
-another cluster).
+`Discovery` knows the URLs, which of them are silent, and which lead to strangers.
 Source: docs/http-api.md.
 """
 

@@ -5,9 +5,8 @@ members and then ask each member, fails when it matters: that endpoint may be de
 another cluster; it may be a balancer in front of members that cannot be reached directly; and one
 unresponsive node would hold up every command for a whole timeout.
 
-A member's *home* is its own management URL, as the membership lists it. A *stranger* is a node of another
-cluster. A node is *misplaced* if it is a stranger, or has the id of another node. The *outcome* of asking a URL is
-an *answer*, which has a status, or an error. A URL is *silent* if that error is `unreachable`.
+A member's *home* is its own management URL, as the membership lists it. The *outcome* of asking a URL is an *answer*,
+which has a status, or an error. A URL is *silent* if that error is `unreachable`.
 
 `Discovery.observe` polls in rounds:
 

@@ -3,8 +3,8 @@
 A request that certainly never arrived is distinguished from one whose reply was lost, as the latter
 may have taken effect.
 
-Three time limits apply. The *deadline* ends the whole command. The *request timeout* limits one request. A *poll*
-only asks for a node's status or whether it runs, and usually has a shorter timeout, so that a dead node delays little.
+Three time limits apply. The *deadline* ends the whole command. The *request timeout* limits one request. A poll only asks
+for a node's status or whether it runs, and usually has a shorter timeout, so that a dead node delays little.
 
 Near the deadline, the timeouts shrink to fit the time that is left, and even a healthy node may miss them. Such a
 request is *cut short*. It fails with `NoTimeLeftError`, so that the node is not reported as down.

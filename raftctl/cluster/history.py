@@ -6,8 +6,7 @@ operator's action is recorded by the node that carried it out, and is placed by 
 time that was recorded; `clock_conflicts` says where those times contradict each other.
 
 raftctl sends the typed command with each request, followed by an invocation id that is the same for all
-requests of that command, so that the requests become one event. A *run* is one execution of a runbook, and each of its
-requests is an event of its own.
+requests of that command, so that the requests become one event. Each request of a runbook's run is an event of its own.
 
 `history` warns if recorded times contradict each other by more than 5 seconds.
 

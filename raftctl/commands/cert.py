@@ -1,11 +1,7 @@
 """cert ca, node, client, renew, show: the certificates of a cluster, kept in one directory.
 
-Terms in this module:
-
-- The *folder* is that directory. In a `folder.together()` block, files are collected, and written when the block ends.
-- A *stem* is the base name of a certificate's files: `ca`, `node-2` or `client-alice`.
-- A client's certificate has an *id*, so that it can be revoked alone. A renewal normally keeps the id.
-- The nodes *admit* a client's certificate if a line of the tokens file gives a role to one of its DNS names.
+`certificate_folder.py` explains the id of a client's certificate, the lines that admit it, and `folder.together()`.
+A renewal normally keeps the id.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Chooses the context of `cluster apply`. The directory decides, and a missing context is derived from it.
 
-The *directory* (`folder`) is a cluster's certificate directory. A session can *switch* to a saved context, or *assume* one
-that exists only in memory.
+A session can *switch* to a saved context, or *assume* one that exists only in memory.
 """
 
 from __future__ import annotations

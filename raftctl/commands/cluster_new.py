@@ -1,8 +1,7 @@
 """cluster new: writes one directory for each machine of a secure cluster, with everything that it
 needs.
 
-The *folder* is the certificate directory, normally `certs/`. The *typed* machines are those of the command line, and the
-*present* machines are those that the folder already knows.
+The *typed* machines are those of the command line, and the *present* machines are those that the folder already knows.
 
 When the command is repeated, its hosts mean one of three things:
 

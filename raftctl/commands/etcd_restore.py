@@ -3,8 +3,7 @@
 In this module, `pod_options` are the options of etcd in the manifest of this machine's static pod. They are empty if
 this machine has no such manifest.
 
-etcd knows a member by its *id*. raftctl gives each member a small *node number*, which the context stores with the
-member's name. Unless its name says otherwise, a mapping of members has these numbers as keys.
+Unless its name says otherwise, a mapping of members has node numbers as keys.
 
 A member that is typed as `--member NAME=PEER-URL,CLIENT-URL` has no id yet. It gets a negative one, which no real
 member has, and by which `_has_typed_urls` recognises it.

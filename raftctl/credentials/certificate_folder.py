@@ -9,7 +9,6 @@ trusted until it is dropped.
 
 The terms of this module:
 
-- A *stem* is the base name of a certificate's files, such as `node-1` or `client-alice`.
 - A client's certificate has two DNS names. The first, `STEM.DOMAIN`, names its *owner*. The second adds an *id*, so
   that one certificate can be revoked without the owner's others.
 - A line of the tokens file *admits* a certificate if it gives a role to one of the certificate's names.

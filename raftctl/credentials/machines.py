@@ -1,8 +1,7 @@
 """The machines for which a certificate folder has nodes.
 
-The *certificate folder* holds a cluster's CA and certificates. A *machine directory* lies beside it, and holds what
-one node needs, including its addresses. It may be missing on this computer. The *endpoints* are the hosts and
-ports that the folder's context lists.
+A *machine directory* lies beside the certificate directory, and holds what one node needs, including its addresses. It
+may be missing on this computer. The *endpoints* are the hosts and ports that the folder's context lists.
 """
 
 from __future__ import annotations

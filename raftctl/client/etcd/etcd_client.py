@@ -3,7 +3,7 @@
 A command that has no counterpart on etcd is refused before it uses this client, according to the command's
 row in `command_table.py`.
 
-A *node* is raftctl's number for a member, while etcd's own messages use the member's id. A *revision* is etcd's count
+`node` is a node number, while etcd's own messages use the member's id. A revision is here etcd's count
 of the changes to its keys, and is not a log index. In `encode({1: ...})`, the keys are protobuf field numbers.
 """
 
@@ -175,7 +175,7 @@ class EtcdClient:
         - The lowest revision of the members works under load. But it may fail if etcd last compacted at that revision:
           etcd has that hash only if it was cached before the compaction, and loses it at a restart.
 
-        The present revision comes first if the members are *at rest*: all have committed and applied the same entry.
+        The present revision comes first if the members are at rest.
         """
         positions = self._positions(nodes)
         prefers_present = positions.is_at_rest  # matters only if `at` is None

@@ -3,7 +3,7 @@
 etcd's leader reports nothing about its followers. So a follower's lag is the leader's committed index minus
 the follower's own applied index.
 
-A member has two keys. Its *id* is etcd's own, and its *number* is the node number that `Numbering` gives it.
+A member has two keys: etcd's own `id`, and the node number that `Numbering` gives it.
 
 A poll asks the endpoints, takes the newest member list from their replies, and asks the remaining members. The
 observation has a *row* (`NodeReport`) for each member, whether it answers or not. Three kinds of reply become errors:

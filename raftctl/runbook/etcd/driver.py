@@ -16,8 +16,8 @@ Stopping and starting take the same steps in all three ways: `_ask_person`, whic
 `_do_verb`, which chooses the way; and `_until`, which waits for the effect.
 
 Every command may be repeated. A command that has succeeded or was printed proves nothing: a stop and a start
-are observed at the member's addresses, and a *stranger*, which is a member that answers with the wrong identity, is
-stopped. `Location.old_id` is the id that the member had when the run was planned. It is the right id until a rebuild.
+are observed at the member's addresses, and a stranger is stopped. `Location.old_id` is the id that the member had when
+the run was planned. It is the right id until a rebuild.
 """
 
 from __future__ import annotations

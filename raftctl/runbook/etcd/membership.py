@@ -1,8 +1,8 @@
 """The steps that `rejoin-node` and `replace-node` on etcd share: remove a member, add one, and compare the data.
 
-etcd knows a member by its *id*, and raftctl's polls know it by a *node number*. The new member has neither until it is
-added. So the steps select a member with a predicate `is_meant`, such as `state.is_old` or `state.has_url`, and
-`number_of` looks that member up in the latest poll, whose list of members the client keeps (`listed_members`).
+The new member has neither an id nor a node number until it is added. So the steps select a member with a predicate
+`is_meant`, such as `state.is_old` or `state.has_url`, and `number_of` looks that member up in the latest poll, whose list
+of members the client keeps (`listed_members`).
 """
 
 from __future__ import annotations
