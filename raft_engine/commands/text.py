@@ -141,7 +141,7 @@ def _log_lines(log: Report | None) -> list[str]:
 
 
 def _runs_lines(runs: list[Report], last_index: int) -> list[str]:
-    """Return a row for each *run*: the consecutive entries that one leader wrote in one term.
+    """Return a row for each log run.
 
     A run ends before the next one begins, or else at `last_index`.
     """

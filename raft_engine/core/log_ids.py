@@ -1,6 +1,6 @@
 """The log ids of the live log, stored as runs of entries of one leader.
 
-A *run* is stored as its first index, its term and its leader, and ends where the next run begins.
+A log run is stored as its first index, its term and its leader, and ends where the next run begins.
 The *purge point* `purged` is the id of the last entry that was purged.
 
 Invariant: runs begin at `purged.index + 1` and have no gap; terms never decrease; `last` is

@@ -438,7 +438,7 @@ class EngineLoop:
     def _watch_disk(self, now: Millis) -> None:
         """Tell the core how long each disk call in progress has hung.
 
-        From such waits, the core decides whether this node is *stalled*. Its latest verdict is passed to the store.
+        From such waits, the core decides whether this node is stalled. Its latest verdict is passed to the store.
         """
         if self._directory is None or self._core is None:
             return

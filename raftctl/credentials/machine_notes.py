@@ -4,9 +4,9 @@
     # decommissioned: node 3
     # timer: backups on node 1 with token 5f3a9c1e
 
-A removed node counts as *decommissioned* once its machine is disabled or gone. The notes are comments in the tokens
-file, so that they are shared together with its revocations, and so that earlier releases keep them. Their order means
-nothing, so two copies can be merged by keeping the lines of both. The machines get the file without the notes.
+The notes are comments in the tokens file, so that they are shared together with its revocations, and so that earlier
+releases keep them. Their order means nothing, so two copies can be merged by keeping the lines of both. The machines get
+the file without the notes.
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@
 also examines an empty machine, and brings credentials to a machine with an earlier release. These modules
 therefore import only the standard library, each other, and the node's parser tomli, which is sent with them.
 
-Operators keep the files of a cluster in a directory, of which each operator may have a *copy*. The *sender* of a
-request is the one whose copy is being applied. A machine's *present* settings are those in its node.toml, and its
-*intended* settings are those that were sent, merged with the edits that were made on the machine.
+The *sender* of a request is the operator whose copy of the certificate directory is being applied. A machine's *present*
+settings are those in its node.toml, and its *intended* settings are those that were sent, merged with the edits that were
+made on the machine.
 """
 
 from typing import Final

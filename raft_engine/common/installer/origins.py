@@ -1,8 +1,8 @@
 """Remembers which copy of a cluster's directory each setting came from, to tell a colleague's value from one's own.
 
-Each operator may run `cluster apply` from their own *copy* of the cluster's directory, and `request.copy` is the id
-of the sender's copy. An outdated copy could undo a colleague's change unnoticed. So the machine records which copies
-have applied each value. A value that the sender's copy has never applied is *foreign*. No clock is needed for that.
+`request.copy` is the id of the sender's copy of the certificate directory. An outdated copy could undo a colleague's
+change unnoticed. So the machine records which copies have applied each value. A value that the sender's copy has never
+applied is *foreign*. No clock is needed for that.
 
 For example, copy A sets a value to 1, and copy B changes it to 2. If A sends 1 again, it replaces a foreign value. If A
 is updated and sends 2, it joins B in the `Origin` of that value, and the 2 is no longer foreign to A.

@@ -1,8 +1,8 @@
 """Excludes a simulated node that runs on a copy of its directory, until the other voters confirm the copy.
 
 The confirmation takes two rounds of questions. The first round only asks the other voters what they
-know. If their answers suffice, the second round asks again and *claims* this boot (this start of the
-node). A voter stores the claim before it answers, and from then on refuses the original directory.
+know. If their answers suffice, the second round asks again and claims this boot. A voter stores the claim before it
+answers, and from then on refuses the original directory.
 
 `CopiedDirectory` decides why a node is excluded, and how to answer and judge, as in a real node.
 The asking is simulated here, so that any fault may happen between two answers. Unlike a real node, a

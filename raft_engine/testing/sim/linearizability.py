@@ -167,7 +167,7 @@ class _DeadEnd(NamedTuple):
 class _Search:
     """Searches, depth first, for an order in which the operations of one key can have taken effect.
 
-    To *place* an operation is to append it to that order. The search succeeds when all answered operations
+    To place an operation is to append it to that order. The search succeeds when all answered operations
     are placed, and backtracks where no operation fits. An operation's *number* is its position in `_all`,
     so the answered operations have the lowest numbers.
 

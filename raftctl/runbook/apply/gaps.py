@@ -1,7 +1,7 @@
 """Tells the operator of `cluster apply` what the certificate directory lacks, so that no machine is left out silently.
 
-Each operator may have their own *copy* of that directory. A copy has a *gap* if it lacks a node, a certificate, a key,
-or the note that a node was removed, for example because a colleague has made the change in another copy.
+An operator's copy has a *gap* if it lacks a node, a certificate, a key, or the note that a node was removed, for example
+because a colleague has made the change in another copy.
 """
 
 from __future__ import annotations

@@ -5,8 +5,7 @@ Credentials are never rolled back. An unfinished run is not continued: the machi
 repeated command makes a new plan.
 
 A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`). A *stray* is a
-credential that a machine has, and that the certificate directory does not know (`strays.py`). Each operator may have
-their own *copy* of that directory.
+credential that a machine has, and that the certificate directory does not know (`strays.py`).
 
 A *timer* is a systemd timer that runs backups or repairs on one machine. It has a token of its own, whose name in the
 tokens file is the timer's `owner`. `ApplyState` in `planning.py` describes the fields of the state.
