@@ -25,7 +25,11 @@ _VALUES: Final = (
     "image=raft-engine,cluster=orders,repair.enabled=true,backup.enabled=true,"
     "existingSecrets.nodes=raft,existingSecrets.raftctl=raftctl"
 )
-_SHARED: Final = ("values.yaml", "templates/_helpers.tpl", "templates/_job.tpl", "files/release.py", "files/setup.py")
+_SHARED: Final = (
+    "values.yaml",
+    *(f"templates/_{name}.tpl" for name in ("helpers", "job", "node")),
+    *(f"files/{name}.py" for name in ("release", "setup")),
+)
 
 
 def pages() -> dict[Path, str]:

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (4768d79c8697). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (a58e3be0511c). docs/kubernetes.md says how to use your copy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: raft}
@@ -51,27 +51,32 @@ spec:
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: raft, labels: {app: raft}}
+metadata: {name: raft, labels: {app: raft}, annotations: {raft-engine/chart: "raft"}}
 spec:
   serviceName: raft
   replicas: 3  # keep equal to the number of members: applying a smaller number deletes their pods
   podManagementPolicy: Parallel  # no pod is ready before a majority runs
-  minReadySeconds: 10  # a pod that fails soon after its start halts a rollout
+  minReadySeconds: 10  # from Kubernetes 1.34 on, a pod that fails soon after its start halts a rollout
   updateStrategy: {type: RollingUpdate}
   selector: {matchLabels: {app: raft}}
   template:
-    metadata: {labels: {app: raft}}
+    metadata:
+      labels:
+        app: raft
+      annotations:
+        raft-engine/template: 4805c97a9c1a514e
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -83,13 +88,16 @@ spec:
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           command: [/bin/sh, -c]
           args:
             - |
               ordinal="${HOSTNAME##*-}"
-              sed "s/@ID@/$((ordinal + 1))/; s/@ORDINAL@/$ordinal/" /etc/raft/template/node.toml > /run/raft/node.toml
+              case "$POD_IP" in *:*) any='[::]' ;; *) any=0.0.0.0 ;; esac
+              sed "s/@ID@/$((ordinal + 1))/; s/@ORDINAL@/$ordinal/; s/0[.]0[.]0[.]0:/$any:/" /etc/raft/template/node.toml > /run/raft/node.toml
               printf '\n%s\n' "$SETTINGS" >> /run/raft/node.toml
               trap exit TERM
               if [ -e /run/raft/hold ]; then echo "The node is held until you delete /run/raft/hold."; fi
@@ -100,6 +108,7 @@ spec:
               value: |
                 [kv]
                 forward_writes = true
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: RAFT_ENGINE_STAY_ON_DAMAGE, value: "1"}  # an image before 0.5.0 would refuse the flag
             - {name: RAFT_ENGINE_STAY_ON_FULL_DISK, value: "1"}
             - {name: RAFTCTL_STATE, value: /tmp/raftctl}  # for raftctl in this pod, whose root is read-only

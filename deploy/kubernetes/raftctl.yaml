@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (216863118a9b). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (2ffc9b90001b). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -7,26 +7,31 @@ spec:
   replicas: 1
   selector: {matchLabels: {app: raftctl}}
   template:
-    metadata: {labels: {app: raftctl}}
+    metadata:
+      labels:
+        app: raftctl
     spec:
       terminationGracePeriodSeconds: 1  # sleep ignores SIGTERM as process 1
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: raftctl
           image: raft-engine
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           command: ["sleep", "infinity"]
           workingDir: /operator
           env:
@@ -35,7 +40,9 @@ spec:
             - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
             - {name: RAFTCTL_STATE, value: /operator/state}
           resources:
-            requests: {cpu: 10m, memory: 64Mi}
+            requests:
+              cpu: 10m
+              memory: 64Mi
           volumeMounts:
             - {name: secret, mountPath: /etc/raftctl, readOnly: true}
             - {name: work, mountPath: /operator}
@@ -72,23 +79,31 @@ data:
     import httpx
   
     ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-    _GROUPS: Final = {"configmaps": "api/v1", "secrets": "api/v1", "statefulsets": "apis/apps/v1"}
+    NODES_MAX: Final = 9
+    """The largest value of `replicas`."""
   
   
     @dataclass(frozen=True)
     class Release:
-        """The values that the template passes in the variable RELEASE. `settings` is the end of node.toml."""
+        """The values that the template passes in the variable RELEASE.
+  
+        `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets `pod_template`,
+        the hash of the nodes' pod template.
+        """
   
         name: str
+        helm_release: str
         cluster: str
         replicas: int
         init: bool
         paused: bool
         settings: str
         makes_secrets: bool
+        node_secret: str
         admin_secret: str
         cluster_domain: str
         extra_names: list[str]
+        pod_template: str = ""
   
         @property
         def marker(self) -> str:
@@ -100,8 +115,14 @@ data:
             """The class that the nodes serve, or "" for the key-value store."""
             return str(tomllib.loads(self.settings).get("state_machine", {}).get("class", ""))
   
+        def pod(self, node_id: int) -> str:
+            return f"{self.name}-{node_id - 1}"
+  
+        def claim(self, node_id: int) -> str:
+            return f"data-{self.pod(node_id)}"
+  
         def host(self, node_id: int) -> str:
-            return f"{self.name}-{node_id - 1}.{self.name}"
+            return f"{self.pod(node_id)}.{self.name}"
   
   
     def id_of_class(name: str) -> str:
@@ -139,8 +160,23 @@ data:
   
         def _request(self, method: str, kind: str, rest: str, body: object = None) -> httpx.Response:
             token = (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
-            path = f"/{_GROUPS[kind]}/namespaces/{self.namespace}/{kind}{rest}"
+            group = "apis/apps/v1" if kind == "statefulsets" else "api/v1"
+            path = f"/{group}/namespaces/{self.namespace}/{kind}{rest}"
             return self._client.request(method, path, json=body, headers={"Authorization": f"Bearer {token}"})
+  
+  
+    def why_secrets_are_needed(release: Release, kubernetes: Kubernetes) -> str:
+        """Name the missing secrets without which pods cannot start, or return "" if there are none."""
+        missing = [name for name in (release.node_secret, release.admin_secret) if kubernetes.get("secrets", name) is None]
+        if not missing:
+            return ""
+        subject = f"The secret {missing[0]} is" if len(missing) == 1 else f"The secrets {' and '.join(missing)} are"
+        if not release.makes_secrets:
+            return f"{subject} missing, so pods cannot start. Create what the value existingSecrets names."
+        return (
+            f"{subject} missing, so pods cannot start. Restore your copy, or name your own secrets in existingSecrets. "
+            'For a new CA and new tokens, follow "Replace lost secrets" in docs/kubernetes.md, which keeps the data.'
+        )
   
   
     def log_in(secret: dict[str, Any]) -> None:
@@ -152,9 +188,9 @@ data:
             os.environ[variable] = str(file)
   
   
-    def succeeds(*command: str) -> bool:
+    def exit_code_of(*command: str) -> int:
         """Run a command, whose output goes to the Job's log."""
-        return subprocess.run(command, check=False).returncode == 0
+        return subprocess.run(command, check=False).returncode
   
   
     def error_of(*arguments: str) -> str:
@@ -173,7 +209,7 @@ data:
     """Creates the secrets of a release and forms its cluster, once in the life of that cluster.
   
     The script may be killed at any step, and may run again or twice at a time. It only creates objects, and Kubernetes lets
-    only the first creation of a name succeed. Once the marker exists, the script does nothing.
+    only the first creation of a name succeed. Once the marker exists, the script creates nothing.
     """
   
     from __future__ import annotations
@@ -183,18 +219,33 @@ data:
     import sys
     import tempfile
     import time
+    from datetime import UTC, datetime, timedelta
     from pathlib import Path
-    from typing import Final
+    from typing import Any, Final
   
-    from release import Kubernetes, Release, error_of, id_of_class, log_in, nodes, this_release
+    from release import (
+        NODES_MAX,
+        Kubernetes,
+        Release,
+        error_of,
+        id_of_class,
+        log_in,
+        nodes,
+        this_release,
+        why_secrets_are_needed,
+    )
   
-    NODES_MAX: Final = 9
-    """The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
+    COPY_WITHIN: Final = timedelta(minutes=10)
+    """For this long, the tokens in the CA's secret are taken for those of an interrupted run. Later, some may be revoked."""
     RETRY_S: Final = 5
   
   
     def set_up(release: Release, kubernetes: Kubernetes) -> None:
         if kubernetes.get("configmaps", release.marker):
+            if why := why_secrets_are_needed(release, kubernetes):
+                if release.makes_secrets:
+                    sys.exit(f"error: {why}")
+                print(why)  # another program may be about to create them
             print(f"Nothing to do: the ConfigMap {release.marker} records that the cluster was formed.")
             print("If all volumes are lost, restore a backup. For an empty cluster, run: raftctl init")
             return
@@ -211,7 +262,13 @@ data:
     def create_secrets(release: Release, kubernetes: Kubernetes) -> None:
         """Store all credentials in the CA's secret, and copy the others from there. So all secrets belong to one CA."""
         name = release.name
-        if kubernetes.get("secrets", f"{name}-ca") is None:
+        earlier = kubernetes.get("secrets", f"{name}-ca")
+        if earlier and kubernetes.get("secrets", name) is None and may_be_outdated(release, kubernetes, earlier):
+            sys.exit(
+                f"error: the secret {name} is missing, and the tokens in {name}-ca may have been revoked; "
+                'follow "Replace lost secrets" in docs/kubernetes.md'
+            )
+        if earlier is None:
             taken = [one for one in (name, release.admin_secret) if kubernetes.get("secrets", one)]
             if taken:
                 sys.exit(f"error: the secret {taken[0]} exists already; name your secrets in the value existingSecrets")
@@ -225,8 +282,17 @@ data:
             kubernetes.create("secrets", secret, name, {"ca.crt": files["ca.crt"], "token": files[f"{owner}.token"]})
   
   
+    def may_be_outdated(release: Release, kubernetes: Kubernetes, authority: dict[str, Any]) -> bool:
+        """Whether the nodes' secret may have existed before. The admin's secret is created after it."""
+        age = datetime.now(UTC) - datetime.fromisoformat(authority["metadata"]["creationTimestamp"])
+        return age > COPY_WITHIN or kubernetes.get("secrets", release.admin_secret) is not None
+  
+  
     def new_credentials(release: Release, namespace: str) -> dict[str, str]:
-        """Return the files of a new CA, with its certificates and tokens, in base64."""
+        """Return the files of a new CA, with its certificates and tokens, in base64.
+  
+        Each possible node gets a certificate now, so that growing changes no secret.
+        """
         endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{release.cluster_domain}")
         shared = [*(f"{release.name}-client{ending}" for ending in endings), *release.extra_names]
         own = [f"{node}={','.join(release.host(node) + ending for ending in endings)}" for node in range(1, NODES_MAX + 1)]
@@ -279,7 +345,7 @@ kind: Role
 metadata: {"annotations":{},"labels":{"app":"raft-setup"},"name":"raft-setup"}
 rules:
   - {apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [raft-formed]}
-  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [raftctl]}
+  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [raft, raftctl]}
   - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -292,39 +358,46 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   labels: {app: raft-setup}
-  name: raft-setup-55644895
+  name: raft-setup-1f19d2dc
 spec:
   ttlSecondsAfterFinished: 0
   template:
-    metadata: {labels: {app: raft-setup}}
+    metadata:
+      labels:
+        app: raft-setup
     spec:
       restartPolicy: Never
       terminationGracePeriodSeconds: 1  # the script may be killed at any step
       serviceAccountName: raft-setup
       enableServiceLinks: false
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: setup
           image: raft-engine
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           command: [python, -u, /scripts/setup.py]
           workingDir: /tmp
           env:
-            - {name: RELEASE, value: "{\"admin_secret\":\"raftctl\",\"cluster\":\"orders\",\"cluster_domain\":\"cluster.local\",\"extra_names\":[],\"init\":true,\"makes_secrets\":false,\"name\":\"raft\",\"paused\":false,\"replicas\":3,\"settings\":\"\\n[kv]\\nforward_writes = true\"}"}
+            - {name: RELEASE, value: "{\"admin_secret\":\"raftctl\",\"cluster\":\"orders\",\"cluster_domain\":\"cluster.local\",\"extra_names\":[],\"helm_release\":\"raft\",\"init\":true,\"makes_secrets\":false,\"name\":\"raft\",\"node_secret\":\"raft\",\"paused\":false,\"replicas\":3,\"settings\":\"\\n[kv]\\nforward_writes = true\"}"}
             - {name: RAFTCTL_ENDPOINT, value: "https://raft-0.raft:9101,https://raft-1.raft:9101,https://raft-2.raft:9101"}
             - {name: RAFTCTL_STATE, value: /tmp/state}
           resources:
-            requests: {cpu: 10m, memory: 64Mi}
+            requests:
+              cpu: 10m
+              memory: 64Mi
           volumeMounts:
             - {name: scripts, mountPath: /scripts, readOnly: true}
             - {name: tmp, mountPath: /tmp}

@@ -3,135 +3,88 @@
 from __future__ import annotations
 
 import base64
-import dataclasses
-import importlib.util
+import itertools
 import json
-import os
 import sys
-import uuid
-from pathlib import Path
-from types import ModuleType
+from dataclasses import replace
 
 import pytest
 
 from raft_engine.common.certificates import read_certificates
+from tests.repo.chart_stand_ins import FILES, MARKER, SECRETS, KilledError, Platform, Template, load, load_jobs
 from tests.service.served_classes import RENAMED, SHOP
 
-CHART = Path(__file__).resolve().parents[2] / "deploy/helm/raft"
-MARKER = ("configmaps", "raft-formed")
-
-
-class KilledError(Exception):
-    pass
-
-
-class Objects(dict):
-    """Stands in for Kubernetes. The Job is killed when it has made `creations` calls of `create`."""
-
-    namespace = "data"
-    creations = sys.maxsize
-
-    def get(self, kind, name):
-        return super().get((kind, name))
-
-    def create(self, kind, name, app, data):
-        if self.creations == 0:
-            raise KilledError
-        self.creations -= 1
-        self.setdefault((kind, name), {"data": data})
-
-
-class Cluster:
-    """Stands in for raftctl."""
-
-    def __init__(self) -> None:
-        self.roles: dict[int, str] = {}
-        self.is_healthy = True
-        self.formations = 0
-        self.errors: list[str] = []
-
-    def nodes(self):
-        return [
-            {"node_id": node, "role": role, "status": {"bootstrap_state": "started"}} for node, role in self.roles.items()
-        ]
-
-    def succeeds(self, *_health):
-        return self.is_healthy
-
-    def error_of(self, _init, *options):
-        if self.roles:
-            return "a cluster exists"
-        if self.errors:
-            return self.errors.pop(0)
-        self.formations += 1
-        self.roles = dict.fromkeys(range(1, sum("--member" in option for option in options) + 1), "voter")
-        return ""
-
-
-def load(name: str, monkeypatch) -> ModuleType:
-    spec = importlib.util.spec_from_file_location(name, CHART / f"files/{name}.py")
-    module = importlib.util.module_from_spec(spec)
-    monkeypatch.setattr(sys, "dont_write_bytecode", True)
-    monkeypatch.setitem(sys.modules, name, module)
-    spec.loader.exec_module(module)
-    return module
+OLD, NEW, BAD = Template("old"), Template("new"), Template("bad", starts=False)
+RELEASED = Template(None)
+THREE = dict.fromkeys((1, 2, 3), "voter")
+FIVE = dict.fromkeys((1, 2, 3, 4, 5), "voter")
 
 
 @pytest.fixture
-def release(monkeypatch, tmp_path):
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("PATH", f"{sys.prefix}/bin:{os.environ['PATH']}")
-    return load("release", monkeypatch).Release(
+def platform():
+    return Platform()
+
+
+@pytest.fixture
+def jobs(platform, monkeypatch, tmp_path):
+    return load_jobs(platform, monkeypatch, tmp_path)
+
+
+@pytest.fixture
+def setup(jobs):
+    return jobs.setup
+
+
+@pytest.fixture
+def guard(jobs):
+    jobs.guard.accepts_settings = lambda _release: True
+    return jobs.guard
+
+
+@pytest.fixture
+def release(jobs):
+    return jobs.release.Release(
         name="raft",
+        helm_release="shop",
         cluster="orders",
         replicas=3,
         init=True,
         paused=False,
         settings="",
         makes_secrets=True,
+        node_secret="raft",
         admin_secret="raftctl",
         cluster_domain="cluster.local",
         extra_names=["kv.example.com"],
+        pod_template=NEW.hash,
     )
 
 
 @pytest.fixture
-def cluster():
-    return Cluster()
+def formed(setup, release, platform):
+    """The secrets and the marker exist, as after `helm uninstall`."""
+    setup.set_up(release, platform)
 
 
-def job(name: str, cluster: Cluster, monkeypatch) -> ModuleType:
-    module = load(name, monkeypatch)
-    monkeypatch.setattr(module, "nodes", cluster.nodes)
-    monkeypatch.setattr(module, "log_in", lambda _secret: None)
-    return module
-
-
-@pytest.fixture
-def setup(release, cluster, monkeypatch):
-    module = job("setup", cluster, monkeypatch)
-    monkeypatch.setattr(module, "error_of", cluster.error_of)
-    monkeypatch.setattr(module, "RETRY_S", 0)
-    names = ("ca.crt", "ca.key", "tokens", "node-1.key", "raftctl.token", "app.token", "prometheus.token")
-    monkeypatch.setattr(module, "new_credentials", lambda *_: {name: uuid.uuid4().hex for name in names})
-    return module
+def delete_secrets(platform, *names):
+    for name in names:
+        del platform.objects["secrets", name]
 
 
 @pytest.mark.parametrize("creations", range(6))
-def test_a_killed_setup_ends_with_one_ca_and_one_cluster(setup, release, cluster, creations):
-    objects = Objects()
-    objects.creations = creations
+def test_a_killed_setup_ends_with_one_ca_and_one_cluster(setup, release, platform, creations):
+    platform.creations = creations
     with pytest.raises(KilledError):
-        setup.set_up(release, objects)
-    objects.creations = sys.maxsize
-    setup.set_up(release, objects)
-    authorities = [one["data"]["ca.crt"] for (kind, _), one in objects.items() if kind == "secrets"]
-    assert (len(authorities), len(set(authorities)), cluster.formations, MARKER in objects) == (5, 1, 1, True)
+        setup.set_up(release, platform)
+    platform.creations = sys.maxsize
+    setup.set_up(release, platform)
+    authorities = [one["data"]["ca.crt"] for (kind, _), one in platform.objects.items() if kind == "secrets"]
+    assert (len(authorities), len(set(authorities)), platform.formations, MARKER in platform.objects) == (5, 1, 1, True)
 
 
-def test_the_log_says_once_what_the_setup_waits_for(setup, release, cluster, capsys):
-    cluster.errors = ["no node answers"] * 3 + ["node 3 does not answer"]
-    setup.set_up(release, Objects())
+def test_the_log_says_once_what_the_setup_waits_for(setup, release, platform, capsys):
+    platform.errors = ["no node answers"] * 3 + ["node 3 does not answer"]
+    setup.set_up(release, platform)
     assert capsys.readouterr().out.splitlines()[1:] == [
         "not yet: no node answers",
         "not yet: node 3 does not answer",
@@ -139,95 +92,203 @@ def test_the_log_says_once_what_the_setup_waits_for(setup, release, cluster, cap
     ]
 
 
-def test_only_its_own_secret_has_the_key_of_the_ca(setup, release):
-    setup.set_up(release, objects := Objects())
-    assert [name for (_, name), one in objects.items() if "ca.key" in one["data"]] == ["raft-ca"]
-    assert objects["secrets", "raft"]["data"].keys() == {"ca.crt", "tokens", "node-1.key"}
+def test_only_its_own_secret_has_the_key_of_the_ca(formed, platform):
+    assert [name for (_, name), one in platform.objects.items() if "ca.key" in one["data"]] == ["raft-ca"]
+    assert platform.get("secrets", "raft")["data"].keys() == {"ca.crt", "tokens", "node-1.key"}
 
 
-def test_lost_volumes_and_secrets_give_no_second_cluster_and_no_second_ca(setup, release, cluster):
-    setup.set_up(release, objects := Objects())
-    cluster.roles = {}
-    left = Objects({MARKER: objects[MARKER]})
-    setup.set_up(release, left)
-    assert (cluster.formations, list(left)) == (1, [MARKER])
-
-
-def test_an_installation_for_a_restore_never_forms_a_cluster(setup, release, cluster):
-    setup.set_up(dataclasses.replace(release, init=False), objects := Objects())
-    setup.set_up(release, objects)
-    assert cluster.formations == 0
+def test_lost_volumes_and_secrets_give_no_second_cluster_and_no_second_ca(formed, setup, release, platform):
+    platform.roles = {}
+    delete_secrets(platform, *SECRETS)
+    with pytest.raises(SystemExit, match="secrets raft and raftctl are missing"):
+        setup.set_up(release, platform)
+    assert (platform.formations, list(platform.objects)) == (1, [MARKER])
 
 
 @pytest.mark.parametrize("name", ["raft", "raftctl"])
-def test_secrets_that_were_not_named_get_no_ca_beside_them(setup, release, name):
-    objects = Objects({("secrets", name): {"data": {}}})
+def test_the_guard_names_a_secret_that_pods_need(formed, guard, release, platform, name):
+    delete_secrets(platform, name)
+    assert f"secret {name} is missing" in guard.why_refused(release, platform)
+
+
+def test_secrets_that_no_pod_mounts_may_be_kept_elsewhere(formed, guard, setup, release, platform):
+    delete_secrets(platform, "raft-ca", "raft-client", "raft-monitor")
+    setup.set_up(release, platform)
+    assert (guard.why_refused(release, platform), len(platform.objects)) == ("", 3)
+
+
+def test_own_secrets_may_come_with_the_release(formed, guard, setup, release, platform, capsys):
+    own = replace(release, makes_secrets=False, node_secret="mine")
+    assert guard.why_refused(own, platform) == ""
+    setup.set_up(own, platform)
+    assert "secret mine is missing" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("lost", "is_old"), [(["raft"], False), (SECRETS[1:], True)])
+def test_the_first_tokens_never_come_back(formed, setup, release, platform, lost, is_old):
+    delete_secrets(platform, *lost)
+    del platform.objects[MARKER]
+    if is_old:
+        platform.get("secrets", "raft-ca")["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z"
+    with pytest.raises(SystemExit, match="may have been revoked"):
+        setup.set_up(release, platform)
+    assert platform.get("secrets", "raft") is None
+
+
+def test_an_installation_for_a_restore_never_forms_a_cluster(setup, release, platform):
+    setup.set_up(replace(release, init=False), platform)
+    setup.set_up(release, platform)
+    assert platform.formations == 0
+
+
+@pytest.mark.parametrize("name", ["raft", "raftctl"])
+def test_secrets_that_were_not_named_get_no_ca_beside_them(setup, release, platform, name):
+    platform.create("secrets", name, "", {})
     with pytest.raises(SystemExit, match="existingSecrets"):
-        setup.set_up(release, objects)
-    assert len(objects) == 1
+        setup.set_up(release, platform)
+    assert len(platform.objects) == 1
 
 
 @pytest.mark.slow
 def test_every_possible_node_has_a_certificate_for_its_pod_and_the_service(release, monkeypatch):
     files = load("setup", monkeypatch).new_credentials(release, "data")
-    last = json.loads((CHART / "values.schema.json").read_text())["properties"]["replicas"]["maximum"]
+    last = json.loads((FILES.parent / "values.schema.json").read_text())["properties"]["replicas"]["maximum"]
     (certificate,) = read_certificates(base64.b64decode(files[f"node-{last}.crt"]))
     pod = f"raft-{last - 1}.raft"
     needed = {pod, f"{pod}.data.svc.cluster.local", "raft-client", "raft-client.data.svc", "kv.example.com"}
     assert needed | {f"node-{last}.orders"} <= set(certificate.names)
 
 
-def running(replicas: int, *, updated: int | None = None, strategy: str = "RollingUpdate", seen: int = 2) -> Objects:
-    pods = {
-        "metadata": {"generation": 2},
-        "spec": {"replicas": replicas, "updateStrategy": {"type": strategy}},
-        "status": {"observedGeneration": seen, "updatedReplicas": replicas if updated is None else updated},
-    }
-    secret = {"data": {}}
-    return Objects({MARKER: {"data": {"cluster": "orders"}}, ("secrets", "raftctl"): secret, ("statefulsets", "raft"): pods})
-
-
-THREE = {1: "voter", 2: "voter", 3: "voter"}
+@pytest.mark.slow
+def test_without_the_marker_the_ca_tells_the_name_of_the_cluster(guard, release, platform, monkeypatch):
+    load("setup", monkeypatch).create_secrets(release, platform)
+    assert guard.why_refused(release, platform) == ""
+    assert "--set cluster=orders" in guard.why_refused(replace(release, cluster="raft"), platform)
 
 
 @pytest.mark.parametrize(
-    ("objects", "roles", "is_healthy", "values", "refusal"),
+    ("volumes", "values", "refusal"),
     [
-        (running(3), THREE, True, {}, ""),
-        (running(3), THREE, True, {"replicas": 5}, ""),
-        (running(5), THREE, True, {}, ""),
-        (Objects(), {}, False, {}, ""),
-        (running(3), THREE, False, {"paused": True}, ""),
-        (running(3, updated=1, strategy="OnDelete"), THREE, True, {}, ""),
-        (running(3), THREE, False, {}, "not healthy"),
-        (running(5), THREE, False, {"paused": True}, "not healthy"),
-        (running(3, updated=2), THREE, True, {}, "rollout"),
-        (running(3, seen=1), THREE, True, {}, "rollout"),
-        (running(4), THREE | {4: "learner"}, True, {}, "member remove 4"),
-        (running(5), THREE | {4: "voter", 5: "voter"}, True, {"paused": True}, "member remove 4 5"),
-        (running(4), {1: "voter", 2: "voter", 4: "voter"}, True, {}, "member remove 4"),
-        (running(3), THREE | {3: "learner"}, True, {}, "fewer than 3 voters"),
-        (running(3), {}, True, {}, "fewer than 3 voters"),
-        (running(3), THREE, True, {"cluster": "raft", "paused": True}, "--reset-then-reuse-values --set cluster=orders"),
-        (running(3), THREE, True, {"admin_secret": "other"}, "other does not exist"),
+        (3, {}, ""),
+        (3, {"replicas": 5}, ""),
+        (5, {"replicas": 5}, ""),
+        (5, {}, "--set replicas=5"),
+        (9, {"replicas": 8}, "delete pvc data-raft-8"),
+        (3, {"cluster": "raft"}, "--set cluster=orders"),
     ],
 )
-def test_the_guard_refuses_what_could_cost_the_quorum(
-    release, cluster, monkeypatch, objects, roles, is_healthy, values, refusal
-):
-    guard = job("guard", cluster, monkeypatch)
-    monkeypatch.setattr(guard, "succeeds", cluster.succeeds)
-    monkeypatch.setattr(guard, "accepts_settings", lambda _release: True)
-    monkeypatch.setattr(guard, "POLL_S", 0)
-    cluster.roles = roles
-    cluster.is_healthy = is_healthy
-    reason = guard.why_refused(dataclasses.replace(release, **values), objects)
+def test_an_installation_must_fit_the_kept_volumes(formed, guard, release, platform, volumes, values, refusal):
+    platform.apply(OLD, volumes)
+    platform.delete_stateful_set()
+    reason = guard.why_refused(replace(release, **values), platform)
     assert refusal in reason if refusal else reason == ""
+
+
+def start(platform, pods, **state):
+    """Give the nodes these pods. The StatefulSet has the template of the highest, and by default all nodes vote."""
+    platform.pods = {node: pod for node, pod in enumerate(pods, 1) if pod}
+    defaults = {"template": pods[-1], "replicas": len(pods), "roles": dict.fromkeys(range(1, len(pods) + 1), "voter")}
+    vars(platform).update(defaults | state)
+
+
+BACK = {"pod_template": OLD.hash}
+CHANGES = {
+    # the pods, the rest of the state, the values that differ from a new template, and the refusal
+    "an upgrade": ([OLD] * 3, {}, {}, ""),
+    "growth": ([OLD] * 3, {}, {"replicas": 5}, ""),
+    "deleting the pods of no members": ([OLD] * 5, {"roles": THREE}, {}, ""),
+    "an upgrade from 0.6.0": ([RELEASED] * 3, {}, {}, ""),
+    "a pause without a quorum": ([OLD] * 3, {"down": {1, 2}}, {"paused": True}, ""),
+    "the end of a pause": ([NEW, OLD, OLD], {"template": NEW, "paused": True}, {}, ""),
+    "the same pods without a quorum": ([OLD] * 3, {"down": {1, 2}}, BACK, ""),
+    "pods for voters that have none": ([OLD] * 3, {"roles": FIVE}, BACK | {"replicas": 5}, ""),
+    "a rollback of a halted rollout": ([OLD, OLD, BAD], {}, BACK, ""),
+    "a rollback when no pod was admitted": ([OLD, OLD, None], {"template": BAD}, BACK, ""),
+    "a correction of a halted rollout": ([OLD, OLD, BAD], {}, {}, ""),
+    "a correction of an upgrade from 0.6.0": ([RELEASED, RELEASED, BAD], {}, {}, ""),
+    "a repair of only the lowest pod": ([BAD, OLD, OLD], {}, BACK, ""),
+    "a node that the leader has lost": ([OLD] * 3, {"silent": {3}, "link_to_silent": "unreachable"}, {}, ""),
+    "a node of unknown state": ([OLD] * 3, {"silent": {3}}, {}, "not healthy"),
+    "a lower pod that is down": ([OLD] * 3, {"down": {1}}, {}, "stop raft-2 while raft-0 is down"),
+    "a second pod of five": ([OLD] * 5, {"down": {4}}, {"replicas": 5}, "stop raft-4 while raft-3 is down"),
+    "a rollout that halted further down": ([OLD, NEW, NEW], {"down": {2}}, BACK, "stop raft-2 while raft-1 is down"),
+    "pods of 0.6.0 above one that is down": ([RELEASED] * 3, {"down": {1}}, BACK, "not healthy"),
+    "pods that were edited by hand": ([OLD] * 3, {"down": {1}, "managers": ("helm", "kubectl-set")}, BACK, "not healthy"),
+    "a repair without a quorum": ([OLD, BAD, BAD], {}, BACK, "not healthy"),
+    "a repair without a leader": ([OLD, OLD, BAD], {"has_leader": False}, BACK, "not healthy"),
+    "an alarm": ([OLD] * 3, {"alarms": {1: "disk_stalled"}}, {}, "not healthy"),
+    "a correction beside an alarm": ([OLD, OLD, BAD], {"alarms": {1: "disk_stalled"}}, {}, "not healthy"),
+    "a rollback beside an alarm": ([OLD, OLD, BAD], {"alarms": {1: "disk_stalled"}}, BACK, ""),
+    "a rollout that goes on": ([OLD, NEW, NEW], {}, BACK, "rollout has not ended"),
+    "a smaller size without a quorum": ([OLD] * 5, {"roles": THREE, "down": {1, 2}}, {"paused": True}, "not healthy"),
+    "deleting a learner": ([OLD] * 4, {"roles": THREE | {4: "learner"}}, {}, "member remove 4"),
+    "deleting voters in a pause": ([OLD] * 5, {}, {"paused": True}, "member remove 4 5"),
+    "deleting a voter that is down": ([OLD, OLD, OLD, BAD], {}, BACK, "member remove 4"),
+    "two voters": ([OLD] * 3, {"roles": THREE | {3: "learner"}}, {}, "fewer than 3 voters"),
+    "another name": ([OLD] * 3, {}, {"cluster": "raft", "paused": True}, "--reset-then-reuse-values --set cluster=orders"),
+    "another secret": ([OLD] * 3, {}, {"admin_secret": "other", "makes_secrets": False}, "other does not exist"),
+    "no pod that runs": ([BAD] * 3, {}, {}, "kubectl delete statefulset raft"),
+}
+
+
+@pytest.mark.parametrize(("pods", "state", "values", "refusal"), CHANGES.values(), ids=CHANGES)
+def test_the_guard_refuses_only_what_could_cost_the_quorum(formed, guard, release, platform, pods, state, values, refusal):
+    start(platform, pods, **state)
+    reason = guard.why_refused(replace(release, **values), platform)
+    assert refusal in reason if refusal else reason == ""
+
+
+@pytest.mark.parametrize(
+    ("pods", "down", "is_refused"),
+    [([BAD] * 3, set(), True), ([OLD] * 3, {2}, True), ([OLD] * 3, set(), True), ([OLD] * 3, {3}, False)],
+)
+def test_before_the_cluster_is_formed_a_correction_must_reach_the_pods(guard, release, platform, pods, down, is_refused):
+    start(platform, pods, roles={}, down=down)
+    assert ("kubectl delete statefulset" in guard.why_refused(release, platform)) == is_refused
+
+
+def test_a_cluster_that_serves_is_guarded_without_its_marker(formed, guard, release, platform):
+    del platform.objects[MARKER]
+    start(platform, [OLD] * 3, down={1})
+    assert "not healthy" in guard.why_refused(release, platform)
+
+
+def test_a_halted_rollout_that_goes_on_during_the_check_is_refused(formed, guard, release, platform):
+    start(platform, [OLD, OLD, NEW], down={3})
+
+    def nodes():
+        seen = platform.nodes()
+        platform.pods[2], platform.down = NEW, {2}
+        return seen
+
+    guard.nodes = nodes
+    assert "rollout has not ended" in guard.why_refused(replace(release, **BACK), platform)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [3, 4])
+def test_no_accepted_change_stops_a_working_pod_while_another_is_down(formed, guard, release, platform, size):
+    for pods in itertools.product([OLD, NEW, BAD], repeat=size):
+        for down, wanted in itertools.product(range(size + 1), [OLD, NEW, BAD]):
+            start(platform, pods, down={down})
+            if not guard.why_refused(replace(release, replicas=size, pod_template=wanted.hash), platform):
+                platform.apply(wanted, size)
+                assert not platform.second_stops, (pods, down, wanted)
+
+
+def test_a_refusal_names_the_release_of_helm(formed, guard, release):
+    with pytest.raises(SystemExit, match="owner=helm,name=shop,"):
+        guard.main(replace(release, cluster="other"))
+
+
+def test_the_guard_says_that_a_rollback_pauses_the_release(guard, release, capsys):
+    guard.main(replace(release, paused=True))
+    assert "paused=true" in capsys.readouterr().out
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("formed", "wanted", "refusal"),
+    ("first", "wanted", "refusal"),
     [
         ("", "", ""),
         ("Shared", "Shared", ""),
@@ -239,23 +300,18 @@ def test_the_guard_refuses_what_could_cost_the_quorum(
         (SHOP, "Shared", 'backup_kind = "tests.service.served_classes.Shop"'),
     ],
 )
-def test_the_guard_keeps_the_class_that_the_cluster_was_formed_with(
-    setup, release, cluster, monkeypatch, formed, wanted, refusal
-):
+def test_the_guard_keeps_the_class_that_the_cluster_was_formed_with(setup, guard, release, platform, first, wanted, refusal):
     def serving(name):
-        return dataclasses.replace(release, paused=True, settings=f'[state_machine]\nclass = "{name}"' if name else "")
+        return replace(release, paused=True, settings=f'[state_machine]\nclass = "{name}"' if name else "")
 
-    setup.set_up(serving(formed), objects := Objects())
-    objects["statefulsets", "raft"] = running(3)["statefulsets", "raft"]
-    guard = job("guard", cluster, monkeypatch)
-    monkeypatch.setattr(guard, "accepts_settings", lambda _release: True)
-    reason = guard.why_refused(serving(wanted), objects)
+    setup.set_up(serving(first), platform)
+    start(platform, [OLD] * 3)
+    reason = guard.why_refused(serving(wanted), platform)
     assert refusal in reason if refusal else reason == ""
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("heartbeat_ms", "is_refused"), [(100, False), (1000, True)])
-def test_the_guard_lets_the_image_check_the_settings(release, monkeypatch, heartbeat_ms, is_refused):
+def test_the_guard_lets_the_image_check_the_settings(jobs, release, platform, heartbeat_ms, is_refused):
     settings = f'trusted_proxies = ["10.0.0.1"]\n[raft]\nheartbeat_interval_ms = {heartbeat_ms}'
-    reason = load("guard", monkeypatch).why_refused(dataclasses.replace(release, settings=settings), Objects())
-    assert bool(reason) == is_refused
+    assert bool(jobs.guard.why_refused(replace(release, settings=settings), platform)) == is_refused

@@ -3,3 +3,4 @@ apiVersion: v2
 name: raft
 description: A replicated key-value store with TLS and tokens, and raftctl to operate it
 version: 0.7.0
+kubeVersion: ">=1.23.0-0"

@@ -5,7 +5,9 @@ image: ""
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []  # names of secrets
 
-# The name of the cluster, which cannot be changed later. The default is the name of the release.
+# The name that begins the names of all objects, which cannot be changed later. The default is the name of the release.
+fullnameOverride: ""
+# The name of the cluster, which cannot be changed later. The default is the name of the objects.
 cluster: ""
 # The number of pods, from 3 to 9. After the installation, raftctl adds and removes the members.
 replicas: 3
@@ -30,8 +32,24 @@ settings:
 # Whether two nodes may share a machine (preferred) or not (required). The topology key can also name a zone.
 antiAffinity: preferred
 topologyKey: kubernetes.io/hostname
+
+# These values apply to all pods, including those of the Jobs.
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+# The ids of the user and the group are 10001 (fixed), or the platform sets them (assigned). With auto, only OpenShift does.
+userIds: auto
+# A key of these two replaces the chart's own, which meet the Pod Security level `restricted`.
+podSecurityContext: {}
+containerSecurityContext: {}
+# These add to the labels and annotations of the Jobs' pods. A Job never ends if a service mesh keeps a sidecar running.
+jobLabels: {}
+jobAnnotations: {}
+# What each pod gets that runs no node: raftctl, the backups and the Jobs.
+toolResources:
+  requests: {cpu: 10m, memory: 64Mi}
 
 # Name both secrets to use your own certificates and tokens. Otherwise a Job creates the secrets once.
 existingSecrets:

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (cd50e3481e6d). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (fbeb5ccc7f3a). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -16,26 +16,31 @@ spec:
   strategy: {type: Recreate}  # only one machine can mount the volume
   selector: {matchLabels: {app: raft-backups}}
   template:
-    metadata: {labels: {app: raft-backups}}
+    metadata:
+      labels:
+        app: raft-backups
     spec:
       terminationGracePeriodSeconds: 1  # sleep ignores SIGTERM as process 1
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        runAsGroup: 10001
         runAsNonRoot: true
         runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-        seccompProfile: {type: RuntimeDefault}
+        seccompProfile:
+          type: RuntimeDefault
       containers:
         - name: raftctl
           image: raft-engine
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
+            capabilities:
+              drop:
+              - ALL
             readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           command: ["sleep", "infinity"]
           workingDir: /operator
           env:
@@ -44,7 +49,9 @@ spec:
             - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
             - {name: RAFTCTL_STATE, value: /operator/state}
           resources:
-            requests: {cpu: 10m, memory: 64Mi}
+            requests:
+              cpu: 10m
+              memory: 64Mi
           volumeMounts:
             - {name: secret, mountPath: /etc/raftctl, readOnly: true}
             - {name: work, mountPath: /operator}
@@ -67,7 +74,9 @@ spec:
       backoffLimit: 3
       activeDeadlineSeconds: 21600  # a job that cannot start must not block all later ones
       template:
-        metadata: {labels: {app: raft-backup}}
+        metadata:
+          labels:
+            app: raft-backup
         spec:
           restartPolicy: Never
           affinity:
@@ -77,20 +86,23 @@ spec:
           automountServiceAccountToken: false
           enableServiceLinks: false
           securityContext:
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 10001
             runAsNonRoot: true
             runAsUser: 10001
-            runAsGroup: 10001
-            fsGroup: 10001
-            fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-            seccompProfile: {type: RuntimeDefault}
+            seccompProfile:
+              type: RuntimeDefault
           containers:
             - name: raftctl
               image: raft-engine
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
                 readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
               command: ["raftctl", "backup", "save", "/backups/", "--keep", "7", "--keep-within", "14d"]
               workingDir: /operator
               env:
@@ -99,7 +111,9 @@ spec:
                 - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
                 - {name: RAFTCTL_STATE, value: /operator/state}
               resources:
-                requests: {cpu: 10m, memory: 64Mi}
+                requests:
+                  cpu: 10m
+                  memory: 64Mi
               volumeMounts:
                 - {name: secret, mountPath: /etc/raftctl, readOnly: true}
                 - {name: work, mountPath: /operator}

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (5f3f5cc07d5a). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (b1744efc0039). docs/kubernetes.md says how to use your copy.
 # Lets the cluster heal itself: see docs/repairs.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob
@@ -13,27 +13,32 @@ spec:
     spec:
       backoffLimit: 0  # the next job tries again
       template:
-        metadata: {labels: {app: raft-doctor-fix}}
+        metadata:
+          labels:
+            app: raft-doctor-fix
         spec:
           restartPolicy: Never
           terminationGracePeriodSeconds: 120  # SIGTERM undoes a run
           automountServiceAccountToken: false
           enableServiceLinks: false
           securityContext:
+            fsGroup: 10001
+            fsGroupChangePolicy: OnRootMismatch
+            runAsGroup: 10001
             runAsNonRoot: true
             runAsUser: 10001
-            runAsGroup: 10001
-            fsGroup: 10001
-            fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-            seccompProfile: {type: RuntimeDefault}
+            seccompProfile:
+              type: RuntimeDefault
           containers:
             - name: raftctl
               image: raft-engine
               imagePullPolicy: IfNotPresent
               securityContext:
                 allowPrivilegeEscalation: false
+                capabilities:
+                  drop:
+                  - ALL
                 readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
               command: ["raftctl", "doctor", "--fix", "--yes", "--confirm", "orders"]
               workingDir: /operator
               env:
@@ -42,7 +47,9 @@ spec:
                 - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
                 - {name: RAFTCTL_STATE, value: /operator/state}
               resources:
-                requests: {cpu: 10m, memory: 64Mi}
+                requests:
+                  cpu: 10m
+                  memory: 64Mi
               volumeMounts:
                 - {name: secret, mountPath: /etc/raftctl, readOnly: true}
                 - {name: work, mountPath: /operator}

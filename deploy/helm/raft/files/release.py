@@ -16,23 +16,31 @@ from typing import Any, Final
 import httpx
 
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-_GROUPS: Final = {"configmaps": "api/v1", "secrets": "api/v1", "statefulsets": "apis/apps/v1"}
+NODES_MAX: Final = 9
+"""The largest value of `replicas`."""
 
 
 @dataclass(frozen=True)
 class Release:
-    """The values that the template passes in the variable RELEASE. `settings` is the end of node.toml."""
+    """The values that the template passes in the variable RELEASE.
+
+    `name` begins the names of all objects, and `settings` is the end of node.toml. Only the guard gets `pod_template`,
+    the hash of the nodes' pod template.
+    """
 
     name: str
+    helm_release: str
     cluster: str
     replicas: int
     init: bool
     paused: bool
     settings: str
     makes_secrets: bool
+    node_secret: str
     admin_secret: str
     cluster_domain: str
     extra_names: list[str]
+    pod_template: str = ""
 
     @property
     def marker(self) -> str:
@@ -44,8 +52,14 @@ class Release:
         """The class that the nodes serve, or "" for the key-value store."""
         return str(tomllib.loads(self.settings).get("state_machine", {}).get("class", ""))
 
+    def pod(self, node_id: int) -> str:
+        return f"{self.name}-{node_id - 1}"
+
+    def claim(self, node_id: int) -> str:
+        return f"data-{self.pod(node_id)}"
+
     def host(self, node_id: int) -> str:
-        return f"{self.name}-{node_id - 1}.{self.name}"
+        return f"{self.pod(node_id)}.{self.name}"
 
 
 def id_of_class(name: str) -> str:
@@ -83,8 +97,23 @@ class Kubernetes:
 
     def _request(self, method: str, kind: str, rest: str, body: object = None) -> httpx.Response:
         token = (ACCOUNT / "token").read_text().strip()  # the kubelet replaces it every hour
-        path = f"/{_GROUPS[kind]}/namespaces/{self.namespace}/{kind}{rest}"
+        group = "apis/apps/v1" if kind == "statefulsets" else "api/v1"
+        path = f"/{group}/namespaces/{self.namespace}/{kind}{rest}"
         return self._client.request(method, path, json=body, headers={"Authorization": f"Bearer {token}"})
+
+
+def why_secrets_are_needed(release: Release, kubernetes: Kubernetes) -> str:
+    """Name the missing secrets without which pods cannot start, or return "" if there are none."""
+    missing = [name for name in (release.node_secret, release.admin_secret) if kubernetes.get("secrets", name) is None]
+    if not missing:
+        return ""
+    subject = f"The secret {missing[0]} is" if len(missing) == 1 else f"The secrets {' and '.join(missing)} are"
+    if not release.makes_secrets:
+        return f"{subject} missing, so pods cannot start. Create what the value existingSecrets names."
+    return (
+        f"{subject} missing, so pods cannot start. Restore your copy, or name your own secrets in existingSecrets. "
+        'For a new CA and new tokens, follow "Replace lost secrets" in docs/kubernetes.md, which keeps the data.'
+    )
 
 
 def log_in(secret: dict[str, Any]) -> None:
@@ -96,9 +125,9 @@ def log_in(secret: dict[str, Any]) -> None:
         os.environ[variable] = str(file)
 
 
-def succeeds(*command: str) -> bool:
+def exit_code_of(*command: str) -> int:
     """Run a command, whose output goes to the Job's log."""
-    return subprocess.run(command, check=False).returncode == 0
+    return subprocess.run(command, check=False).returncode
 
 
 def error_of(*arguments: str) -> str:

@@ -1,7 +1,7 @@
 """Creates the secrets of a release and forms its cluster, once in the life of that cluster.
 
 The script may be killed at any step, and may run again or twice at a time. It only creates objects, and Kubernetes lets
-only the first creation of a name succeed. Once the marker exists, the script does nothing.
+only the first creation of a name succeed. Once the marker exists, the script creates nothing.
 """
 
 from __future__ import annotations
@@ -11,18 +11,33 @@ import subprocess
 import sys
 import tempfile
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from release import Kubernetes, Release, error_of, id_of_class, log_in, nodes, this_release
+from release import (
+    NODES_MAX,
+    Kubernetes,
+    Release,
+    error_of,
+    id_of_class,
+    log_in,
+    nodes,
+    this_release,
+    why_secrets_are_needed,
+)
 
-NODES_MAX: Final = 9
-"""The largest value of `replicas`. Each possible node gets a certificate now, so that growing changes no secret."""
+COPY_WITHIN: Final = timedelta(minutes=10)
+"""For this long, the tokens in the CA's secret are taken for those of an interrupted run. Later, some may be revoked."""
 RETRY_S: Final = 5
 
 
 def set_up(release: Release, kubernetes: Kubernetes) -> None:
     if kubernetes.get("configmaps", release.marker):
+        if why := why_secrets_are_needed(release, kubernetes):
+            if release.makes_secrets:
+                sys.exit(f"error: {why}")
+            print(why)  # another program may be about to create them
         print(f"Nothing to do: the ConfigMap {release.marker} records that the cluster was formed.")
         print("If all volumes are lost, restore a backup. For an empty cluster, run: raftctl init")
         return
@@ -39,7 +54,13 @@ def set_up(release: Release, kubernetes: Kubernetes) -> None:
 def create_secrets(release: Release, kubernetes: Kubernetes) -> None:
     """Store all credentials in the CA's secret, and copy the others from there. So all secrets belong to one CA."""
     name = release.name
-    if kubernetes.get("secrets", f"{name}-ca") is None:
+    earlier = kubernetes.get("secrets", f"{name}-ca")
+    if earlier and kubernetes.get("secrets", name) is None and may_be_outdated(release, kubernetes, earlier):
+        sys.exit(
+            f"error: the secret {name} is missing, and the tokens in {name}-ca may have been revoked; "
+            'follow "Replace lost secrets" in docs/kubernetes.md'
+        )
+    if earlier is None:
         taken = [one for one in (name, release.admin_secret) if kubernetes.get("secrets", one)]
         if taken:
             sys.exit(f"error: the secret {taken[0]} exists already; name your secrets in the value existingSecrets")
@@ -53,8 +74,17 @@ def create_secrets(release: Release, kubernetes: Kubernetes) -> None:
         kubernetes.create("secrets", secret, name, {"ca.crt": files["ca.crt"], "token": files[f"{owner}.token"]})
 
 
+def may_be_outdated(release: Release, kubernetes: Kubernetes, authority: dict[str, Any]) -> bool:
+    """Whether the nodes' secret may have existed before. The admin's secret is created after it."""
+    age = datetime.now(UTC) - datetime.fromisoformat(authority["metadata"]["creationTimestamp"])
+    return age > COPY_WITHIN or kubernetes.get("secrets", release.admin_secret) is not None
+
+
 def new_credentials(release: Release, namespace: str) -> dict[str, str]:
-    """Return the files of a new CA, with its certificates and tokens, in base64."""
+    """Return the files of a new CA, with its certificates and tokens, in base64.
+
+    Each possible node gets a certificate now, so that growing changes no secret.
+    """
     endings = ("", f".{namespace}", f".{namespace}.svc", f".{namespace}.svc.{release.cluster_domain}")
     shared = [*(f"{release.name}-client{ending}" for ending in endings), *release.extra_names]
     own = [f"{node}={','.join(release.host(node) + ending for ending in endings)}" for node in range(1, NODES_MAX + 1)]

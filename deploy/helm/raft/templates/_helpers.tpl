@@ -1,18 +1,25 @@
+{{/* With --reuse-values, a value that a later chart has added is absent. So the templates have the defaults of those. */}}
+
+{{/* The name that begins the names of all objects. */}}
+{{- define "raft.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
 {{- define "raft.cluster" -}}
-{{ .Values.cluster | default .Release.Name }}
+{{ .Values.cluster | default (include "raft.name" .) }}
 {{- end }}
 
 {{- define "raft.nodeSecret" -}}
-{{ .Values.existingSecrets.nodes | default .Release.Name }}
+{{ .Values.existingSecrets.nodes | default (include "raft.name" .) }}
 {{- end }}
 
 {{- define "raft.adminSecret" -}}
-{{ .Values.existingSecrets.raftctl | default (print .Release.Name "ctl") }}
+{{ .Values.existingSecrets.raftctl | default (print (include "raft.name" .) "ctl") }}
 {{- end }}
 
 {{/* Every size has these three pods, and they tell raftctl of the others. */}}
 {{- define "raft.endpoints" -}}
-{{ "https://@-0.@:9101,https://@-1.@:9101,https://@-2.@:9101" | replace "@" .Release.Name }}
+{{ "https://@-0.@:9101,https://@-1.@:9101,https://@-2.@:9101" | replace "@" (include "raft.name" .) }}
 {{- end }}
 
 {{/* The end of node.toml. It continues the last section of the ConfigMap's node.toml, which is [security]. */}}
@@ -28,16 +35,54 @@
 {{- end }}
 {{- end }}
 
+{{/* The names that a kind of object has for all possible nodes, such as raft-0 to raft-8. */}}
+{{- define "raft.ofAllNodes" -}}
+[{{ range $ordinal := until 9 }}{{ if $ordinal }}, {{ end }}{{ $ }}-{{ $ordinal }}{{ end }}]
+{{- end }}
+
+{{/* A list of maps as one map in YAML. A key replaces that of an earlier map, and null removes it. */}}
+{{- define "raft.merged" -}}
+{{- $merged := dict }}
+{{- range $map := . }}
+{{- range $key, $value := $map }}
+{{- $_ := unset $merged $key }}
+{{- if not (kindIs "invalid" $value) }}
+{{- $_ := set $merged $key $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toYaml $merged }}
+{{- end }}
+
+{{/* The metadata of a pod with the label `app`. The pod of a Job has `job`, and `annotations` are the chart's own. */}}
+{{- define "raft.podMetadata" -}}
+{{- $values := .top.Values }}
+{{- $ofJob := ternary dict $values (empty .job) }}
+{{- $labels := list $values.podLabels $ofJob.jobLabels (dict "app" .app) }}
+{{- $annotations := list $values.podAnnotations $ofJob.jobAnnotations .annotations -}}
+metadata:
+  labels:
+    {{- include "raft.merged" $labels | nindent 4 }}
+  {{- with include "raft.merged" $annotations | fromYaml }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+{{- end }}
+
 {{/* What every pod and every container needs, also for the Pod Security level `restricted`. */}}
 {{- define "raft.pod" -}}
+{{- /* Without OnRootMismatch, each mount opens all files to the group again. */}}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+{{- $ids := .Values.userIds | default "auto" }}
+{{- if or (eq $ids "fixed") (and (eq $ids "auto") (not (.Capabilities.APIVersions.Has "security.openshift.io/v1"))) }}
+{{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) }}
+{{- end -}}
 enableServiceLinks: false
 securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch  # or each mount opens all files to the group again
-  seccompProfile: {type: RuntimeDefault}
+  {{- include "raft.merged" (list $context .Values.podSecurityContext) | nindent 2 }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- with .Values.imagePullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -56,9 +101,14 @@ tolerations: {{ toJson . }}
 image: {{ required "name the image, as in --set image=registry.example.com/raft-engine:VERSION" .Values.image }}
 imagePullPolicy: {{ .Values.imagePullPolicy }}
 securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+  {{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+  {{- include "raft.merged" (list $context .Values.containerSecurityContext) | nindent 2 }}
+{{- end }}
+
+{{/* The resources of each container that runs no node. */}}
+{{- define "raft.toolResources" -}}
+resources:
+  {{- .Values.toolResources | default (dict "requests" (dict "cpu" "10m" "memory" "64Mi")) | toYaml | nindent 2 }}
 {{- end }}
 
 {{- define "raft.claim" -}}
@@ -83,8 +133,7 @@ containers:
       - {name: RAFTCTL_CACERT, value: /etc/raftctl/ca.crt}
       - {name: RAFTCTL_TOKEN_FILE, value: /etc/raftctl/token}
       - {name: RAFTCTL_STATE, value: /operator/state}
-    resources:
-      requests: {cpu: 10m, memory: 64Mi}
+    {{- include "raft.toolResources" .top | nindent 4 }}
     volumeMounts:
       - {name: secret, mountPath: /etc/raftctl, readOnly: true}
       - {name: work, mountPath: /operator}
@@ -97,6 +146,6 @@ volumes:
   - {name: work, emptyDir: {}}
   - {name: tmp, emptyDir: {}}
   {{- if .backups }}
-  - {name: backups, persistentVolumeClaim: {claimName: {{ .top.Release.Name }}-backups}}
+  - {name: backups, persistentVolumeClaim: {claimName: {{ include "raft.name" .top }}-backups}}
   {{- end }}
 {{- end }}

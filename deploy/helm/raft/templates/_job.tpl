@@ -1,9 +1,10 @@
 {{/*
-A Job that runs files/`script`.py, with an account that may do only what `rules` allow. With `hook`, Helm runs the Job
-at those events. Otherwise the Job's name changes with its pod, because Kubernetes refuses to change the pod of a Job.
+A Job that runs files/`script`.py, with an account that may do only what `rules` allow. A script with several files names
+them in `modules`. With `hook`, Helm runs the Job at those events, and `podTemplate` is the hash of the nodes' pod template.
+Otherwise the Job's name changes with its pod, because Kubernetes refuses to change the pod of a Job.
 */}}
 {{- define "raft.job" -}}
-{{- $name := print .top.Release.Name "-" .script }}
+{{- $name := print (include "raft.name" .top) "-" .script }}
 {{- $annotations := dict }}
 {{- if .hook }}
 {{- $annotations = dict "helm.sh/hook" .hook "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
@@ -18,8 +19,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{ toJson $metadata }}
 rules:
-  - {apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [{{ .top.Release.Name }}-formed]}
-  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ include "raft.adminSecret" .top }}]}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [{{ include "raft.name" .top }}-formed]}
+  - {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ include "raft.nodeSecret" .top }}, {{ include "raft.adminSecret" .top }}]}
   {{- .rules | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -32,7 +33,7 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{ toJson $metadata }}
 data:
-  {{- (.top.Files.Glob (printf "files/{release,%s}.py" .script)).AsConfig | nindent 2 }}
+  {{- (.top.Files.Glob (printf "files/{release,%s}.py" (.modules | default .script))).AsConfig | nindent 2 }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -40,7 +41,7 @@ metadata:
   labels: {app: {{ $name }}}
   {{- if .hook }}
   name: {{ $name }}
-  annotations: {{ merge (dict "helm.sh/hook-weight" "1" "helm.sh/hook-output-log-policy" "hook-failed") $annotations | toJson }}
+  annotations: {{ merge (dict "helm.sh/hook-weight" "1" "helm.sh/hook-output-log-policy" "hook-failed,hook-succeeded") $annotations | toJson }}
   {{- else }}
   name: {{ $name }}-{{ sha256sum $pod | trunc 8 }}
   {{- end }}
@@ -54,16 +55,21 @@ spec:
 {{- end }}
 
 {{- define "raft.jobPod" -}}
-{{- $name := print .top.Release.Name "-" .script }}
+{{- $name := print (include "raft.name" .top) "-" .script }}
 {{- $release := pick .top.Values "replicas" "init" "paused" }}
 {{- $_ := set $release "cluster_domain" .top.Values.clusterDomain }}
 {{- $_ := set $release "extra_names" .top.Values.extraNames }}
-{{- $_ := set $release "name" .top.Release.Name }}
+{{- $_ := set $release "name" (include "raft.name" .top) }}
+{{- $_ := set $release "helm_release" .top.Release.Name }}
+{{- with .podTemplate }}
+{{- $_ := set $release "pod_template" . }}
+{{- end }}
+{{- $_ := set $release "node_secret" (include "raft.nodeSecret" .top) }}
 {{- $_ := set $release "cluster" (include "raft.cluster" .top) }}
 {{- $_ := set $release "admin_secret" (include "raft.adminSecret" .top) }}
 {{- $_ := set $release "makes_secrets" (empty .top.Values.existingSecrets.nodes) }}
 {{- $_ := set $release "settings" (include "raft.settings" .top) -}}
-metadata: {labels: {app: {{ $name }}}}
+{{ include "raft.podMetadata" (dict "top" .top "app" $name "job" true) }}
 spec:
   restartPolicy: Never
   terminationGracePeriodSeconds: 1  # the script may be killed at any step
@@ -78,8 +84,7 @@ spec:
         - {name: RELEASE, value: {{ toJson $release | quote }}}
         - {name: RAFTCTL_ENDPOINT, value: "{{ include "raft.endpoints" .top }}"}
         - {name: RAFTCTL_STATE, value: /tmp/state}
-      resources:
-        requests: {cpu: 10m, memory: 64Mi}
+      {{- include "raft.toolResources" .top | nindent 6 }}
       volumeMounts:
         - {name: scripts, mountPath: /scripts, readOnly: true}
         - {name: tmp, mountPath: /tmp}

@@ -1,5 +1,5 @@
 {{- if .Values.backup.enabled }}
-{{- $name := print .Release.Name "-backups" -}}
+{{- $name := print (include "raft.name" .) "-backups" -}}
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -16,14 +16,14 @@ spec:
   strategy: {type: Recreate}  # only one machine can mount the volume
   selector: {matchLabels: {app: {{ $name }}}}
   template:
-    metadata: {labels: {app: {{ $name }}}}
+    {{- include "raft.podMetadata" (dict "top" . "app" $name) | nindent 4 }}
     spec:
       terminationGracePeriodSeconds: 1  # sleep ignores SIGTERM as process 1
       {{- include "raft.raftctl" (dict "top" . "command" (list "sleep" "infinity") "backups" true) | nindent 6 }}
 ---
 apiVersion: batch/v1
 kind: CronJob
-metadata: {name: {{ .Release.Name }}-backup, labels: {app: {{ .Release.Name }}-backup}}
+metadata: {name: {{ include "raft.name" . }}-backup, labels: {app: {{ include "raft.name" . }}-backup}}
 spec:
   schedule: {{ quote .Values.backup.schedule }}
   concurrencyPolicy: Forbid
@@ -32,7 +32,7 @@ spec:
       backoffLimit: 3
       activeDeadlineSeconds: 21600  # a job that cannot start must not block all later ones
       template:
-        metadata: {labels: {app: {{ .Release.Name }}-backup}}
+        {{- include "raft.podMetadata" (dict "top" . "app" (print (include "raft.name" .) "-backup") "job" true) | nindent 8 }}
         spec:
           restartPolicy: Never
           affinity:

@@ -1,6 +1,33 @@
 {{- /* The checks that the schema cannot make, or cannot explain. This file renders no object. */}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,39}$" .Release.Name) }}
-{{- fail "the name of the release must begin with a letter, and have at most 40 letters, digits and hyphens" }}
+{{- $name := include "raft.name" . }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,39}$" $name) }}
+{{- fail "the name of the release, or fullnameOverride, must begin with a letter, and have at most 40 letters, digits and hyphens" }}
+{{- end }}
+{{- if eq (toString .Values.enabled) "false" }}
+{{- fail (printf "enabled=false needs `condition: %s.enabled` in the dependencies of the parent chart" .Chart.Name) }}
+{{- end }}
+
+{{- /* Under another name, Helm would delete the nodes and start an empty cluster. The guard would find nothing to protect. */}}
+{{- if and .Release.IsUpgrade (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $annotations := .metadata.annotations | default dict }}
+{{- $isOfOldChart := and (eq .metadata.name $.Release.Name) (contains "RAFT_ENGINE_STAY_ON_DAMAGE" (toJson .spec.template)) }}
+{{- $chart := get $annotations "raft-engine/chart" | default (ternary $.Chart.Name "" $isOfOldChart) }}
+{{- if and (eq (get $annotations "meta.helm.sh/release-name") $.Release.Name) (eq $chart $.Chart.Name) }}
+{{- fail (printf "the names of the objects cannot be changed; add --reset-then-reuse-values --set fullnameOverride=%s" .metadata.name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- range splitList "." (include "raft.cluster" .) }}
+{{- if not (or $.Values.existingSecrets.nodes (regexMatch "^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$" .)) }}
+{{- fail "cluster must be a DNS name, with at most 63 characters between two dots, because the certificates contain it" }}
+{{- end }}
+{{- end }}
+{{- range $key := list "podLabels" "jobLabels" }}
+{{- if hasKey (get $.Values $key | default dict) "app" }}
+{{- fail (printf "%s cannot set the label app, by which the chart selects its pods" $key) }}
+{{- end }}
 {{- end }}
 
 {{- if ne (empty .Values.existingSecrets.nodes) (empty .Values.existingSecrets.raftctl) }}
@@ -11,13 +38,15 @@
 {{- end }}
 
 {{- $sizes := dict "storage.size" .Values.storage.size "backup.storage.size" .Values.backup.storage.size }}
-{{- range $kind, $amounts := .Values.resources }}
+{{- range $value, $kinds := pick .Values "resources" "toolResources" }}
+{{- range $kind, $amounts := $kinds }}
 {{- range $resource, $amount := $amounts }}
-{{- $key := printf "resources.%s.%s" $kind $resource }}
+{{- $key := printf "%s.%s.%s" $value $kind $resource }}
 {{- if has $resource (list "memory" "ephemeral-storage") }}
 {{- $_ := set $sizes $key $amount }}
 {{- else if and (eq $resource "cpu") (not (regexMatch `^([0-9]*\.?[0-9]+|[0-9]+m)$` (toString $amount))) }}
 {{- fail (printf "%s=%v is no number of processors; write it as in 2 or 500m" $key $amount) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

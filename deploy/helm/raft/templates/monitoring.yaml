@@ -1,4 +1,4 @@
-{{- $name := .Release.Name }}
+{{- $name := include "raft.name" . }}
 {{- if .Values.monitoring.serviceMonitor }}
 {{- $secret := .Values.monitoring.secret | default (print $name "-monitor") }}
 apiVersion: monitoring.coreos.com/v1

@@ -1,4 +1,4 @@
-{{- $name := print .Release.Name "ctl" -}}
+{{- $name := print (include "raft.name" .) "ctl" -}}
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -7,7 +7,7 @@ spec:
   replicas: 1
   selector: {matchLabels: {app: {{ $name }}}}
   template:
-    metadata: {labels: {app: {{ $name }}}}
+    {{- include "raft.podMetadata" (dict "top" . "app" $name) | nindent 4 }}
     spec:
       terminationGracePeriodSeconds: 1  # sleep ignores SIGTERM as process 1
       {{- include "raft.raftctl" (dict "top" . "command" (list "sleep" "infinity")) | nindent 6 }}

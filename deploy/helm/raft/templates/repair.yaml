@@ -1,5 +1,5 @@
 {{- if .Values.repair.enabled }}
-{{- $name := print .Release.Name "-doctor-fix" -}}
+{{- $name := print (include "raft.name" .) "-doctor-fix" -}}
 # Lets the cluster heal itself: see docs/repairs.md. --confirm takes the name of the cluster.
 apiVersion: batch/v1
 kind: CronJob
@@ -14,7 +14,7 @@ spec:
     spec:
       backoffLimit: 0  # the next job tries again
       template:
-        metadata: {labels: {app: {{ $name }}}}
+        {{- include "raft.podMetadata" (dict "top" . "app" $name "job" true) | nindent 8 }}
         spec:
           restartPolicy: Never
           terminationGracePeriodSeconds: 120  # SIGTERM undoes a run

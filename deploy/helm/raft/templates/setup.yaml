@@ -6,6 +6,6 @@
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 {{- if not .Values.existingSecrets.nodes }}
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ .Release.Name }}, {{ .Release.Name }}-ca]}
+- {apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ include "raft.name" . }}-ca]}
 {{- end }}
 {{- end }}
