@@ -29,7 +29,8 @@ class Template:
     """The pod template of the nodes. Without a `hash`, it is that of a chart before 0.7.0."""
 
     hash: str | None
-    starts: bool = True
+    fails_on: frozenset[int] = frozenset()
+    """The nodes that cannot start with it."""
 
 
 @dataclass
@@ -122,7 +123,7 @@ class Platform:
     # -- the cluster -------------------------------------------------------------------------------
 
     def runs(self, node):
-        return node in self.pods and self.pods[node].starts and node not in self.down | self.silent
+        return node in self.pods and node not in self.pods[node].fails_on | self.down | self.silent
 
     def leader(self):
         voters = [node for node, role in self.roles.items() if role == "voter"]

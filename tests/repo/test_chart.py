@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 import tomllib
 from pathlib import Path
 
@@ -14,8 +13,8 @@ import yaml
 
 from scripts import generate_manifests
 from scripts.generate_chart import CHART
+from tests.repo.chart_rendering import ROOT, by_name, helm_template, render
 
-ROOT = Path(__file__).resolve().parents[2]
 NODES = Path("deploy/kubernetes/raft.yaml")
 EVERYTHING = {
     "cluster": "orders.example.com",
@@ -31,24 +30,6 @@ EVERYTHING = {
     "repair": {"enabled": True},
 }
 OWN_SECRETS = {"existingSecrets": {"nodes": "mine", "raftctl": "my-admin"}}
-
-
-def helm_template(values: dict, release: str = "raft") -> subprocess.CompletedProcess[str]:
-    if shutil.which("helm") is None:
-        pytest.skip("needs helm (conda-forge: kubernetes-helm)")
-    command = ["helm", "template", release, ROOT / CHART, "--namespace=data", "--values=-"]
-    text = json.dumps({"image": "raft-engine:1", **values})
-    return subprocess.run(command, input=text, capture_output=True, text=True, check=False)
-
-
-def by_name(text: str) -> dict[str, dict]:
-    return {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(text) if one}
-
-
-def render(values: dict, release: str = "raft") -> dict[str, dict]:
-    done = helm_template(values, release)
-    assert done.returncode == 0, done.stderr
-    return by_name(done.stdout)
 
 
 def settings_of(objects: dict[str, dict]) -> str:
@@ -206,6 +187,11 @@ def test_the_operator_of_prometheus_gets_the_alerts_and_their_label():
         ({"resources": {"limits": {"cpu": "2 cores"}}}, "resources.limits.cpu=2 cores is no number"),
         ({"existingSecrets": {"nodes": "mine"}}, "name both existingSecrets"),
         ({"existingSecrets": {"raftctl": "mine"}}, "name both existingSecrets"),
+        ({"toolResources": {"limits": {"memory": 64}}}, "toolResources.limits.memory=64 is no size"),
+        ({"cluster": "a" * 64}, "at most 63 characters"),
+        ({"podLabels": {"app": "shop"}}, "podLabels cannot set the label app"),
+        ({"fullnameOverride": "a.b"}, "fullnameOverride"),
+        ({"enabled": False}, "condition: raft.enabled"),
         ({"backup": {"keep": 0}}, "keep"),
         ({"repair": {"schedule": "often"}}, "schedule"),
         ({"settings": {"raft": {"enable_elect": False}}}, "enable_elect"),

@@ -14,7 +14,7 @@ from raft_engine.common.certificates import read_certificates
 from tests.repo.chart_stand_ins import FILES, MARKER, SECRETS, KilledError, Platform, Template, load, load_jobs
 from tests.service.served_classes import RENAMED, SHOP
 
-OLD, NEW, BAD = Template("old"), Template("new"), Template("bad", starts=False)
+OLD, NEW, BAD = Template("old"), Template("new"), Template("bad", fails_on=frozenset(range(1, 10)))
 RELEASED = Template(None)
 THREE = dict.fromkeys((1, 2, 3), "voter")
 FIVE = dict.fromkeys((1, 2, 3, 4, 5), "voter")

@@ -1,0 +1,180 @@
+"""The chart fixes nothing that a platform or a parent chart decides, and keeps what a release of 0.6.0 has."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import tomllib
+
+import kubernetes_validate
+import pytest
+import yaml
+
+from tests.acceptance.releases import RELEASED
+from tests.repo.chart_rendering import CHART, ROOT, by_name, helm_template, render
+from tests.samples import sections
+
+pytestmark = pytest.mark.full
+
+ALL_PODS = {"backup": {"enabled": True}, "repair": {"enabled": True}}
+IDS = {"runAsUser", "runAsGroup", "fsGroup"}
+OPENSHIFT = "--api-versions=security.openshift.io/v1"
+
+
+def pods_of(objects: dict[str, dict]) -> dict[str, dict]:
+    """Return each pod template by the name of its object, without the hash in the name of the setup Job."""
+    specs = {re.sub(r"-setup-\w+", "-setup", name): one.get("spec", {}) for name, one in objects.items()}
+    specs = {name: spec.get("jobTemplate", {"spec": spec})["spec"] for name, spec in specs.items()}
+    return {name: spec["template"] for name, spec in specs.items() if "template" in spec}
+
+
+def test_what_a_platform_demands_reaches_every_pod():
+    of_pods = {
+        "nodeSelector": {"pool": "data"},
+        "tolerations": [{"key": "data", "operator": "Exists"}],
+        "priorityClassName": "high",
+    }
+    resources = {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}
+    values = of_pods | {
+        "imagePullSecrets": ["registry"],
+        "podLabels": {"team": "007", "mesh": "true"},
+        "podAnnotations": {"example.com/owner": "a: b", "mesh": "true"},
+        "jobLabels": {"mesh": "false"},
+        "jobAnnotations": {"mesh": "false"},
+        "podSecurityContext": {"runAsUser": 1000680000, "supplementalGroups": [7]},
+        "containerSecurityContext": {"readOnlyRootFilesystem": False},
+        "resources": resources,
+        "toolResources": resources,
+    }
+    objects = render(ALL_PODS | values)
+    for document in objects.values():
+        kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)
+    pods = pods_of(objects)
+    assert len(pods) == 8
+    for name, pod in pods.items():
+        mesh = "false" if "Job/" in name else "true"
+        assert pod["metadata"]["labels"].items() > {"team": "007", "mesh": mesh}.items(), name
+        assert pod["metadata"]["annotations"].items() >= {"example.com/owner": "a: b", "mesh": mesh}.items(), name
+        spec = pod["spec"]
+        (container,) = spec["containers"]
+        assert {key: spec[key] for key in of_pods} == of_pods, name
+        assert (spec["imagePullSecrets"], container["resources"]) == ([{"name": "registry"}], resources), name
+        assert repr(spec["securityContext"]["runAsUser"]) == "1000680000", name
+        assert (spec["securityContext"]["runAsNonRoot"], container["securityContext"]["readOnlyRootFilesystem"]) == (
+            True,
+            False,
+        )
+
+
+@pytest.mark.parametrize(
+    ("user_ids", "options", "named"),
+    [("auto", [], IDS), ("auto", [OPENSHIFT], set()), ("assigned", [], set()), ("fixed", [OPENSHIFT], IDS)],
+)
+def test_openshift_assigns_the_ids(user_ids, options, named):
+    for pod in pods_of(render(ALL_PODS | {"userIds": user_ids}, "raft", *options)).values():
+        assert IDS & pod["spec"]["securityContext"].keys() == named
+
+
+@pytest.mark.parametrize(("address", "wildcard"), [("10.0.0.7", "0.0.0.0"), ("fd00::7", "[::]")])
+def test_a_node_listens_in_the_family_of_its_pod(tmp_path, address, wildcard):
+    objects = render({})
+    (container,) = pods_of(objects)["StatefulSet/raft"]["spec"]["containers"]
+    (variable,) = [one["name"] for one in container["env"] if "status.podIP" in str(one)]
+    (tmp_path / "template.toml").write_text(objects["ConfigMap/raft"]["data"]["node.toml"])
+    script = container["args"][0].replace("/etc/raft/template/node", "template").replace("/run/raft/", "")
+    variables = {"PATH": os.environ["PATH"], "HOSTNAME": "raft-1", variable: address}
+    subprocess.run(["sh", "-ec", script.partition("exec ")[0]], cwd=tmp_path, env=variables, check=True)
+    listen = tomllib.loads((tmp_path / "node.toml").read_text())["listen"]
+    assert listen == {"management": f"{wildcard}:9101", "raft": f"{wildcard}:9201"}
+
+
+def test_the_hash_of_the_pods_changes_with_every_value_that_restarts_them():
+    changes = [
+        {},
+        {"image": "other"},
+        {"podLabels": {"a": "b"}},
+        {"podAnnotations": {"a": "b"}},
+        {"antiAffinity": "required"},
+    ]
+    nodes = [pods_of(render(values))["StatefulSet/raft"] for values in changes]
+    assert len({pod["metadata"]["annotations"]["raft-engine/template"] for pod in nodes}) == len(changes)
+
+
+def test_the_hooks_need_no_object_of_the_release():
+    objects = render({})
+    hooks = {name: one for name, one in objects.items() if "pre-install" in str(one["metadata"])}
+    pods = pods_of(hooks)
+    assert pods.keys() == {"Job/raft-guard", "Job/raft-image-must-start"}
+    guard = pods["Job/raft-guard"]["spec"]
+    (scripts,) = [volume["configMap"]["name"] for volume in guard["volumes"] if "emptyDir" not in volume]
+    assert {f"{kind}/{guard['serviceAccountName']}" for kind in ("ServiceAccount", "Role", "RoleBinding")} <= hooks.keys()
+    assert hooks[f"ConfigMap/{scripts}"]["data"].keys() == {"guard.py", "release.py", "rollout.py"}
+
+
+def test_the_chart_refuses_a_kubernetes_below_the_one_that_the_guide_names():
+    (minor,) = re.findall(r"Kubernetes 1\.(\d+) or later", sections("kubernetes.md")["Set up"])
+    assert helm_template({}, "raft", f"--kube-version=v1.{minor}.0-eks-1").returncode == 0
+    assert "kubeVersion" in helm_template({}, "raft", f"--kube-version=v1.{int(minor) - 1}.9").stderr
+
+
+@pytest.fixture
+def parent(tmp_path):
+    """A chart with the dependency and the values that the guide shows."""
+    dependencies, values = re.findall(
+        r"```yaml\n(.*?)```", sections("kubernetes.md")["Use the chart as a subchart"], re.DOTALL
+    )
+    shutil.copytree(CHART, tmp_path / "charts/raft")
+    (tmp_path / "Chart.yaml").write_text(f"apiVersion: v2\nname: shop\nversion: 1.0.0\n{dependencies}")
+    (tmp_path / "values.yaml").write_text(values)
+    return tmp_path
+
+
+def test_a_subchart_has_only_its_own_names(parent):
+    values = ALL_PODS | {"monitoring": {"serviceMonitor": True, "rules": True}}
+    done = helm_template({"raft": values, "global": {"domain": "example.com"}}, "parent.1", chart=parent)
+    assert done.returncode == 0, done.stderr
+    assert all(name.partition("/")[2].startswith("shop-raft") for name in by_name(done.stdout))
+    assert set(re.findall(r"(\w+)\W+parent\.1", done.stdout)) == {"helm_release"}
+
+
+def test_a_subchart_can_be_disabled(parent):
+    assert render({"raft": {"enabled": False}}, "shop", chart=parent) == {}
+
+
+@pytest.fixture
+def released(tmp_path):
+    """The chart of 0.6.0."""
+    done = subprocess.run(["git", "-C", ROOT, "archive", RELEASED["0.6.0"], "deploy/helm"], capture_output=True, check=False)
+    if done.returncode != 0:
+        pytest.skip("needs the history of the repository")
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=done.stdout, check=True)
+    return tmp_path / "deploy/helm/raft"
+
+
+def test_the_defaults_of_0_6_0_stay(released):
+    old, new = (yaml.safe_load((chart / "values.yaml").read_text()) for chart in (released, CHART))
+    assert {key: new[key] for key in old} == old
+
+
+@pytest.mark.parametrize("release", ["raft", "shop"])
+def test_the_names_and_fields_of_0_6_0_stay(released, release):
+    old, new = (render(ALL_PODS, release, chart=chart) for chart in (released, CHART))
+    assert pods_of(new).keys() == pods_of(old).keys()
+    nodes = new[f"StatefulSet/{release}"]
+    (container,) = nodes["spec"]["template"]["spec"]["containers"]
+    del nodes["metadata"]["annotations"], nodes["spec"]["template"]["metadata"]["annotations"]
+    container["env"] = [variable for variable in container["env"] if variable["name"] != "POD_IP"]
+    container["args"] = old[f"StatefulSet/{release}"]["spec"]["template"]["spec"]["containers"][0]["args"]
+    of_jobs = re.compile(r"Job/|(ServiceAccount|Role|RoleBinding|ConfigMap)/.*-(guard|setup)")
+    old, new = ({name: one for name, one in objects.items() if not of_jobs.match(name)} for objects in (old, new))
+    assert new == old
+
+
+@pytest.mark.parametrize("options", [[], [OPENSHIFT]], ids=str)
+def test_reusing_the_values_of_0_6_0_gives_the_defaults(released, tmp_path, options):
+    """With `--reuse-values`, Helm replaces the defaults of the new chart with those of the installed one."""
+    chart = shutil.copytree(CHART, tmp_path / "raft")
+    shutil.copy(released / "values.yaml", chart)
+    assert render(ALL_PODS, "raft", "--is-upgrade", *options, chart=chart) == render(ALL_PODS, "raft", *options)
