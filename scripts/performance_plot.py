@@ -32,7 +32,7 @@ SHOWN: Final = {
     "rebuild, a million small keys": f"{KEYS}rejoin, until a voter",
     "rebuild, 1 GiB of large values": f"{BYTES}rejoin, until a voter",
     "backup, 1 GiB of large values": f"{BYTES}backup",
-    "memory, a million small keys": f"{KEYS}most memory of a node",
+    "memory of a node after the puts": "memory of a node after these loads (largest of three)",
 }
 """The rows by which users choose a system, whichever system wins them: the title of each, and its name in the results."""
 
@@ -42,8 +42,8 @@ _PEER_X: Final = 404
 _MIDDLE_X: Final = 706
 _TOP_Y: Final = 84
 _STEP: Final = 28
-_PER_DOUBLING: Final = 56
-_LONGEST: Final = 180
+_PER_DOUBLING: Final = 48
+_LONGEST: Final = 110
 _BLUE, _ORANGE, _GREY = "#2f6fde", "#b45a00", "#52606d"
 
 
@@ -51,7 +51,7 @@ def plot(rows: Rows) -> str:
     """Return an SVG with both figures and a bar for each row of `SHOWN`."""
     shown = {title: rows[name] for title, name in SHOWN.items()}
     bottom = _TOP_Y + len(shown) * _STEP
-    notes = ["The figures are medians. The bars are logarithmic.", *caveats(shown.values())]
+    notes = ["The figures are medians. The bars are logarithmic, and end at a factor of five.", *caveats(shown.values())]
     heading = f"raft_engine and its peers: {usual_run(rows).version}, compiled, three nodes"
     return "\n".join(
         [
@@ -71,22 +71,22 @@ def plot(rows: Rows) -> str:
 
 
 def _line(title: str, row: Row, y: int) -> list[str]:
-    """Return the parts of one row. Its verdict stands opposite its bar, where there is always room."""
+    """Return the parts of one row."""
     times = row.advantage(row.best_peer)
-    width = min(_PER_DOUBLING * abs(math.log2(times)), _LONGEST)
+    width = min(round(_PER_DOUBLING * abs(math.log2(times))), _LONGEST)
     factor = max(times, 1 / times)
-    verdict = "about equal" if factor <= EQUAL_WITHIN else f"{factor:.1f} times {'better' if times > 1 else 'worse'}"
+    verdict = "about equal" if factor <= EQUAL_WITHIN else f"{factor:.1f} times"
     if times >= 1:
-        left, colour, label = _MIDDLE_X, _BLUE, _text(_MIDDLE_X - 8, y, verdict, _BLUE, "end")
+        left, colour, label = _MIDDLE_X, _BLUE, _text(_MIDDLE_X + width + 8, y, verdict, _BLUE)
     else:
-        left, colour, label = _MIDDLE_X - width, _ORANGE, _text(_MIDDLE_X + 8, y, verdict, _ORANGE)
+        left, colour, label = _MIDDLE_X - width, _ORANGE, _text(_MIDDLE_X - width - 8, y, verdict, _ORANGE, "end")
     return [
         f'<path d="M16 {y - 18}H{_WIDTH - 16}" stroke="#e4e7eb"/>',
         _text(16, y, title + row.run.footnote),
         _text(_OURS_X, y, row.figure(), anchor="end"),
         _text(_PEER_X, y, row.figure(row.best_peer), anchor="end"),
         _text(_PEER_X + 10, y, row.peer_title, _GREY),
-        f'<rect x="{left:.0f}" y="{y - 12}" width="{width:.0f}" height="16" fill="{colour}"/>',
+        f'<rect x="{left}" y="{y - 12}" width="{width}" height="16" fill="{colour}"/>',
         label,
     ]
 
