@@ -139,6 +139,8 @@ def parse_line(line: str) -> TokenLine | None:
     words = _without_comment(line.split())
     if not words:
         return None
+    if is_conflict_marker(line):
+        raise ValueError("found a merge conflict; keep the lines of both sides, and delete the markers")
     if len(words) == 4 and words[3] == "-":
         words = words[:3]  # the output of sha256sum ends with a dash
     if len(words) != 3:
@@ -155,6 +157,11 @@ def parse_line(line: str) -> TokenLine | None:
     if not re.fullmatch("[0-9A-Fa-f]{64}", digits):
         raise ValueError("the third word must be sha256: and 64 hex digits")
     return client._replace(digest=bytes.fromhex(digits))
+
+
+def is_conflict_marker(line: str) -> bool:
+    """Return whether git has written a line to delimit the sides of a merge conflict."""
+    return line.startswith(("<<<<<<<", "|||||||", "=======", ">>>>>>>"))
 
 
 def _without_comment(words: list[str]) -> list[str]:

@@ -53,7 +53,7 @@ from raftctl.config.file import ContextEntry, read_config
 from raftctl.config.known_clusters import KnownCluster, last_reached, recall
 from raftctl.config.settings import Engine, Flags
 from raftctl.credentials.certificate_folder import CertificateFolder, Wanted, wanted_client
-from raftctl.credentials.gitignore import ignore_secrets
+from raftctl.credentials.git_files import write_git_files
 from raftctl.credentials.machine_folder import SETTINGS_FILE, Machine, parse_machine
 from raftctl.credentials.machine_notes import notes_of
 from raftctl.credentials.machines import can_be_services, context_of, machines_in_use, machines_of
@@ -211,7 +211,7 @@ def _write_machines(session: Session, folder: CertificateFolder, name: str, type
         for one in changes.to_write:
             folder.put_machine(name, one, admin.days)
         if changes.to_write:
-            ignore_secrets(folder, name)
+            write_git_files(folder, name)
         # If the context cannot be saved, no file is written.
         before_writing_files.append(partial(_save_context, folder, name, admin, changes, dry_run=session.flags.dry_run))
     if is_new_cluster:

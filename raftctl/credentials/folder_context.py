@@ -8,7 +8,7 @@ from pathlib import Path
 
 from raftctl.advice import FILE, Advice, Command
 from raftctl.config.endpoint_url import host_and_port
-from raftctl.config.file import ContextEntry
+from raftctl.config.file import ContextEntry, find_context
 from raftctl.config.settings import Settings
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.credentials.folder_choice import has_authority_of
@@ -43,7 +43,17 @@ def _admin_certificate(folder: CertificateFolder) -> Path:
     hint = Advice("ask an admin for an access file, then", Command("context import", FILE))
     if admins:
         hint = Advice(hint, f"or get {folder.key(admins[0])}; .gitignore keeps keys out of git")
-    raise CtlError("config", f"cluster {folder.domain} has no context, and {folder.path}/ has no admin's key", hint=hint)
+    raise CtlError("config", f"{_why_no_context(folder)}, and {folder.path}/ has no admin's key", hint=hint)
+
+
+def _why_no_context(folder: CertificateFolder) -> str:
+    places = {one.place for one in machines_of(folder).values()}
+    name = find_context(
+        lambda _name, entry: bool(entry.cacert) and any(host_and_port(url) in places for url in entry.endpoints)
+    )
+    if name is None:
+        return f"cluster {folder.domain} has no context"
+    return f"context {name} does not trust the CA in {folder.certificate('ca')}, which may have been replaced"
 
 
 def folders_of(settings: Settings) -> list[CertificateFolder]:

@@ -18,7 +18,15 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.text import UnreadableTextError, read_text
-from raft_engine.common.token_lines import ID_DIGITS, ROLES, TokenLine, check_prefixes, owner_of, parse_line
+from raft_engine.common.token_lines import (
+    ID_DIGITS,
+    ROLES,
+    TokenLine,
+    check_prefixes,
+    is_conflict_marker,
+    owner_of,
+    parse_line,
+)
 from raftctl.errors import CtlError, usage
 from raftctl.text import typed_bytes
 
@@ -97,16 +105,20 @@ def read_lines(path: Path) -> list[tuple[str, TokenLine | None]]:
     Raises:
         CtlError: `config` if nodes would refuse the file.
     """
-    lines = []
     try:
-        for text in read_text(path).splitlines():
-            lines.append((text, parse_line(text)))  # noqa: PERF401 (the error needs the count)
+        texts = read_text(path).splitlines()
     except (OSError, UnreadableTextError) as error:
         message = f"{path} cannot be read: {getattr(error, 'strerror', error)}"
         hint = "run the command in the directory that contains certs/, or pass --dir"
         raise CtlError("config", message, hint=hint) from error
-    except ValueError as error:
-        raise CtlError("config", f"{path} line {len(lines) + 1}: {error}", hint="correct or delete that line") from None
+    lines = []
+    for number, text in enumerate(texts, start=1):
+        try:
+            lines.append((text, parse_line(text)))
+        except ValueError as error:
+            after_merge = f"then copy {path} over each machine's copy that has the conflict too"
+            hint = after_merge if is_conflict_marker(text) else "correct or delete that line"
+            raise CtlError("config", f"{path} line {number}: {error}", hint=hint) from None
     return lines
 
 

@@ -52,6 +52,37 @@ def test_git_gets_all_but_the_secrets(raftctl):
     assert Path(".gitignore").read_text().count("*.key") == 1
 
 
+@pytest.mark.slow
+def test_a_merge_conflicts_only_in_the_tokens_file_and_is_named(raftctl):
+    def git(*words):
+        identity = "-c", "user.name=ann", "-c", "user.email=ann@example.com"
+        return subprocess.run(["git", *identity, *words], capture_output=True, text=True, check=False).stdout
+
+    git("init", "-b", "main")
+    git("add", ".")
+    git("commit", "-m", "begin")
+    for name in ("ann", "bob"):
+        git("checkout", "-b", name, "main")
+        raftctl(f"token create read {name}")
+        git("commit", "-am", name)
+    git("merge", "ann")
+    assert git("diff", "--name-only", "--diff-filter=U").split() == ["certs/tokens"]
+    assert mentions(Path("orders-1/tokens").read_text(), "bob", "ann")
+    assert mentions(raftctl("cluster apply", code=3).err, "merge conflict", "both sides")
+
+
+def test_a_context_with_a_replaced_ca_is_named(raftctl):
+    for line in ("cert client bob --role admin", "context export --cert certs/client-bob.crt"):
+        raftctl(line)
+    for line in ("cert ca --renew", "cert renew", "cert ca --drop-earlier"):
+        raftctl(line)
+    raftctl.config.write_text("")
+    for key in Path().glob("*/*.key"):
+        key.unlink()
+    raftctl("context import bob-orders.toml")
+    assert "context orders does not trust" in raftctl("cluster apply -o json", code=3).error["message"]
+
+
 @pytest.mark.parametrize("options", ["", "-c orders"])
 def test_a_missing_context_is_added_but_not_by_a_dry_run(raftctl, sent, options):
     context = read_config().contexts["orders"]
