@@ -216,6 +216,8 @@ class Runbook(abc.ABC):
     """Whether the run rebuilds the data of its node. If the node was faulty, the cluster records the rebuild."""
     rolled_back: str = ""
     """A sentence that describes the state after a complete rollback. If it is empty, the message lists the steps."""
+    after_rollback: Hint = ""
+    """What to do after a complete rollback."""
     happens_once: ClassVar[bool] = False
     """Whether repeating the command after a finished run does nothing, as long as `still_holds` is true."""
 
@@ -860,11 +862,12 @@ class Run:
         """End a run whose rollback is complete. `undone` has the titles of its steps, and `gone` says why it skipped others."""
         text = self._rollback_text(undone, gone)
         if error.code == "interrupted":
-            return self.ended(CtlError(error.code, f"{error.message}; {text}"))
+            return self.ended(CtlError(error.code, f"{error.message}; {text}", hint=self.runbook.after_rollback))
         # The exit code of a refusal promises that nothing was changed, so it cannot be used after a change.
         is_late_refusal = self.session.changes.has_changed and error.exit_code in _REFUSALS
         has_rollback_to_report = bool(undone or gone) or error.code == "aborted"
         if has_rollback_to_report or is_late_refusal:
+            error.add_hint(self.runbook.after_rollback)
             return self.ended(restated(error, "undone", f"{lead_in}: {error.message}; {text}"))
         return self.ended(error)  # the failure keeps its own code
 

@@ -1042,7 +1042,7 @@ def _finish_rollback(run: Run, journal: Journal, lock: ClusterLock, *, why: str)
     with _releasing(run, journal, lock):
         signals.ignore_all()
         ended = run.back("finished the rollback of a run that had failed", CtlError("aborted", why))
-        if ended.code == "undone":
+        if ended.code == "undone" and not run.runbook.after_rollback:
             ended.add_hint("to start again", run.runbook.command)
         raise ended
 

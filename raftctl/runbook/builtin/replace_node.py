@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from raft_engine.common.run_record import RunProgress
-from raftctl.advice import Command
+from raftctl.advice import Advice, Command
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.checks.member_rules import (
     config_settled,
@@ -77,6 +77,7 @@ class ReplaceNode(Runbook):
         self.node = params.old
         new = f"{params.new}={params.address.raft},{params.address.management}"
         self.command = Command("replace-node", params.old, with_=new)
+        self.after_rollback = Advice(f"to start again while node {params.new} runs", self.command)
 
     def still_holds(self, observed: Observation) -> bool:
         return self._is_replaced(observed)
