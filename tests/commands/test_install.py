@@ -18,10 +18,14 @@ from types import SimpleNamespace
 import pytest
 
 from raft_engine.common.installer.clients import unknown_to
-from raft_engine.common.installer.settings import merged, parse_settings, with_settings
+from raft_engine.common.installer.credentials import file_names
+from raft_engine.common.installer.machine import InstallError
+from raft_engine.common.installer.settings import merged, parse_settings, why_invalid, with_settings
 from raft_engine.node_config import load_node_config
 from raftctl.credentials.certificate_folder import wanted_client, wanted_node
+from raftctl.runbook.apply.delivery import files_of
 from tests.commands.installed_host import SERVICE, UNITS, Host, append, describe, write_data
+from tests.ports import free_ports
 
 
 @pytest.fixture
@@ -55,6 +59,48 @@ def test_a_taken_port_and_a_full_disk_are_refused(host, monkeypatch):
         assert str(port) in host.install(code=5)["error"]
     monkeypatch.setattr(shutil, "disk_usage", lambda _path: SimpleNamespace(free=7_000_000))
     assert "7 MB" in host.install(code=5)["error"]
+
+
+def test_a_running_node_is_not_moved_to_an_address_on_which_it_cannot_listen(host):
+    host.install()
+    own = host.settings["listen.raft"]
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        for address in (f"127.0.0.1:{other.getsockname()[1]}", "192.0.2.1:7101"):
+            host.edit(own, address)
+            assert address in host.install(code=5)["error"]
+            host.edit(address, own)
+
+
+def test_a_running_node_may_keep_its_port_and_return_to_it(host):
+    host.install()
+    own = host.settings["listen.raft"]
+    port = int(own.rpartition(":")[2])
+    addresses = [own, f"localhost:{port}", f"127.0.0.1:{free_ports(1)[0]}", own]
+    with socket.create_server(("127.0.0.1", port)):  # the node
+        for old, new in itertools.pairwise(addresses):
+            host.edit(old, new)
+            host.install()
+            assert host.settings["listen.raft"] == new
+
+
+@pytest.mark.slow
+def test_a_refused_certificate_is_reported_with_the_names_of_the_files(tmp_path, monkeypatch):
+    monkeypatch.setattr("raft_engine.common.installer.settings.ROOT", tmp_path)
+    (tmp_path / "run").mkdir()
+    (folder, _), (_, other) = describe(tmp_path / "ours"), describe(tmp_path / "other")
+    files = files_of(folder, 1) | {"ca.crt": (other / "ca.crt").read_text()}
+    credentials = {setting: files[name] for setting, name in file_names(1).items()}
+    why = why_invalid(parse_settings(files["node.toml"]), credentials, Path(sys.prefix))
+    assert ("ca.crt" in why, "/run/" in why) == (True, False), why
+
+
+def test_cluster_apply_is_not_advised_an_option_of_install(host):
+    line = host.add_token()
+    older = files_of(host.folder, 1)
+    host.folder.change_tokens(revoke=[line])
+    host.install()
+    with pytest.raises(InstallError, match="repeat the command"):
+        host.ask(files=older, approved=[])
 
 
 @pytest.mark.parametrize("kind", ["token", "certificate", "authority", "refusal"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -64,6 +65,34 @@ def test_a_rollback_restores_settings_and_software_but_no_access(host):
     assert (host.root / "etc/systemd/system" / SERVICE).read_text().endswith("# 0.5.0\n")
     assert str(line) not in (host.etc / "tokens").read_text()
     assert NAME in str(host.deliver().at_restart)
+
+
+def test_a_start_does_not_end_the_rollback_of_an_earlier_change(host):
+    switch(host)
+    host.systemctl("stop")
+    host.deliver(starts=True)
+    assert host.ask(dry_run=True).can_roll_back
+    host.ask(rolls_back=True)
+    assert (host.version, NAME in host.settings) == ("0.5.0", False)
+
+
+def test_a_rollback_ends_a_process_that_runs_with_an_earlier_change(host):
+    switch(host)
+    host.systemctl("start")
+    host.edit("= 2", "= 3")
+    host.deliver(switches=True)
+    host.ask(rolls_back=True)
+    assert (host.calls.count("start"), NAME in host.settings) == (3, False)
+
+
+@pytest.mark.parametrize("starts", [True, False])
+def test_a_restart_keeps_its_change_only_if_the_node_starts(host, starts):
+    append(host.directory / "node.toml", TUNING)
+    host.deliver()
+    host.fatal_text = "\0" if starts else TUNING.split()[1]
+    with nullcontext() if starts else pytest.raises(InstallError):
+        host.ask(switches=True, restarts=True)
+    assert (host.is_running, NAME in host.settings, host.ask(dry_run=True).can_roll_back) == (True, starts, False)
 
 
 @pytest.mark.parametrize("is_restarted", [False, True])

@@ -14,6 +14,7 @@ have passed. They also fill in their parts of `Changes.report`, which later ones
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import json
 import os
@@ -23,7 +24,7 @@ from contextlib import ExitStack
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raft_engine.common.installer.credentials import put_credentials
 from raft_engine.common.installer.data import check_node, directory_of, put_data
@@ -47,6 +48,8 @@ from raft_engine.common.installer.software import Software, current_environment,
 from raft_engine.common.installer.timers import put_timers
 from raft_engine.common.service_layout import SERVICE_UNIT, SERVICE_USER
 
+_LISTEN: Final = ("listen.management", "listen.raft")
+
 
 def answer(request: dict[str, Any]) -> str:
     """Carry out a request that came over ssh. Return JSON: the report, or the reason of a failure as a string."""
@@ -57,7 +60,7 @@ def answer(request: dict[str, Any]) -> str:
 
 
 def install(request: Request) -> Report:
-    """Make the machine what the request says, without deleting data. Only a rollback or a removal stops a node.
+    """Make the machine what the request says, without deleting data. Only a restart, a rollback or a removal stops a node.
 
     Raises:
         InstallError: The machine or the files are unfit, or a program failed.
@@ -93,7 +96,9 @@ def _check_revoked(request: Request, report: Report) -> None:
     """Refuse to bring back a credential that the machine has removed before."""
     if report.returning and not request.allows_revoked:
         names = ", ".join(report.returning)
-        raise InstallError(f"the {names} may have been revoked; use the latest copy of the files, or --allow-revoked")
+        has_plan = request.approved is not None  # `cluster apply` has another option, which its next plan names
+        otherwise = "and repeat the command" if has_plan else "or --allow-revoked"
+        raise InstallError(f"the {names} may have been revoked; use the latest copy of the files, {otherwise}")
 
 
 def _check_approved(request: Request, report: Report) -> None:
@@ -168,6 +173,8 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
+    elif service.is_running and not request.keeps_previous:  # no rollback would follow a failed start
+        _check_new_addresses(present, new_settings, knows_ports=not _started_before_change(service, record))
     decision = _decide(request, service, software, has_problems=bool(report.problems), has_data=report.has_data)
     report.starts = decision.starts
     _put_software(request, record, software, decision, changes)
@@ -181,9 +188,11 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     unfinished_record = _unfinished_record(record, final_record, changed_values, credentials.before)
     _put_records(unfinished_record, final_record, service, changes, first_file_action=first_file_action)
 
-    _put_service(request, final_record, decision, changes)
+    _put_service(request, final_record, decision, changes, has_earlier_change=record.previous is not None)
     put_timers(request, changes)
-    report.needs_restart = _needs_restart(service, final_record, report, software_differs=decision.software_differs)
+    if not decision.starts:
+        report.needs_restart = _needs_restart(service, final_record, report, software_differs=decision.software_differs)
+        report.can_roll_back = service.is_running and record.previous is not None
     return changes
 
 
@@ -194,14 +203,34 @@ def _put_user(changes: Changes) -> None:
 
 
 def _check_addresses(settings: Settings) -> None:
-    for address in (settings["listen.management"], settings["listen.raft"]):
-        host, _, port = address.rpartition(":")
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        try:
-            socket.create_server((host.strip("[]"), int(port)), family=family).close()
-        except OSError as error:
-            remedy = "stop the program that listens there, or correct [listen] in node.toml"
-            raise InstallError(f"the node cannot listen on {address}: {error.strerror}; {remedy}") from error
+    for name in _LISTEN:
+        _check_address(settings[name], may_be_own=False)
+
+
+def _check_new_addresses(present: Settings, settings: Settings, *, knows_ports: bool) -> None:
+    """Refuse to move a running node to an address on which it could not listen after its restart.
+
+    Args:
+        knows_ports: Whether the node runs with the `present` settings. Otherwise any port in use may be its own.
+    """
+    own_ports = {str(present.get(name)).rpartition(":")[2] for name in _LISTEN}
+    for name in _LISTEN:
+        if (address := settings.get(name)) and address != present.get(name):
+            _check_address(address, may_be_own=not knows_ports or address.rpartition(":")[2] in own_ports)
+
+
+def _check_address(address: str, *, may_be_own: bool) -> None:
+    host, _, port = address.rpartition(":")
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        socket.create_server((host.strip("[]"), int(port)), family=family).close()
+    except OSError as error:
+        is_taken = error.errno == errno.EADDRINUSE
+        if is_taken and may_be_own:
+            return
+        first = "stop the program that listens there" if is_taken else "give the machine that address"
+        remedy = f"{first}, or correct [listen] in node.toml"
+        raise InstallError(f"the node cannot listen on {address}: {error.strerror}; {remedy}") from error
 
 
 class _Decision(NamedTuple):
@@ -229,7 +258,7 @@ def _decide(request: Request, service: Service, software: Software, *, has_probl
     if has_problems:
         return _Decision(starts=False, enables=False, software_differs=software_differs, links_software=False)
     may_run = request.is_member or not has_data  # a node that the cluster does not have must not run on old data
-    starts = may_run and service.is_to_start(request)
+    starts = (request.restarts and service.is_running) or (may_run and service.is_to_start(request))
     is_restart_next = request.switches
     return _Decision(
         starts=starts,
@@ -279,7 +308,7 @@ def _with_due_restart(
         return record
     if not request.keeps_previous or not present:
         return replace(record, outdated=service.invocation, previous=None)
-    return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings))
+    return replace(record, outdated=service.invocation, previous=previous_of(record, present, restart_settings, service))
 
 
 def _unfinished_record(before: Record, after: Record, changed_values: Settings, credentials_before: list[str]) -> Record:
@@ -323,18 +352,27 @@ def _put_reloads(service: Service, changes: Changes) -> None:
         changes.actions.append(partial(run, "systemctl", "reload", SERVICE_UNIT))
 
 
-def _put_service(request: Request, record: Record, decision: _Decision, changes: Changes) -> None:
+def _put_service(
+    request: Request, record: Record, decision: _Decision, changes: Changes, *, has_earlier_change: bool
+) -> None:
+    if decision.starts and request.restarts:
+        changes.add(f"stop {SERVICE_UNIT}", partial(run, "systemctl", "stop", SERVICE_UNIT))
     if decision.starts:
-        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, record))
+        changes.add(f"start {SERVICE_UNIT}", partial(_start, request, record, has_earlier_change=has_earlier_change))
     if decision.enables:
         changes.add(f"enable {SERVICE_UNIT}", partial(run, "systemctl", "enable", SERVICE_UNIT))
 
 
-def _start(request: Request, record: Record) -> None:
-    """Start a stopped node. If it fails, put back what it had before."""
+def _start(request: Request, record: Record, *, has_earlier_change: bool) -> None:
+    """Start a stopped node. If it fails, put back what it had before.
+
+    Args:
+        has_earlier_change: Whether the node has not worked since the change of an earlier request. A start does not
+            prove that change right, so its rollback stays possible.
+    """
     began = time.time()
     if try_to_start():
-        if record.previous is not None:
+        if record.previous is not None and not has_earlier_change:
             replace(record, previous=None).save()
         return
     why = last_error(began) or f"to see why, run there: sudo journalctl -u {SERVICE_UNIT}"

@@ -34,7 +34,7 @@ class Request:
 
     - The action is to install the node, unless `rolls_back` or `disables` selects another one.
     - What to install: `files`, `directory`, `environment`, `wheels`, `timers` and `endpoints`.
-    - What is allowed: `approved`, `switches`, `starts`, `allows_revoked`, `owns_clients` and `keeps_previous`.
+    - What is allowed: `approved`, `switches`, `starts`, `restarts`, `allows_revoked`, `owns_clients` and `keeps_previous`.
     - Who the sender is, and what it has seen: `sender`, `copy`, `is_member`, `is_up` and `is_tried`.
 
     Attributes:
@@ -52,6 +52,7 @@ class Request:
         switches: Whether to install also the software and the settings that take effect only at a restart. Otherwise
             a running node gets only the changes that it can reload.
         starts: Whether to start a stopped service. A new service is always started.
+        restarts: Whether to stop a running service, and to start it again.
         allows_revoked: Whether to install credentials even if the machine has removed them before.
         owns_clients: Whether a client is removed if the previous request with this flag had its line, and this one
             lacks it. Otherwise a missing line removes no client.
@@ -77,6 +78,7 @@ class Request:
     endpoints: list[str] = field(default_factory=list)
     switches: bool = False
     starts: bool = False
+    restarts: bool = False
     is_member: bool = True
     allows_revoked: bool = False
     owns_clients: bool = False
@@ -121,6 +123,7 @@ class Report:
         changes_credentials: Whether a certificate, the tokens, [tls] or [security] change.
         starts: Whether the installation starts the service.
         needs_restart: Whether the node is running with other software or settings than the intended ones.
+        can_roll_back: Whether the node is running, and is not yet known to work with an earlier change.
     """
 
     changes: list[str] = field(default_factory=list)
@@ -143,6 +146,7 @@ class Report:
     changes_credentials: bool = False
     starts: bool = False
     needs_restart: bool = False
+    can_roll_back: bool = False
 
     @property
     def returning(self) -> list[str]:

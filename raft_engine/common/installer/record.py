@@ -24,7 +24,7 @@ class Previous:
         environment: The path of the earlier software.
         boot_count: How often the node's data had been opened before the change. If the count is still the same, the
             new software cannot have converted the data.
-        outdated: The earlier value of `Record.outdated`.
+        outdated: The value of `Record.outdated` after a rollback: the id of a process that has other settings or software.
         changed_at: The machine's time of the latest change. The node's log is read from there.
     """
 

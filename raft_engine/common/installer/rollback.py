@@ -34,11 +34,11 @@ _RECENT_S: Final = 300.0
 """How far back the log is read if the node was restarted without a change."""
 
 
-def previous_of(record: Record, present: Settings, names: list[str]) -> Previous:
+def previous_of(record: Record, present: Settings, names: list[str], service: Service) -> Previous:
     """Return what to remember before the software and these settings change.
 
     If the node has not yet run with an earlier change either, a rollback must undo both. So the values from before
-    that earlier change are kept.
+    that earlier change are kept. If the node was started with that change, a rollback must also end its process.
     """
     earlier = record.previous or Previous(
         environment=str(current_environment() or ""),
@@ -47,7 +47,9 @@ def previous_of(record: Record, present: Settings, names: list[str]) -> Previous
     )
     present_values = {name: present.get(name) for name in names}
     settings = present_values | earlier.settings  # the earlier value wins
-    return replace(earlier, settings=settings, changed_at=time.time())
+    runs_with_earlier_change = record.previous is not None and service.invocation != record.outdated
+    outdated = service.invocation if runs_with_earlier_change else earlier.outdated
+    return replace(earlier, settings=settings, outdated=outdated, changed_at=time.time())
 
 
 def roll_back(request: Request, record: Record, service: Service) -> Report:
@@ -69,7 +71,8 @@ def roll_back(request: Request, record: Record, service: Service) -> Report:
         # node works after its restart. So bring the record's file up to date.
         record.save()
         return report
-    runs_as_before = service.is_running and service.invocation == invocation_before_change
+    runs_with_failed_change = service.invocation == previous.outdated and not request.is_up
+    runs_as_before = service.is_running and service.invocation == invocation_before_change and not runs_with_failed_change
     if not runs_as_before:
         run("systemctl", "stop", SERVICE_UNIT)  # a node that systemd restarts could still convert its data
     without_new_credentials = replace(request, files={})  # a rollback keeps the credentials that the machine has

@@ -147,5 +147,8 @@ def why_invalid(settings: Settings, credentials: Mapping[str, str], environment:
         try:  # with a relative path, the error does not name this temporary directory
             run(environment / "bin/raft-engine", "check-config", "--config", Path("node.toml"), *options, cwd=directory)
         except (InstallError, OSError) as error:
-            return str(error)
+            message = str(error)
+            for name in credential_paths:  # errors about certificates have absolute paths
+                message = message.replace(str(Path(directory, name).resolve()), str(settings[name]))
+            return message
     return ""
