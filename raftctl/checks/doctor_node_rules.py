@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.alarm_codes import ACCEPTED_ALARMS
 from raft_engine.common.certificates import seconds
+from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Placeholder
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
@@ -341,7 +342,10 @@ def _for_tls_failure(facts: DoctorInput, node: int, why: TlsFailure) -> Hint:
 
 
 def _move_back(facts: DoctorInput, listed_address: Address, status: NodeStatus) -> Advice:
-    back = f"set [listen] raft in its node.toml back to {listed_address.raft}, and restart its process"
+    back: Hint = f"set [listen] raft in its node.toml back to {listed_address.raft}, and restart its process"
+    if status.deployment == SHIPPED:  # the directory's file may be right already, and an edit on the machine would stay
+        in_directory = f"set [listen] raft to {listed_address.raft} in its node.toml in the cluster's directory, then"
+        back = Advice(in_directory, Command("cluster apply"))
     return Advice(back, to_move(facts.now, status).under("if it moved permanently"))
 
 

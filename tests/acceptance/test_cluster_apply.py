@@ -45,6 +45,7 @@ def test_an_empty_machine_becomes_a_cluster_once(machines):
     assert "cluster-apply" in journals
     assert token.read_text().strip() not in first.stdout + first.stderr + journals
     assert 'driver = "ssh"' in machines.config.read_text()
+    assert "Up to date: node 1" in machines.raftctl("runs", "resume", first.data["run"]).stdout
     assert machines.apply(*words).data["changed"] is False
     machines[1].kill()
     shutil.rmtree(machines[1].data)
@@ -242,7 +243,8 @@ def test_the_machine_of_a_rolled_back_replacement_waits_for_the_next_attempt(mac
     here, url = machines.directory, f"https://{machines.network}4:9101"
     words = ["replace-node", "3", "--with", url, "--yes", "--confirm", machines.name]
     fault = partial(plant, here, here / "places", "replace/set_voters", "fails before", machines[4].data / "lock")
-    assert forked.run(words, machines.environment(), fault).returncode == 8
+    rolled_back = forked.run(words, machines.environment(), fault)
+    assert (rolled_back.returncode, "raftctl replace-node 3" in rolled_back.stderr) == (8, True)
     printed = machines.raftctl("cluster", "apply", "--yes").stdout
     assert (f"--with {url}" in printed, "# removed" in (here / "certs/tokens").read_text()) == (True, False)
     assert machines[4].systemctl("show", "UnitFileState", "raft-backup.timer")

@@ -1,4 +1,4 @@
-"""Compares what a node reports with what `cluster apply` has installed on its machine."""
+"""Compares what a node reports with what `cluster apply` has installed, and says why a node does not follow the leader."""
 
 from __future__ import annotations
 
@@ -8,11 +8,15 @@ from raft_engine.common.certificates import utc
 from raft_engine.common.installer.machine import Report
 from raft_engine.common.token_lines import tag_of
 from raftctl.cluster.models import NodeSettings, NodeStatus
+from raftctl.cluster.observation import Absence, Observation
 from raftctl.credentials.certificate_folder import CertificateFolder, certificates_in
 from raftctl.errors import CtlError
+from raftctl.runbook.apply.delivery import host_in
 from raftctl.runbook.apply.gaps import how_to_get_key
+from raftctl.runbook.apply.restart import takes_part
 from raftctl.runbook.apply.strays import strays_in
 from raftctl.session import Session
+from raftctl.text import printable
 
 _NOT_LOADED = frozenset({"certificates_not_loaded", "tokens_not_loaded"})
 
@@ -29,7 +33,34 @@ def outdated_settings(report: Report, running: NodeSettings | CtlError) -> list[
     return [name for name, value in comparable.items() if used[name] != value]
 
 
-def why_not_applied(session: Session, folder: CertificateFolder, node: int, url: str, report: Report) -> str:
+def why_inactive(observed: Observation, node: int, url: str) -> str:
+    """Return why no installation can make a node follow a leader, as the rest of a sentence, or "".
+
+    Such a node waits for another command or for a quorum, which is no failure of the run.
+    """
+    address = observed.membership.nodes.get(node)
+    if address is None:
+        return "is no member" if observed.membership.nodes else "is in no cluster yet"
+    if host_in(url) != host_in(address.management):
+        return "has moved, and the members have its old address"
+    if (absence := observed.absence(node)) in {Absence.NOT_ADMITTED, Absence.FENCED, Absence.RECOVERING}:
+        return str(absence)
+    return "has no leader to follow" if observed.leader is None else ""
+
+
+def why_not_following(observed: Observation, node: int, url: str) -> str:
+    """Return why a node that should follow the leader does not, as the rest of a sentence, or ""."""
+    if takes_part(observed, node) or why_inactive(observed, node, url):
+        return ""
+    status = observed.status(node)
+    if status is not None and (known_as := observed.moved_from(node)):
+        return f"advertises {status.advertised.raft}, but the leader sends to {known_as}"
+    return str(observed.absence(node) or "does not follow the leader")
+
+
+def why_not_applied(
+    session: Session, folder: CertificateFolder, observed: Observation, node: int, url: str, report: Report
+) -> str:
     """Return how the running node differs from what was installed, as the rest of a sentence, or "" if it does not.
 
     The node is asked over a new connection, which proves that its present certificate works.
@@ -40,6 +71,9 @@ def why_not_applied(session: Session, folder: CertificateFolder, node: int, url:
             return f"cannot be asked: {status.message}"
         if status.cluster.lower() != folder.domain or status.node_id != node:
             return f"is not the node that answers at {url}"
+        is_id_known = bool(observed.cluster_id) or observed.has_other_cluster
+        if is_id_known and status.cluster_id not in {"", observed.cluster_id}:
+            return f"belongs to another cluster of this name (id {printable(status.cluster_id[:8])})"
         # The node must confirm the directory's tokens, and any further ones that its machine has.
         expected_tokens = [*folder.tokens(), *strays_in(folder, [report])]
         hash_of_tokens = tag_of(expected_tokens)

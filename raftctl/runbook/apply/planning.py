@@ -5,6 +5,9 @@ machine that replaces a dead one. So a plan leaves out the machines that fail, a
 the restarts that would be unsafe. Machines that fail cause a refusal only in these cases: the run would form the
 cluster, no machine is ready, a timer should go to one of them, or an upgrade could not be completed.
 
+An *idle* node takes no part in the cluster. Its restart stops no voter, so it comes first, and needs no healthy
+cluster (`idle.py`). Like urgent work, it postpones the restarts that would be unsafe.
+
 A *stray* is a credential that the machines have, but the operator's directory lacks (`strays.py`).
 A *timer* is a systemd timer that runs backups or repairs on one machine. It has a token of its own, whose name in the
 tokens file is the timer's `owner`. That token is *lost* if the machine's node was removed (`removals.py`).
@@ -12,9 +15,9 @@ tokens file is the timer's `owner`. That token is *lost* if the machine's node w
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, reduce
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -26,13 +29,14 @@ from raft_engine.common.installer.timers import TIMERS
 from raft_engine.common.token_lines import TokenLine
 from raftctl.advice import NODE, Advice, Command, Hint
 from raftctl.checks.findings import Finding, LockHolder, finding, refusal, with_overrides
-from raftctl.checks.member_rules import no_lock
+from raftctl.checks.member_rules import config_settled, no_lock, no_other_recovering
 from raftctl.checks.trigger_rules import ended_drains
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.certificate_folder import CertificateFolder
 from raftctl.errors import CtlError
 from raftctl.output.prompt import Tier
 from raftctl.runbook.apply.backup_copies import backups_copied
+from raftctl.runbook.apply.idle import how_to_force, may_return, stops_no_voter
 from raftctl.runbook.apply.removals import LostTokens, Removals
 from raftctl.runbook.apply.replaced import differences_in, no_downgrade, settings_known
 from raftctl.runbook.apply.strays import Strays, decide, how_to_decide, revocations
@@ -62,12 +66,22 @@ class ApplyParams(msgspec.Struct, frozen=True, kw_only=True):
     may_init: bool = True
     timeout_s: float
 
+    @property
+    def command(self) -> Command:
+        """`cluster apply` with the operator's options, so that advice can repeat it."""
+        timer_options = {f"{timer}_on": "none" if node == NOWHERE else node for timer, node in self.timers.items()}
+        command = Command("cluster apply", package=self.package or None, no_init=not self.may_init)
+        return command.with_options(**timer_options, keep=self.keep, revoke=self.revoke)
+
 
 class ApplyState(RestartState, kw_only=True):
     """What the plan has decided, and what the run has found.
 
     Attributes:
         order: The nodes to restart, in that order. The field comes from `RestartState`.
+        idle: The nodes at the start of `order` that take no part in the cluster.
+        rollbacks: The idle nodes whose unfinished rollback the run inherits.
+        is_empty: Whether no machine has data, and no node reports a cluster.
         urls: The nodes whose machines the run works on.
         endpoints: The URLs of the members, for the timers.
         environment: The name of the Python environment that `--package` installs.
@@ -87,8 +101,12 @@ class ApplyState(RestartState, kw_only=True):
         approved: What the run may overwrite on each machine.
         broken: The nodes whose present software does not start.
         left: For each node that the run could not bring to its intended state, the reason.
+        inactive: For each node that has all its files, but cannot follow a leader yet, the reason.
     """
 
+    idle: list[int] = msgspec.field(default=[])
+    rollbacks: list[int] = msgspec.field(default=[])
+    is_empty: bool = False
     urls: dict[int, str] = msgspec.field(default={})
     endpoints: list[str] = msgspec.field(default=[])
     environment: str = ""
@@ -107,6 +125,7 @@ class ApplyState(RestartState, kw_only=True):
     approved: dict[int, list[str]] = msgspec.field(default={})
     broken: list[int] = msgspec.field(default=[])
     left: dict[int, str] = msgspec.field(default={})
+    inactive: dict[int, str] = msgspec.field(default={})
 
     @property
     def installs(self) -> bool:
@@ -131,6 +150,14 @@ class _Restarts(NamedTuple):
     rules: Sequence[Finding]
     sentences: Sequence[Hint]
 
+    def then(self, later: _Restarts) -> _Restarts:
+        """Return these restarts followed by `later` ones, without repeating a rule that has the same result."""
+        rules = [*self.rules, *(one for one in later.rules if one not in self.rules)]
+        return _Restarts([*self.order, *later.order], rules, [*self.sentences, *later.sentences])
+
+    def postponed(self) -> _Restarts:
+        return _Restarts(order=[], rules=[one.as_warning() for one in self.rules], sentences=[])
+
 
 @dataclass(frozen=True)
 class Survey:
@@ -141,6 +168,7 @@ class Survey:
             the machines that have answered, and to the work that they need.
         reports: The answer of each machine on which the dry run succeeded, by node.
         errors: The failure of each other machine, by node.
+        reserved: The nodes that the unfinished run of another runbook may have stopped on purpose.
     """
 
     params: ApplyParams
@@ -149,6 +177,7 @@ class Survey:
     reports: Mapping[int, Report]
     errors: Mapping[int, CtlError]
     lost_tokens: LostTokens = field(default_factory=LostTokens)
+    reserved: Collection[int] = ()
 
     @cached_property
     def strays(self) -> Strays:
@@ -169,11 +198,13 @@ class Survey:
         return any(one.changes_credentials or one.starts for one in self.reports.values())
 
     def plan(self, session: Session, observed: Observation, lock_holder: LockHolder | None) -> Plan:
-        without_restarts = self._state_without_restarts()
+        without_restarts = self._state_without_restarts(observed)
         findings = self._findings(observed, without_restarts)
         first_sentences = self._sentences_before_restarts(without_restarts)
-        restarts = self._decide_restarts(session, observed, lock_holder, without_restarts)
-        state = self._with_restarts(without_restarts, restarts.order, observed)
+        of_idle = self._restarts_of_idle(session, observed, lock_holder, without_restarts)
+        with_idle = self._with_idle(without_restarts, of_idle.order, observed)
+        restarts = of_idle.then(self._rolling_restarts(session, observed, lock_holder, with_idle))
+        state = self._with_restarts(with_idle, restarts.order, observed)
         postponed = self._changes_at_restart([node for node in self.reports if node not in restarts.order])
         return Plan(
             what=f"update the machines of cluster {state.cluster}",
@@ -198,14 +229,16 @@ class Survey:
         """Return for each of these nodes the changes that wait for its restart, if it has any."""
         return {node: self.reports[node].at_restart for node in nodes if self.reports[node].at_restart}
 
-    def _state_without_restarts(self) -> ApplyState:
+    def _state_without_restarts(self, observed: Observation) -> ApplyState:
         """Return the state with which a run would begin, without the restarts."""
         reports = self.reports
+        has_data = any(one.has_data for one in reports.values())
         return msgspec.structs.replace(
             self.draft,
             urls={node: self.draft.urls[node] for node in reports},
             starts=[node for node, one in reports.items() if one.starts],
-            forms=self.draft.forms and not any(one.has_data for one in reports.values()),
+            forms=self.draft.forms and not has_data,
+            is_empty=not (has_data or self.errors or observed.membership.configs),
             new_tokens=[name for name in self.params.timers if self._must_change_token(name)],
             kept=[one.id for one in self.strays.kept],
             revoked=[one.id for one in self.strays.revoked],
@@ -215,6 +248,10 @@ class Survey:
             broken=[node for node, one in reports.items() if one.is_broken],
             left={node: error.message for node, error in self.errors.items()},
         )
+
+    def _with_idle(self, state: ApplyState, idle: list[int], observed: Observation) -> ApplyState:
+        rollbacks = [node for node in idle if self._has_unfinished_rollback(observed, node)]
+        return msgspec.structs.replace(state, idle=idle, rollbacks=rollbacks)
 
     def _with_restarts(self, state: ApplyState, order: list[int], observed: Observation) -> ApplyState:
         """Return the state with the restarts of `order`, and with the changes that are made at those restarts."""
@@ -325,33 +362,66 @@ class Survey:
 
     # -- the restarts ------------------------------------------------------------------------------
 
-    def _decide_restarts(
+    def _restarts_of_idle(
         self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
     ) -> _Restarts:
-        """Return the restarts that are due, as `rolling-restart` would plan them.
+        """Return the restarts of the idle nodes. If they would be refused while there is urgent work, they are postponed."""
+        restarts = _Restarts(order=[], rules=[], sentences=[])
+        for node, report in self.reports.items():
+            rule = stops_no_voter(observed, node, is_empty=state.is_empty)
+            if rule.verdict.refuses or not self._is_due_if_idle(observed, node):
+                continue
+            rules = [rule]
+            if not state.is_empty:
+                rules += [config_settled(observed, node), no_other_recovering(observed, node, may_be_blank=True)]
+                rules.append(no_lock(observed, node, lock_holder))
+            sentence = f"with version {report.version}: restart node {node}, which takes no part"
+            if self._has_unfinished_rollback(observed, node):
+                sentence += ", and finish its rollback unless it then follows the leader"
+            restarts = restarts.then(_Restarts([node], rules, [sentence]))
+        return restarts.postponed() if self._is_urgent and _would_refuse(session, restarts.rules) else restarts
 
-        If the restarts would be refused while there is urgent work, they are postponed, and `order` is empty.
+    def _is_due_if_idle(self, observed: Observation, node: int) -> bool:
+        report = self.reports[node]
+        may_run = node in observed.membership.members or node in self.draft.waiting or not report.has_data
+        if report.problems or node in self.reserved or not may_run:
+            return False
+        return report.needs_restart or self._has_unfinished_rollback(observed, node)
+
+    def _has_unfinished_rollback(self, observed: Observation, node: int) -> bool:
+        """Return whether an idle node has had a change that it may not have survived."""
+        return self.reports[node].can_roll_back and may_return(observed, node)
+
+    def _rolling_restarts(
+        self, session: Session, observed: Observation, lock_holder: LockHolder | None, state: ApplyState
+    ) -> _Restarts:
+        """Return the other restarts that are due, as `rolling-restart` would plan them.
+
+        If the restarts would be refused while there is urgent work or an idle node, they are postponed.
         """
         due = {node: one for node, one in self.reports.items() if one.needs_restart and not one.problems}
-        order = [node for node in restart_order(observed, only=()) if node in due]
+        order = [node for node in restart_order(observed, only=()) if node in due and node not in state.idle]
         if not order:
             return _Restarts(order=[], rules=_overridden_restart_rules(session, observed), sentences=[])
 
+        returning = [node for node in state.idle if may_return(observed, node)]
+        without_idle = reduce(Observation.without, returning, observed)
         rolling_restart = msgspec.structs.replace(state, order=order).rolling_restart(self.params.timeout_s)
-        plan = rolling_restart.plan(session, observed, lock_holder)
-        needless = self._needless_restart_rules(observed, state)
-        rules = [one for one in plan.findings if one.rule not in needless]
-        if self._is_urgent and _would_refuse(session, rules):
-            return _Restarts(order=[], rules=[one.as_warning() for one in rules], sentences=[])
+        plan = rolling_restart.plan(session, without_idle, lock_holder)
+        needless = self._needless_restart_rules(observed, state, returning)
+        way_out = how_to_force(observed, state.urls, order, self.folder.command(self.params.command))
+        rules = [_with_hint(one, "all-healthy", way_out) for one in plan.findings if one.rule not in needless]
         sentences = [
             Advice(f"with version {due[node].version}: {step}") for node, step in zip(order, plan.steps, strict=True)
         ]
-        return _Restarts(order, rules, sentences)
+        restarts = _Restarts(order, rules, sentences)
+        has_other_work = self._is_urgent or bool(state.idle)
+        return restarts.postponed() if has_other_work and _would_refuse(session, rules) else restarts
 
-    def _needless_restart_rules(self, observed: Observation, state: ApplyState) -> set[str]:
-        """Return the rules of `rolling-restart` that this plan does not need."""
+    def _needless_restart_rules(self, observed: Observation, state: ApplyState, returning: Collection[int]) -> set[str]:
+        """Return the rules of `rolling-restart` that this plan does not need. The `returning` nodes are restarted first."""
         needless = {"settings-valid"}  # the survey has checked the new settings
-        started_with_data = {node for node in state.starts if self.reports[node].has_data}
+        started_with_data = {node for node in state.starts if self.reports[node].has_data}.union(returning)
         if started_with_data and started_with_data.issuperset(observed.down):
             # The run itself starts every node that is down, and each restart waits for a healthy cluster.
             needless.add("all-healthy")
@@ -411,6 +481,11 @@ class Survey:
         if not had_token and not is_on_a_machine:
             return False
         return not any(self._has_working_timer(timer, node) for node in self.reports)
+
+
+def _with_hint(found: Finding, rule: str, hint: Advice) -> Finding:
+    """Return the finding, with a further hint if it is of this rule."""
+    return msgspec.structs.replace(found, hint=Advice(found.hint, hint)) if found.rule == rule else found
 
 
 def _would_refuse(session: Session, rules: Sequence[Finding]) -> bool:

@@ -75,18 +75,27 @@ class Restart:
 
     def _do(self, run: Run) -> str:
         observed = self._observe(run)
-        switch = replace(self.request, switches=True, is_up=takes_part(observed, self._node))
-        if problems := self._send(run, switch).problems:
-            raise CtlError(
-                "command_failed", printable(f"node {self._node}: {problems[0]}"), hint=Advice("then", self.command)
-            )
+        self._switch(run, replace(self.request, switches=True, is_up=takes_part(observed, self._node)))
         try:
             return self.restart_step.do(run)
         except CtlError as error:
-            error.add_hint("once the cause is fixed, to go on", self.command)
-            if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run)):
-                raise restated(error, error.code, f"node {self._node} did not come back: {failure}") from error
-            raise
+            raise self._explained(run, error) from error
+
+    def _switch(self, run: Run, request: Request) -> None:
+        if problems := self._send(run, request).problems:
+            raise CtlError(
+                "command_failed", printable(f"node {self._node}: {problems[0]}"), hint=Advice("then", self.command)
+            )
+
+    def _wait_for_node(self, run: Run, otherwise: str) -> None:
+        run.wait(lambda: takes_part(self._observe(run), self._node), self.timeout_s, otherwise)
+
+    def _explained(self, run: Run, error: CtlError) -> CtlError:
+        """Return the failure of a restart, with the node's own error if it has logged one."""
+        error.add_hint("once the cause is fixed, to go on", self.command)
+        if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run)):
+            return restated(error, error.code, f"node {self._node} did not come back: {failure}")
+        return error
 
     def _failure(self, run: Run) -> str:
         """Return the node's own error, or "" if the node takes part or has logged none."""
@@ -137,4 +146,4 @@ class Restart:
             raise CtlError("command_failed", printable("; ".join(report.problems)))
         if report.changes and observed.leader is not None:
             otherwise = f"node {self._node} has its previous settings and software, but does not follow the leader"
-            run.wait(lambda: takes_part(self._observe(run), self._node), self.timeout_s, otherwise)
+            self._wait_for_node(run, otherwise)

@@ -2,7 +2,7 @@
 
 A rollback puts the previous settings and software back only on a node that did not come back from its restart.
 Credentials are never rolled back. An unfinished run is not continued: the machines show what is left to do, so a
-repeated command makes a new plan.
+repeated command makes a new plan. That plan also inherits an unfinished rollback (`idle.py`).
 
 A plan is made from a *survey*, which is a dry run of the installer on every machine (`planning.py`). A *stray* is a
 credential that a machine has, and that the certificate directory does not know (`strays.py`).
@@ -13,7 +13,7 @@ tokens file is the timer's `owner`. `ApplyState` in `planning.py` describes the 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
@@ -30,7 +30,7 @@ from raft_engine.common.service_layout import SERVICE
 from raftctl.actions.action import WAIT_S
 from raftctl.actions.inventory import Inventory, is_in_context, take_inventory
 from raftctl.actions.new_cluster import init_rule, replaced_clusters
-from raftctl.advice import DIR, FILE, NO_ADVICE, NODE, Advice, Command
+from raftctl.advice import DIR, FILE, NO_ADVICE, NODE, Advice, Command, see
 from raftctl.checks.findings import Finding, LockHolder, finding
 from raftctl.cluster.models import Address
 from raftctl.cluster.observation import ALL_NODES, Observation
@@ -42,8 +42,9 @@ from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.render import Part
 from raftctl.runbook.apply import removals
 from raftctl.runbook.apply.delivery import LIMIT_S, Package, deliver, digest_of, files_of, host_in, read_package, urls_of
-from raftctl.runbook.apply.evidence import why_not_applied
+from raftctl.runbook.apply.evidence import why_inactive, why_not_applied, why_not_following
 from raftctl.runbook.apply.gaps import explain_errors, warn_of_gaps
+from raftctl.runbook.apply.idle import IdleRestart, how_to_force
 from raftctl.runbook.apply.planning import NOWHERE, ApplyParams, ApplyState, Survey, troubles
 from raftctl.runbook.apply.replaced import add_unused, copy_id, sender_of
 from raftctl.runbook.apply.restart import Restart, takes_part
@@ -57,7 +58,7 @@ from raftctl.session import Session
 from raftctl.text import listed, node_list, printable
 
 _LOADED_S: Final = 30.0
-"""The time limit for the nodes to load their files."""
+"""The time limit for the nodes to load their files, and to follow the leader."""
 _NO_DIGEST: Final = ""
 """A digest that matches no files, so that the rule `same-files` refuses the run."""
 
@@ -79,12 +80,15 @@ class Apply(Runbook):
 
     def __init__(self, params: ApplyParams) -> None:
         self.params: ApplyParams = params
+        self.state = ApplyState()  # the receipt of a finished run is shown again without a `Run`
         self._folder = CertificateFolder(Path(params.directory))
-        self.command = self._folder.command(_typed_command(params))
+        self.command = self._folder.command(params.command)
         self._survey: Survey | None = None
         """The survey, if this process has made the plan. A resumed run has none."""
         self._next_commands = NO_ADVICE
         """The commands that the receipt suggests."""
+        self._way_out = NO_ADVICE
+        """What to do about the nodes that the run has left, other than repeating the command."""
 
     @property
     def goal(self) -> str:
@@ -96,11 +100,11 @@ class Apply(Runbook):
         return False
 
     def inherit(self, session: Session, observed: Observation, progress: RunProgress) -> None:
-        """Take nothing over from an unfinished run, because the machines show what is left to do."""
+        """Take nothing over from an unfinished run, because the machines show what is left to do or to roll back."""
 
     def takes_lock(self, facts: Facts, observed: Observation) -> bool:
         """Return whether the run restarts nodes, or replaces an unfinished run whose lock it must release."""
-        restarts_nodes = bool(facts.get("order"))
+        restarts_nodes = bool(facts.get("order")) and not facts.get("is_empty")  # empty nodes can store no lock
         replaces_run = bool(facts.get("took_over"))
         return restarts_nodes or (replaces_run and observed.leader is not None)
 
@@ -227,7 +231,8 @@ class Apply(Runbook):
             if status is not None and node in settings_in_use and not report.problems:
                 add_unused(report, status.version, settings_in_use[node])
         draft = msgspec.structs.replace(self.state, removals=planned_removals)
-        return Survey(self.params, self._folder, draft, reports, errors, lost_tokens)
+        reserved = other_run.reserved_nodes if other_run.is_of_other_runbook else ()
+        return Survey(self.params, self._folder, draft, reports, errors, lost_tokens, reserved)
 
     # -- noticing edits of the files ---------------------------------------------------------------
 
@@ -266,9 +271,10 @@ class Apply(Runbook):
             steps.append(Step(name="install", title="Install on the machines", rules=self._same_files, do=self._install))
         if state.removals.changes:
             steps.append(removals.disabling(self._folder, state.removals, self.command))
+        steps += [self._restart_of(node) for node in state.idle]
         if state.forms:
             steps.append(Step(name="form", title="Form the cluster", rules=self._all_blank, do=self._form))
-        steps += [self._restart_of(node) for node in state.order]
+        steps += [self._restart_of(node) for node in state.order if node not in state.idle]
         steps.append(Step(name="check", title="Check the nodes", do=self._finish))
         return steps
 
@@ -278,7 +284,10 @@ class Apply(Runbook):
         if node in self.state.broken:
             # The driver's check runs the present software, which does not start. That must not prevent its replacement.
             plain = msgspec.structs.replace(plain, try_tools=lambda _run: None)
-        return Restart(plain, self._base_request(node), self._deliver_or_fail, self.command, self.params.timeout_s).step
+        fields = (plain, self._base_request(node), self._deliver_or_fail, self.command, self.params.timeout_s)
+        if node in self.state.idle:
+            return IdleRestart(*fields, inherits_rollback=node in self.state.rollbacks, is_empty=self.state.is_empty).step
+        return Restart(*fields).step
 
     def _deliver_or_fail(self, run: Run, requests: Mapping[int, Request]) -> dict[int, Report]:
         run.session.changes.has_changed |= self.state.has_work
@@ -382,15 +391,28 @@ class Apply(Runbook):
 
     def _finish(self, run: Run) -> str:
         """Set the timers, which need a cluster, and record what the run has achieved and what is left to do."""
+        wait_if_time_left = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)  # one limit for all nodes
+        observed = self._await_followers(run, wait_if_time_left)
         if self._survey is not None and not self.state.has_work:  # the survey still describes the machines
             reports = self._survey.reports
             self._introduce_copy([node for node, one in reports.items() if one.is_copy_behind])
         else:  # the run has made changes, or it was resumed and so has no survey
-            reports = self._set_timers(run)
+            reports = self._set_timers(run, observed)
         _default_to_ssh_driver(run.session)
-        self._check_nodes(run, reports)
-        self._record_outcome(run, reports)
+        differences = {node: self._await_files(run, observed, node, reports[node], wait_if_time_left) for node in reports}
+        observed = self._await_followers(run, wait_if_time_left)  # new certificates may have let further nodes in
+        self._judge_nodes(observed, reports, differences)
+        self._record_outcome(run, observed, reports)
         return ""
+
+    def _await_followers(self, run: Run, wait_if_time_left: Callable[[], bool]) -> Observation:
+        """Return a poll once every node that can follow a leader does so, or once the time is over."""
+        while True:
+            observed = run.client.observe()
+            is_electing = observed.leader is None and observed.quorum.reached
+            is_late = any(why_not_following(observed, node, url) for node, url in self.state.urls.items())
+            if not (is_electing or is_late) or not wait_if_time_left():
+                return observed
 
     def _introduce_copy(self, nodes: list[int]) -> None:
         """Record on these machines that this copy of the directory has the same settings as they do.
@@ -402,21 +424,33 @@ class Apply(Runbook):
         if nodes and self._has_files_of_plan():
             deliver(self.state.urls, {node: replace(self._files_request(node), wheels={}) for node in nodes})
 
-    def _set_timers(self, run: Run) -> Mapping[int, Report]:
+    def _set_timers(self, run: Run, observed: Observation) -> Mapping[int, Report]:
         """Set the timers, and return the machines' reports."""
-        observed = run.client.observe()
         return self._deliver_or_fail(run, {node: self._timers_request(node, observed) for node in self.state.urls})
 
-    def _check_nodes(self, run: Run, reports: Mapping[int, Report]) -> None:
-        """Wait for each node to load its files, and record in `state.left` the problems that it still has."""
-        wait_if_time_left = run.poll(min(_LOADED_S, self.params.timeout_s), every_s=0.5)  # one limit for all nodes
+    def _await_files(
+        self, run: Run, observed: Observation, node: int, report: Report, wait_if_time_left: Callable[[], bool]
+    ) -> str:
+        """Wait for a node to load its files. Return how it still differs from what was installed, or ""."""
+        while True:
+            difference = why_not_applied(run.session, self._folder, observed, node, self.state.urls[node], report)
+            if not difference or not wait_if_time_left():
+                return difference
+
+    def _judge_nodes(self, observed: Observation, reports: Mapping[int, Report], differences: Mapping[int, str]) -> None:
+        """Record in `state.left` and `state.inactive` why nodes are not up to date."""
+        state = self.state
         for node, report in reports.items():
-            while True:
-                difference = why_not_applied(run.session, self._folder, node, self.state.urls[node], report)
-                if not difference or not wait_if_time_left():
-                    break
+            url = state.urls[node]
+            difference = differences[node] or why_not_following(observed, node, url)
             if problems := self._problems_of(node, report, not_applied=difference):
-                self.state.left.setdefault(node, f"node {node}: {'; '.join(problems)}")
+                state.left.setdefault(node, f"node {node}: {'; '.join(problems)}")
+            elif why := why_inactive(observed, node, url):
+                state.inactive[node] = f"node {node} {why}"
+        due = [node for node, report in reports.items() if report.needs_restart and not report.problems]
+        is_cluster_at_fault = bool(due) or any(not takes_part(observed, node) for node in state.left if node in reports)
+        diagnosis = see("doctor") if is_cluster_at_fault else NO_ADVICE
+        self._way_out = Advice(diagnosis, how_to_force(observed, state.urls, due, self._folder.command(self.params.command)))
 
     def _problems_of(self, node: int, report: Report, not_applied: str) -> list[str]:
         """Return all that is wrong with a node. `not_applied` says how it differs from what was installed, if it does."""
@@ -424,7 +458,7 @@ class Apply(Runbook):
         if not_applied:
             problems.append(not_applied)
         if report.needs_restart:
-            problems.append("needs a restart, which waits until it is a member of a healthy cluster")
+            problems.append("needs a restart, which is not known to be safe now")
         if changes := self._changes_since_plan(node, report):
             problems.append(changes)
         return problems
@@ -438,10 +472,9 @@ class Apply(Runbook):
             return ""
         return f"{listed(names)} changed on its machine after the plan was made"
 
-    def _record_outcome(self, run: Run, reports: Mapping[int, Report]) -> None:
+    def _record_outcome(self, run: Run, observed: Observation, reports: Mapping[int, Report]) -> None:
         """Record the removals and what the operator still has to do, and set the exit code."""
         state = self.state
-        observed = run.client.observe()
         removals.record(self._folder, state.removals, observed, reports, self.params.timers)
         self._next_commands = self._what_next(observed, reports)
         state.undecided = {one.id: printable(label_of(one)) for one in strays_in(self._folder, reports.values())}
@@ -508,6 +541,7 @@ class Apply(Runbook):
             "changed": state.has_work,
             "applied": [node for node in state.urls if node not in state.left],
             "left": state.left,
+            "inactive": state.inactive,
             "undecided": state.undecided,
             "changes": state.changes,
             "differences": state.differences,
@@ -524,7 +558,10 @@ class Apply(Runbook):
             result = "was updated"
         else:
             result = "was not changed"
-        lines: list[Part] = [f"Cluster {data['cluster']} {result}. Up to date: {node_list(data['applied'])}."]
+        inactive = {int(node): why for node, why in data.get("inactive", {}).items()}
+        up_to_date = [node for node in data["applied"] if node not in inactive]
+        lines: list[Part] = [f"Cluster {data['cluster']} {result}. Up to date: {node_list(up_to_date)}."]
+        lines += [f"Installed, but {why}." for why in inactive.values()]
         lines += [f"Not up to date: {why}" for why in data["left"].values()]
         # A node that is not in `urls` is one whose machine the plan has skipped.
         if skipped := [node for node in self.state.left if node not in self.state.urls]:
@@ -545,7 +582,7 @@ class Apply(Runbook):
             again = Advice("To rebuild the software", self._folder.command(Command("cluster apply", package=DIR)))
         else:
             again = Advice("After a repair or a replacement", self.command)
-        return Advice(*remedies, again)
+        return Advice(*remedies, self._way_out, again)
 
     def _removal_lines(self, data: Mapping[str, Any]) -> list[Part]:
         lines: list[Part] = []
@@ -559,13 +596,6 @@ class Apply(Runbook):
         if has_removed_nodes and self._survey:  # a timer may have run on one of their machines
             lines += self._survey.missing_timers()
         return lines
-
-
-def _typed_command(params: ApplyParams) -> Command:
-    """Return `cluster apply` with the operator's options, so that advice can repeat it."""
-    timer_options = {f"{timer}_on": "none" if node == NOWHERE else node for timer, node in params.timers.items()}
-    command = Command("cluster apply", package=params.package or None, no_init=not params.may_init)
-    return command.with_options(**timer_options, keep=params.keep, revoke=params.revoke)
 
 
 def _optional_machines(session: Session, observed: Observation, inventory: Inventory) -> list[int]:
