@@ -40,7 +40,7 @@ disable*) rm "$unit" ;;
 reload*) kill -HUP "$pid" ;;
 stop*) runs && "${BEFORE_STOP:-true}" "${RAFT_INSTALL_ROOT##*.}" && kill "$pid"; while runs; do sleep 0.05; done ;;
 reboot) "$0" stop && cat /proc/sys/kernel/random/uuid > boot_id && exec "$0" start ;;
-start*) runs || exec python3 "${0%/*}/start.py" ;;
+start*) [ ! -e ../unstartable ] || exit 1; runs || exec python3 "${0%/*}/start.py" ;;
 esac
 exit 0
 """
@@ -63,6 +63,23 @@ while not select.select([ready], [], [], 0.1)[0]:
 _JOURNALCTL = """\
 [ "$1" = --sync ] || tail -n 1 "$RAFT_INSTALL_ROOT/node.log" | python3 -c 'import json; print(json.dumps({"MESSAGE": input()}))'
 """
+_PIP = """\
+import pathlib, sys, zipfile
+environment = pathlib.Path(sys.prefix)
+(packages,) = environment.glob("lib/python*/site-packages")
+for file in environment.glob("wheels/*.whl"):
+    wheel = zipfile.ZipFile(file)
+    for name in wheel.namelist():
+        inner = name.partition(".data/")[2].replace("scripts/", "bin/").removeprefix("data/")
+        path = environment / inner if inner else packages / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(wheel.read(name))
+        path.chmod(0o755)
+"""
+_USE_PIP = r"""
+set -- "$(printf %s "$*" | sed 's,^sys.meta_path,import sysconfig; sysconfig.get_config_vars()["WHEEL_PKG_DIR"] = "'"${0%/*}"'"; &,')"
+"""
+"""Makes the installer look for the wheel of pip among the stand-ins."""
 
 
 def write_wheels(directory, *, version=__version__, tag="py3-none-any", first=""):
@@ -160,6 +177,13 @@ class Deployed(Cluster):
         (root / "run/boot_id").write_text("first\n")
         self.nodes[number] = Service(number, root, 9101, 7101, is_serviced=True)
         self[number].environment = self.environment()
+
+    def replace_pip(self):
+        """Unpack the wheels without pip, which takes most of the time of an installation."""
+        programs = self.directory / "bin"
+        (programs / "pip-0.whl").mkdir()
+        (programs / "pip-0.whl/pip").write_text(_PIP)
+        program(programs, "ssh", SSH.replace("exec sh", f"{_LOGIN}{_USE_PIP}exec sh"))
 
     def environment(self, **more):
         return super().environment(**{"PATH": f"{self.directory}/bin:{os.environ['PATH']}", **more})
