@@ -9,6 +9,7 @@ import httpx
 import msgspec
 import pytest
 
+from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.token_lines import TokenLine
 from raftctl.checks.diagnosis import Clock, DoctorInput
 from raftctl.checks.doctor import examine
@@ -217,6 +218,12 @@ def test_a_node_that_listens_elsewhere_is_named_with_both_addresses_and_both_way
     assert mentions(one["evidence"], "127.0.0.1:9202", "127.0.0.1:9242")
     assert mentions(one["fix"], "[listen] raft", "node.toml", "127.0.0.1:9202")
     assert one["fix"].endswith("raftctl member set-address 2=127.0.0.1:9242,http://127.0.0.1:9102")
+
+
+def test_a_service_that_listens_elsewhere_is_corrected_through_its_directory(cluster, raftctl):
+    cut_off(cluster)
+    cluster.nodes[2].update(advertised=MOVED, deployment=msgspec.to_builtins(SHIPPED))
+    assert mentions(found(raftctl)["links"]["fix"], "127.0.0.1:9202", "raftctl cluster apply")
 
 
 def test_leader_that_listens_elsewhere_is_named(cluster, raftctl):
