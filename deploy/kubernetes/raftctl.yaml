@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (2ffc9b90001b). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (e3f23039a98e). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment

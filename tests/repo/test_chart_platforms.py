@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shutil
@@ -75,6 +76,36 @@ def test_what_a_platform_demands_reaches_every_pod():
 def test_openshift_assigns_the_ids(user_ids, options, named):
     for pod in pods_of(render(ALL_PODS | {"userIds": user_ids}, "raft", *options)).values():
         assert IDS & pod["spec"]["securityContext"].keys() == named
+
+
+def chart_that_finds(stateful_set: dict, directory):
+    """Return a copy of the chart in which `lookup` finds this StatefulSet. Without a server, it finds nothing."""
+    chart = shutil.copytree(CHART, directory / "raft")
+    (chart / "found.json").write_text(
+        json.dumps({stateful_set["metadata"]["name"]: stateful_set, "": {"items": [stateful_set]}})
+    )
+    for template in (chart / "templates").iterdir():
+        lookup = 'lookup "apps/v1" "StatefulSet" .Release.Namespace'
+        template.write_text(template.read_text().replace(lookup, 'get (.Files.Get "found.json" | fromJson)'))
+    return chart
+
+
+@pytest.mark.parametrize(("user_ids", "pods", "named"), [("fixed", 3, IDS), ("fixed", 0, set()), ("assigned", 3, set())])
+def test_ids_that_openshift_has_admitted_stay(tmp_path, user_ids, pods, named):
+    nodes = render({"userIds": user_ids})["StatefulSet/raft"] | {"status": {"replicas": pods}}
+    for pod in pods_of(render({}, "raft", OPENSHIFT, chart=chart_that_finds(nodes, tmp_path))).values():
+        assert IDS & pod["spec"]["securityContext"].keys() == named
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "owner", "is_refused"),
+    [("", "db", "raft", True), ("db", "", "raft", True), ("db", "db", "raft", False), ("db", "", "other", False)],
+)
+def test_an_upgrade_keeps_the_names_of_the_objects(tmp_path, before, after, owner, is_refused):
+    nodes = render({"fullnameOverride": before})[f"StatefulSet/{before or 'raft'}"]
+    nodes["metadata"]["annotations"]["meta.helm.sh/release-name"] = owner
+    done = helm_template({"fullnameOverride": after}, "raft", "--is-upgrade", chart=chart_that_finds(nodes, tmp_path))
+    assert (done.returncode, f"fullnameOverride={before or 'raft'}" in done.stderr) == (is_refused, is_refused), done.stderr
 
 
 @pytest.mark.parametrize(("address", "wildcard"), [("10.0.0.7", "0.0.0.0"), ("fd00::7", "[::]")])

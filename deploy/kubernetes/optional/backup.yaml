@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (fbeb5ccc7f3a). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (c9187d012c58). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim

@@ -69,12 +69,27 @@ metadata:
   {{- end }}
 {{- end }}
 
+{{/* `fixed` or `assigned`. If OpenShift has admitted pods with the fixed ids, their files belong to these, so they stay. */}}
+{{- define "raft.userIds" -}}
+{{- $ids := .Values.userIds | default "auto" }}
+{{- if ne $ids "auto" }}
+{{- $ids }}
+{{- else if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- $name := include "raft.name" . }}
+{{- $nodes := (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) | default dict }}
+{{- $user := dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $nodes | int }}
+{{- $pods := dig "status" "replicas" 0 $nodes | int }}
+{{- ternary "fixed" "assigned" (and (eq $user 10001) (gt $pods 0)) }}
+{{- else -}}
+fixed
+{{- end }}
+{{- end }}
+
 {{/* What every pod and every container needs, also for the Pod Security level `restricted`. */}}
 {{- define "raft.pod" -}}
 {{- /* Without OnRootMismatch, each mount opens all files to the group again. */}}
 {{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
-{{- $ids := .Values.userIds | default "auto" }}
-{{- if or (eq $ids "fixed") (and (eq $ids "auto") (not (.Capabilities.APIVersions.Has "security.openshift.io/v1"))) }}
+{{- if eq (include "raft.userIds" .) "fixed" }}
 {{- $context = merge $context (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) }}
 {{- end -}}
 enableServiceLinks: false
