@@ -158,6 +158,8 @@ class Platform:
         return "replicate" if self.runs(node) else "unreachable"
 
     def init(self, _init, *options):
+        if self.roles and not self.nodes():
+            raise StuckError
         if self.roles:
             return "a cluster exists"
         if self.errors:
@@ -184,7 +186,7 @@ def load_jobs(platform: Platform, monkeypatch, directory: Path) -> SimpleNamespa
     monkeypatch.chdir(directory)
     monkeypatch.setenv("PATH", f"{sys.prefix}/bin:{os.environ['PATH']}")
     jobs = SimpleNamespace(**{name: load(name, monkeypatch) for name in ("release", "rollout", "guard", "setup")})
-    jobs.rollout.POLL_S = jobs.setup.RETRY_S = 0
+    jobs.rollout.time = jobs.setup.time = SimpleNamespace(sleep=lambda _seconds: None)
     for script in (jobs.guard, jobs.setup):
         script.nodes = platform.nodes
         script.log_in = lambda _secret: None

@@ -73,6 +73,7 @@ def delete_secrets(platform, *names):
 
 @pytest.mark.parametrize("creations", range(6))
 def test_a_killed_setup_ends_with_one_ca_and_one_cluster(setup, release, platform, creations):
+    platform.apply(NEW, 3)
     platform.creations = creations
     with pytest.raises(KilledError):
         setup.set_up(release, platform)
@@ -204,6 +205,7 @@ CHANGES = {
     "pods for voters that have none": ([OLD] * 3, {"roles": FIVE}, BACK | {"replicas": 5}, ""),
     "a rollback of a halted rollout": ([OLD, OLD, BAD], {}, BACK, ""),
     "a rollback when no pod was admitted": ([OLD, OLD, None], {"template": BAD}, BACK, ""),
+    "a rollback of new values with more pods": ([OLD, OLD, OLD, BAD, BAD], {"roles": THREE}, BACK, ""),
     "a correction of a halted rollout": ([OLD, OLD, BAD], {}, {}, ""),
     "a correction of an upgrade from 0.6.0": ([RELEASED, RELEASED, BAD], {}, {}, ""),
     "a repair of only the lowest pod": ([BAD, OLD, OLD], {}, BACK, ""),
@@ -266,7 +268,7 @@ def test_a_halted_rollout_that_goes_on_during_the_check_is_refused(formed, guard
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("size", [3, 4])
+@pytest.mark.parametrize("size", [3, pytest.param(4, marks=pytest.mark.full)])
 def test_no_accepted_change_stops_a_working_pod_while_another_is_down(formed, guard, release, platform, size):
     for pods in itertools.product([OLD, NEW, BAD], repeat=size):
         for down, wanted in itertools.product(range(size + 1), [OLD, NEW, BAD]):

@@ -145,7 +145,11 @@ def why_pods_must_stay(release: Release, kubernetes: Kubernetes, rollout: Rollou
     if health == HEALTHY and not rollout.is_under_way:
         return ""
     latest = observe(release, kubernetes)  # a halted rollout goes on as soon as its pod is ready
-    return why_no_repair(latest, members) if latest and are_alike(rollout, latest) else STILL_ROLLING
+    if latest is None or not are_alike(rollout, latest):
+        return STILL_ROLLING
+    if health == HEALTHY and all(pod.is_ready for pod in latest.pods):
+        return ""  # the rollout has halted at a surplus pod, whose node is no member
+    return why_no_repair(latest, members)
 
 
 def reaches_all_pods(rollout: Rollout) -> bool:
@@ -175,7 +179,7 @@ def why_size_must_stay(release: Release, members: list[Node]) -> str:
 
 def why_no_repair(rollout: Rollout, members: list[Node]) -> str:
     """Return "" if Kubernetes would stop no working pod until the pods that are down are ready again."""
-    down = rollout.unready
+    down = [pod for pod in rollout.pods if not pod.is_ready]
     if not down or any(may_work(pod, members) for pod in down):
         return NOT_HEALTHY
     ready = {pod.node_id for pod in rollout.pods if pod.is_ready}  # a ready node knows a leader

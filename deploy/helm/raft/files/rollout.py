@@ -33,19 +33,20 @@ class Pod:
 
 @dataclass(frozen=True)
 class Rollout:
-    """`pods` are those that the release keeps. If it has fewer replicas, it `deletes_pods`."""
+    """`pods` are those that the release keeps. If it has fewer replicas, it deletes the pods in `surplus`."""
 
     pods: list[Pod]
-    deletes_pods: bool
+    surplus: list[Pod]
     is_under_way: bool
 
     @property
     def stops_a_pod(self) -> bool:
-        return self.deletes_pods or any(pod.is_outdated for pod in self.pods)
+        return bool(self.surplus) or any(pod.is_outdated for pod in self.pods)
 
     @property
     def unready(self) -> list[Pod]:
-        return [pod for pod in self.pods if not pod.is_ready]
+        """The pods at which a rollout waits."""
+        return [pod for pod in (*self.pods, *self.surplus) if not pod.is_ready]
 
     @property
     def has_ready_pod(self) -> bool:
@@ -57,10 +58,9 @@ def observe(release: Release, kubernetes: Kubernetes) -> Rollout | None:
     stateful_set = kubernetes.get("statefulsets", release.name)
     if stateful_set is None:
         return None
-    size = stateful_set["spec"]["replicas"]
     is_edited = _is_edited(stateful_set)
     pods = []
-    for node_id in range(1, min(size, release.replicas) + 1):
+    for node_id in range(1, stateful_set["spec"]["replicas"] + 1):
         name = release.pod(node_id)
         pod = kubernetes.get("pods", name)
         if pod is None:
@@ -68,7 +68,7 @@ def observe(release: Release, kubernetes: Kubernetes) -> Rollout | None:
             continue
         differs = is_edited or pod["metadata"].get("annotations", {}).get(TEMPLATE) != release.pod_template
         pods.append(Pod(node_id, name, _is_ready(pod), _is_running(pod), is_outdated=differs and not release.paused))
-    return Rollout(pods, deletes_pods=release.replicas < size, is_under_way=_is_under_way(stateful_set))
+    return Rollout(pods[: release.replicas], pods[release.replicas :], is_under_way=_is_under_way(stateful_set))
 
 
 def settle(release: Release, kubernetes: Kubernetes, rollout: Rollout) -> tuple[Rollout, bool]:
