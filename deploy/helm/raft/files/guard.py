@@ -201,7 +201,7 @@ def may_work(pod: Pod, members: list[Node]) -> bool:
     if node is None:
         return False
     if node["status"]:
-        return node["state"] == "leader"  # any other node has itself reported that it does not serve
+        return bool(node["state"] == "leader")  # any other node has itself reported that it does not serve
     if not pod.is_running:
         return False
     links = [(member["status"] or {}).get("replication", {}).get(str(pod.node_id)) for member in members]
