@@ -170,6 +170,18 @@ def test_a_subchart_has_only_its_own_names(parent):
     assert set(re.findall(r"(\w+)\W+parent\.1", done.stdout)) == {"helm_release"}
 
 
+def test_an_installation_does_not_wait_for_a_pull_secret_that_the_parent_may_create(parent):
+    def checks_installation(objects):
+        events = [one["metadata"].get("annotations", {}).get("helm.sh/hook", "") for one in objects.values()]
+        assert any("pre-upgrade" in one for one in events)
+        return any("pre-install" in one for one in events)
+
+    values = ALL_PODS | {"imagePullSecrets": ["registry"]}
+    assert not checks_installation(render({"raft": values}, "shop", chart=parent))
+    assert checks_installation(render({"raft": ALL_PODS}, "shop", chart=parent))
+    assert checks_installation(render(values))
+
+
 def test_a_subchart_can_be_disabled(parent):
     assert render({"raft": {"enabled": False}}, "shop", chart=parent) == {}
 

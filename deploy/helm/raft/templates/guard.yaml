@@ -1,5 +1,11 @@
 {{- /* Before an installation, the release has no objects. So these hooks use none but their own. */}}
 {{- $events := "pre-install,pre-upgrade,pre-rollback" }}
+{{- range .Values.imagePullSecrets }}
+{{- /* A parent chart may create the secret, which Helm does only after the hooks. They could then never start. */}}
+{{- if not (or $.Chart.IsRoot (lookup "v1" "Secret" $.Release.Namespace .)) }}
+{{- $events = "pre-upgrade,pre-rollback" }}
+{{- end }}
+{{- end }}
 {{- $rules := include "raft.guardRules" . }}
 {{- $hash := include "raft.nodeHash" . }}
 {{- include "raft.job" (dict "top" . "script" "guard" "modules" "guard,rollout" "rules" $rules "hook" $events "podTemplate" $hash) }}
