@@ -212,6 +212,7 @@ class Survey:
             steps=[
                 *first_sentences,
                 *self._sentences_of_restarts(restarts),
+                *([f"form the cluster with {node_list([*self.draft.urls])}"] if state.forms else []),
                 "check that each node uses its version, settings, certificate and tokens",
             ],
             notes=[*ended_drains(observed, state.order), *_grouped("left for a later run on", postponed), *self._notes()],
@@ -267,8 +268,6 @@ class Survey:
         steps += [self._token_sentence(name) for name in state.new_tokens]
         steps += _grouped("on", self._changes_without_restart())
         steps += state.removals.sentences()
-        if state.forms:
-            steps.append(f"form the cluster with {node_list([*self.draft.urls])}")
         return steps
 
     def _sentences_of_restarts(self, restarts: _Restarts) -> list[Hint]:
