@@ -125,11 +125,19 @@ def wrong_package(machines, stage):
     write_package(machines, ": corrected")
 
 
-def wrong_port(machines, stage, *, port=7101, is_everywhere=False):
-    nodes = [1, 2, 3] if is_everywhere else [stage.victim]
-    listen_on(machines, nodes, port, port + 1)
+def wrong_port(machines, stage, port=7101):
+    listen_on(machines, [stage.victim], port, port + 1)
     fail(machines, stage)
-    listen_on(machines, nodes, port + 1, port)
+    listen_on(machines, [stage.victim], port + 1, port)
+
+
+def wrong_ports_while_stopped(machines, stage):
+    """Stopped services get their settings all at once, so no rollback protects the quorum."""
+    for node in machines:
+        node.systemctl("stop")
+    listen_on(machines, [1, 2, 3], 7101, 7102)
+    assert "Up to date: nodes" not in machines.raftctl(*stage.commands[0], *IMPATIENT, code=None).stdout
+    listen_on(machines, [1, 2, 3], 7102, 7101)
 
 
 def unstartable_node(machines, stage):
@@ -154,16 +162,16 @@ STOP = r"ssh \S+ 'sudo systemctl stop raft-engine'"
 COLUMNS = (FirstInstallation, Upgrade, AfterRecovery)
 # fmt: off
 TABLE = {
-    #                                                                         first   upgrade  recovery
-    "a wrong package":              (wrong_package,                           REPEAT, REPEAT,  REPEAT),
-    "a wrong Raft port":            (wrong_port,                              REPEAT, REPEAT,  REPEAT),
-    "a wrong Raft port everywhere": (partial(wrong_port, is_everywhere=True), STOP,   REPEAT,  REPEAT),
-    "a wrong management port":      (partial(wrong_port, port=9101),          REPEAT, REPEAT,  REPEAT),
-    "a node that cannot start":     (unstartable_node,                        REPEAT, REPEAT,  REPEAT),
-    "a killed command":             (killed_command,                          REPEAT, REPEAT,  REPEAT),
+    #                                                                first   upgrade recovery
+    "a wrong package":              (wrong_package,                  REPEAT, REPEAT, REPEAT),
+    "a wrong Raft port":            (wrong_port,                     REPEAT, REPEAT, REPEAT),
+    "a wrong management port":      (partial(wrong_port, port=9101), REPEAT, REPEAT, REPEAT),
+    "wrong ports on stopped nodes": (wrong_ports_while_stopped,      REPEAT, STOP,   REPEAT),
+    "a node that cannot start":     (unstartable_node,               REPEAT, REPEAT, REPEAT),
+    "a killed command":             (killed_command,                 REPEAT, REPEAT, REPEAT),
 }
 # fmt: on
-SLOW = {("a wrong Raft port", FirstInstallation)}
+SLOW = {("a wrong management port", FirstInstallation)}
 """The cells that every change runs."""
 
 
@@ -241,28 +249,29 @@ def test_a_voter_that_only_the_leader_reaches_is_stopped_only_by_the_operator(ma
 # -- what counts as up to date ---------------------------------------------------------------------
 
 
-def test_a_node_that_does_not_follow_is_not_up_to_date(machines):
+def test_only_a_follower_in_this_cluster_is_up_to_date(machines):
+    def cause():
+        result = machines.apply(*IMPATIENT, code=10).data
+        assert result["applied"] == [1, 2]
+        return result["left"]["3"]
+
+    machines.apply("--package", "wheels")
+    machines[3].systemctl("stop")
     listen_on(machines, [3], 7101, 7102)
-    assert machines.apply("--package", "wheels", *IMPATIENT, code=None).code
-    result = machines.apply(*IMPATIENT, code=10).data
-    assert (result["applied"], "leader" in result["left"]["3"]) == ([1, 2], True)
+    assert "leader" in cause()
+    machines[3].systemctl("stop")
+    shutil.rmtree(machines[3].data)
+    machines[3].start()
+    own = {"raft": f"{machines[3].directory.name}:7101", "management": machines[3].url}
+    assert machines[3].post("/v1/init", {"members": {"3": own}}, wait="30s").is_success
+    assert "another cluster" in cause()
 
 
 def test_credentials_reach_nodes_without_a_leader(machines):
-    listen_on(machines, [1, 2, 3], 7101, 7102)
-    assert machines.apply("--package", "wheels", *IMPATIENT, code=None).code
-    machines.raftctl("token", "create", "read", "viewer")
-    printed = machines.raftctl(*APPLY, *IMPATIENT).stdout
-    assert ("Up to date: no" in printed, "node 1 has no leader" in printed) == (True, True), printed
-
-
-def test_a_node_of_another_cluster_of_the_same_name_is_not_up_to_date(machines):
     machines.apply("--package", "wheels")
-    machines[3].systemctl("stop")
-    shutil.rmtree(machines[3].data)
-    listen_on(machines, [3], 7101, 7102)  # so that the leader does not reach it
-    machines.apply(*IMPATIENT, code=None)
-    own = {"raft": f"{machines[3].directory.name}:7101", "management": machines[3].url}
-    assert machines[3].post("/v1/init", {"members": {"3": own}}, wait="30s").is_success
-    result = machines.apply(*IMPATIENT, code=10).data
-    assert (result["applied"], "another cluster" in result["left"]["3"]) == ([1, 2], True)
+    for node in machines:
+        node.systemctl("stop")
+    listen_on(machines, [1, 2, 3], 7101, 7102)
+    machines.raftctl("token", "create", "read", "viewer")
+    result = machines.apply(*IMPATIENT).data
+    assert (result["applied"], sorted(result["inactive"])) == ([1, 2, 3], ["1", "2", "3"])
