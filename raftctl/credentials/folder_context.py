@@ -47,9 +47,9 @@ def _admin_certificate(folder: CertificateFolder) -> Path:
 
 
 def _why_no_context(folder: CertificateFolder) -> str:
-    places = {one.place for one in machines_of(folder).values()}
+    host_ports = {one.host_port for one in machines_of(folder).values()}
     name = find_context(
-        lambda _name, entry: bool(entry.cacert) and any(host_and_port(url) in places for url in entry.endpoints)
+        lambda _name, entry: bool(entry.cacert) and any(host_and_port(url) in host_ports for url in entry.endpoints)
     )
     if name is None:
         return f"cluster {folder.domain} has no context"
