@@ -55,9 +55,13 @@ def build_docker() -> None:
         return
     print("Installing Docker Engine and Compose for the host.")
     layer = layers.changes(layers.INSTALL.format(PACKAGES) + "rm /etc/systemd/system/*.wants/docker*", below=[IMAGE])
-    conda = sandbox.SCRATCH / "conda"
-    run("micromamba", "create", "-qy", "--prefix", conda, "-c", "conda-forge", "docker-compose", timeout_s=1800)
-    run("install", "-D", "-t", layer / "usr/local/lib/docker/cli-plugins", conda / "bin/docker-compose")
+    run(
+        "install",
+        "-D",
+        "-t",
+        layer / "usr/local/lib/docker/cli-plugins",
+        layers.from_conda("docker-compose") / "docker-compose",
+    )
     layers.keep(layer, DOCKER)
 
 

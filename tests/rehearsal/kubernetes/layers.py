@@ -16,7 +16,13 @@ from tests.rehearsal.sandbox import CACHE, CONFINED, SCRATCH
 
 TOOL_PACKAGES: Final = ("curl", "jq", "openssl", "prometheus")
 RUNTIME_PACKAGES: Final = ("containerd", "runc", "containernetworking-plugins", "nftables", "iptables")
-CONDA_PACKAGES: Final = (*(f"kubernetes-{part}=1.34" for part in ("server", "node", "client")), "coredns", "kubernetes-helm")
+CONDA_PACKAGES: Final = (
+    *(f"kubernetes-{part}=1.34" for part in ("server", "node", "client")),
+    "coredns",
+    "kubernetes-helm=4",
+)
+OLDEST_HELM: Final = "kubernetes-helm=3.18"
+"""The oldest version that the guide allows. The hosts have it as `helm3`."""
 CONDA_PROGRAMS: Final = (
     *("kube-apiserver", "kube-controller-manager", "kube-scheduler", "coredns"),
     *("kubelet", "kube-proxy", "kubectl", "helm"),
@@ -44,7 +50,7 @@ def named(kind: str, *ingredients: object) -> Path:
 
 
 TOOLS: Final = named("tools", IMAGE, INSTALL, TOOL_PACKAGES)
-RUNTIME: Final = named("runtime", TOOLS, RUNTIME_PACKAGES, CONDA_PACKAGES, CONDA_PROGRAMS)
+RUNTIME: Final = named("runtime", TOOLS, RUNTIME_PACKAGES, CONDA_PACKAGES, CONDA_PROGRAMS, OLDEST_HELM)
 
 
 def changes(script: str, *, below: list[Path], files: Path = SCRATCH) -> Path:
@@ -62,6 +68,13 @@ def keep(finished: Path, layer: Path) -> None:
     finished.rename(layer)
 
 
+def from_conda(*packages: str) -> Path:
+    """Return a new directory with the programs of packages from conda-forge."""
+    prefix = Path(tempfile.mkdtemp(dir=SCRATCH), "conda")
+    run("micromamba", "create", "-qy", "--prefix", prefix, "-c", "conda-forge", *packages, timeout_s=1800)
+    return prefix / "bin"
+
+
 def build_layers() -> None:
     """Build what the hosts boot from, unless it exists."""
     require(RUNTIME.exists() or shutil.which("micromamba"), "Kubernetes comes from conda-forge\nhint: install micromamba")
@@ -72,7 +85,7 @@ def build_layers() -> None:
     if not RUNTIME.exists():
         print("Installing containerd and Kubernetes for the hosts.")
         layer = changes(INSTALL.format(" ".join(RUNTIME_PACKAGES)), below=[TOOLS, IMAGE])
-        conda = SCRATCH / "conda"
-        run("micromamba", "create", "-qy", "--prefix", conda, "-c", "conda-forge", *CONDA_PACKAGES, timeout_s=1800)
-        run("install", "-D", "-t", layer / "usr/local/bin", *(conda / "bin" / name for name in CONDA_PROGRAMS))
+        programs = from_conda(*CONDA_PACKAGES)
+        run("install", "-D", "-t", layer / "usr/local/bin", *(programs / name for name in CONDA_PROGRAMS))
+        run("install", from_conda(OLDEST_HELM) / "helm", layer / "usr/local/bin/helm3")
         keep(layer, RUNTIME)
