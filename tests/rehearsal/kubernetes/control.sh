@@ -50,6 +50,7 @@ service apiserver "kube-apiserver --etcd-servers=http://127.0.0.1:2379 --adverti
     --tls-cert-file=crt --tls-private-key-file=key --token-auth-file=tokens --authorization-mode=RBAC \
     --service-account-key-file=key --service-account-signing-key-file=key --service-account-issuer=https://kubernetes.default.svc \
     --service-cluster-ip-range=10.96.0.0/16 --kubelet-preferred-address-types=InternalIP \
+    --feature-gates=MutatingAdmissionPolicy=true --runtime-config=admissionregistration.k8s.io/v1beta1=true \
     --admission-control-config-file=admission.yaml --enable-priority-and-fairness=false" "WorkingDirectory=$PWD"
 until kubectl get --raw /readyz >/dev/null 2>&1; do sleep 2; done
 alone="--kubeconfig=$KUBECONFIG --leader-elect=false --secure-port=0"

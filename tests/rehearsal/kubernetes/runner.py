@@ -15,7 +15,7 @@ import time
 from typing import Final
 
 from tests.rehearsal.checks import SHOWN_MAX
-from tests.rehearsal.kubernetes.events import EVENTS
+from tests.rehearsal.kubernetes.events import EVENTS, WITHOUT_KEYS
 from tests.rehearsal.kubernetes.lab import LOGS, RAFTCTL, Lab
 from tests.rehearsal.programs import Failure, require
 
@@ -42,15 +42,21 @@ def _run_event(lab: Lab, name: str) -> None:
     try:
         result = EVENTS[name](lab)
         took = f"{time.monotonic() - began:.0f} s"
-        require(lab.writer.exists(), "it has left no writer")
         lab.operator.type(f"{RAFTCTL} health --wait --timeout 4m")
-        lab.writer.wait_for_progress()
-        report = lab.writer.report()
-        problems = report.problems[:SHOWN_MAX] + _problems_of_doctor(lab)
+        writes, pause, problems = ("-", "-", []) if name in WITHOUT_KEYS else _check_writes(lab)
+        problems += _problems_of_doctor(lab)
     except Failure as failure:
         raise Failure(f"the event {name} failed: {failure}") from failure
-    print(ROW.format(name, took, report.writes, f"{report.longest_pause_s:.2f} s", "FAILED" if problems else result))
+    print(ROW.format(name, took, writes, pause, "FAILED" if problems else result))
     require(not problems, "\n- ".join([f"the event {name} failed:", *problems]))
+
+
+def _check_writes(lab: Lab) -> tuple[str, str, list[str]]:
+    """Return the number of the event's writes, its longest pause, and the writer's problems."""
+    require(lab.writer.exists(), "it has left no writer")
+    lab.writer.wait_for_progress()
+    report = lab.writer.report()
+    return str(report.writes), f"{report.longest_pause_s:.2f} s", report.problems[:SHOWN_MAX]
 
 
 def _problems_of_doctor(lab: Lab) -> list[str]:

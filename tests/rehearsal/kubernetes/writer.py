@@ -64,6 +64,12 @@ class Writer:
         finally:
             self._in_pod(f"rm {REST}")
 
+    def change_credentials(self, *, ca: str, token: str) -> None:
+        """Give a resting writer other credentials. It keeps its records."""
+        secret = f"kubectl create secret generic writer --from-file=ca.crt={ca} --from-file=token={token}"
+        self._operator.type(f"{secret} --dry-run=client -o json | kubectl patch secret writer --patch-file=/dev/stdin")
+        self._operator.type(f"until kubectl exec writer -- cat /secret/token | cmp -s - {token}; do sleep 2; done")
+
     def wait_for_progress(self) -> None:
         """Wait until the writer has finished its present write, and one more."""
         count = f"$(wc -l <{RECORDS})"

@@ -42,12 +42,16 @@ def value_of(key: str) -> bytes:
 
 
 def write() -> None:
-    store = connect()
+    """After a rest, the writer reads its credentials again."""
+    store = None
     run = uuid.uuid4().hex[:8]
     for number in itertools.count():
         with RECORDS.open("a") as records:
             fcntl.flock(records, fcntl.LOCK_EX)
-            if not REST.exists():
+            if REST.exists():
+                store = None
+            else:
+                store = store or connect()
                 records.write(json.dumps(_write_once(store, f"{PREFIX}{run}/{number:06}")) + "\n")
         time.sleep(THINK_TIME_S)
 

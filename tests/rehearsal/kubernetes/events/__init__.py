@@ -7,9 +7,19 @@ with `lab.reset()`, and starts the writer. The others use the cluster that they 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
-from tests.rehearsal.kubernetes.events import disasters, everyday, machines, manifests, values
+from tests.rehearsal.kubernetes.events import (
+    disasters,
+    everyday,
+    installations,
+    machines,
+    manifests,
+    platform,
+    rollouts,
+    values,
+)
 from tests.rehearsal.kubernetes.lab import Lab
 
 EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
@@ -17,17 +27,29 @@ EVENTS: Final[dict[str, Callable[[Lab], str]]] = {
     "main-commands": everyday.main_commands,
     "pending-pod": everyday.pending_pod,
     "certificates": everyday.certificates,
-    "size": values.size,
-    "upgrade": values.upgrade,
-    "halted-rollout": values.halted_rollout,
-    "lost-volume": disasters.lost_volume,
+    "drain": machines.drain,
     "power-off": machines.power_off,
-    "reinstall": values.reinstall,
-    "restore": disasters.restore,
+    "refusals": values.refusals,
+    "grow": values.grow,
+    "reinstall": installations.reinstall,
     "lost-majority": disasters.lost_majority,
-    "own-secrets": values.own_secrets,
+    "shrink": values.shrink,
+    "rollbacks-helm-4": partial(rollouts.rollbacks, helm="helm", automatically="--rollback-on-failure"),
+    "upgrade": rollouts.upgrade,
+    "paused-repair": rollouts.paused_repair,
+    "lost-volume": disasters.lost_volume,
+    "lost-secrets": disasters.lost_secrets,
+    "restore": disasters.restore,
+    "wrong-image": installations.wrong_image,
+    "rollbacks-helm-3": partial(rollouts.rollbacks, helm="helm3", automatically="--atomic"),
+    "unschedulable": installations.unschedulable,
+    "own-secrets": installations.own_secrets,
+    "platform": platform.platform,
+    "last-chart": rollouts.last_chart,
     "helm-template": manifests.helm_template,
     "manifests": manifests.set_up,
     "released-set-up": manifests.released_set_up,
     "last-release": manifests.last_release,
 }
+WITHOUT_KEYS: Final = {"platform"}
+"""The clusters of these events serve a class, so they have no writer."""

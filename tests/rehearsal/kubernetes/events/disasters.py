@@ -1,6 +1,8 @@
-"""Lost volumes, from one to all."""
+"""Lost volumes, from one to all, and lost secrets."""
 
 from __future__ import annotations
+
+import re
 
 from tests.rehearsal.kubernetes.events import steps
 from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
@@ -38,8 +40,7 @@ def restore(lab: Lab) -> str:
         for line in emptying:
             lab.operator.type(line)
         lab.follow("Uninstall")
-        (install,) = shown("Set up", steps.FIRST_IMAGE | {"--wait": f"{steps.SET_TIMERS} --set backup.enabled=true"})
-        lab.operator.type(install)
+        lab.operator.type(steps.installation("backup.enabled=true").replace(" --wait", ""))
         steps.require_no_cluster(lab)
         for line in (copy, waiting, restoring):
             lab.operator.type(line)
@@ -50,9 +51,49 @@ def restore(lab: Lab) -> str:
 
 
 def lost_majority(lab: Lab) -> str:
+    """Three of five voters lose their volumes. The guide's steps 2 and 4 are for each surviving node."""
+    require(steps.voters(lab) == [1, 2, 3, 4, 5], "this event needs five voters")
     old_id = steps.statuses(lab)[1]["cluster_id"]
+    lost = '--lost 3="volume destroyed"'
+    words = {
+        "{1,2}": "{2,3,4}",
+        'n1.json --lost 2="volume destroyed"': "n1.json n2.json",
+        lost: " ".join(lost.replace("3", node) for node in "345"),
+    }
+    lines = shown("Recover from a lost majority", words)
+    emptying, inspecting, (planning,), creating, finishing = lines[:2], lines[2:5], lines[5:6], lines[6:8], lines[8:]
+
+    def type_for(node: int, commands: list[str]) -> None:
+        for line in commands:
+            lab.operator.type(line.replace("raft-0", f"raft-{node - 1}").replace("n1.json", f"n{node}.json"))
+
     with lab.writer.resting():
-        lab.operator.type(f"{RAFTCTL} verify digest")  # node 1 then has every acknowledged write
-        lab.follow("Recover from a lost majority")
-    require(steps.statuses(lab)[1]["cluster_id"] != old_id, "there is no new cluster")
-    return "recovered from node 1"
+        lab.operator.type(f"{RAFTCTL} verify digest")  # the survivors then have every acknowledged write
+        for line in emptying:
+            lab.operator.type(line)
+        for node in (1, 2):
+            type_for(node, inspecting)
+        marked = re.search(r"^ *([12]) .*continue with this log", lab.operator.type(planning), re.MULTILINE)
+        require(marked, "the plan marks no node")
+        for node in (1, 2) if marked[1] == "1" else (2, 1):
+            type_for(node, creating)
+        for line in finishing:
+            lab.operator.type(line)
+    ids = {status["cluster_id"] for status in steps.statuses(lab).values()}
+    require(len(ids) == 1 and old_id not in ids, f"the nodes are not in one new cluster: {ids}")
+    require(steps.voters(lab) == [1, 2, 3, 4, 5], "the new cluster lacks voters")
+    return "recovered five voters from two survivors"
+
+
+def lost_secrets(lab: Lab) -> str:
+    old_id, old_secrets = steps.identity(lab)
+    with lab.writer.resting():
+        lab.follow("Uninstall")
+        lab.operator.type("kubectl delete secret/raft{,ctl,-ca,-client,-monitor}")
+        steps.require_refusal(lab, steps.installation(), "The secrets raft and raftctl are missing")
+        lab.follow("Replace lost secrets")
+        lab.writer.change_credentials(**steps.fetch_credentials(lab))
+    steps.wait_for_setup(lab)
+    new_id, new_secrets = steps.identity(lab)
+    require(new_id == old_id and new_secrets != old_secrets, "the old cluster has not come back with new secrets")
+    return "refused an installation; the same cluster got a new CA"

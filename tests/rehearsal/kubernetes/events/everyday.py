@@ -15,7 +15,7 @@ from tests.rehearsal.wheels import ROOT
 
 def install(lab: Lab) -> str:
     lab.reset()
-    lab.follow("Set up", steps.FIRST_IMAGE | {"--wait": f"--wait {steps.SET_TIMERS}"})
+    lab.operator.type(steps.installation())
     steps.wait_for_setup(lab)
     log = lab.operator.type("kubectl logs -l app=raft-setup --tail=-1")
     require("is formed" in log and "error:" not in log, f"the log of the Job does not show a success:\n{log}")

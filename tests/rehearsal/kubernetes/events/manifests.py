@@ -6,11 +6,12 @@ import re
 from pathlib import Path
 
 from raft_engine import __version__
+from tests.acceptance.releases import RELEASED
 from tests.rehearsal.kubernetes import images
 from tests.rehearsal.kubernetes.events import steps
-from tests.rehearsal.kubernetes.lab import RAFTCTL, Lab, shown
-from tests.rehearsal.programs import require, wait_until
-from tests.rehearsal.wheels import LAST_RELEASE
+from tests.rehearsal.kubernetes.lab import GUIDE, RAFTCTL, Lab, shown
+from tests.rehearsal.programs import require, run, wait_until
+from tests.rehearsal.wheels import LAST_RELEASE, ROOT
 from tests.samples import commands
 
 
@@ -40,7 +41,7 @@ def helm_template(lab: Lab) -> str:
 
 def set_up(lab: Lab) -> str:
     lab.reset()
-    _add_timers(lab.operator.home / "deploy", before="[kv]")
+    _add_timers(lab.operator.home / "deploy")
     lab.follow("Set up without Helm", steps.FIRST_IMAGE)
     lab.writer.start("raft-client.data.svc", ca="certs/ca.crt", token="ann.token")
     lab.operator.type("kubectl apply --dry-run=server -f deploy/kubernetes/optional")
@@ -48,11 +49,11 @@ def set_up(lab: Lab) -> str:
 
 
 def released_set_up(lab: Lab) -> str:
-    """A script of the last release forms a cluster from these manifests, and no later apply forms a second one."""
+    """A script of version 0.5.0 forms a cluster from these manifests, and no later apply forms a second one."""
     lab.reset()
-    _add_timers(lab.operator.home / "deploy", before="[kv]")
+    _add_timers(lab.operator.home / "deploy")
     lab.operator.type(f"sed -i 's|image: .*|image: {images.NEW}|' deploy/kubernetes/{{raft,raftctl}}.yaml")
-    for line in _released_commands():
+    for line in _released_commands("0.5.0", "Set up"):
         lab.operator.type(line)
     _wait_for_the_job(lab)
     lab.operator.type("kubectl delete -f deploy/kubernetes/raft.yaml --cascade=foreground && kubectl delete pvc -l app=raft")
@@ -61,12 +62,13 @@ def released_set_up(lab: Lab) -> str:
     steps.require_no_cluster(lab)
     lab.operator.type(f"until {RAFTCTL} init --yes; do sleep 5; done; kubectl rollout status statefulset/raft")
     lab.writer.start(*(f"raft-{pod}.raft" for pod in range(3)), ca="certs/ca.crt", token="ann.token")
-    return "the commands of that release formed a cluster, and empty volumes formed none"
+    _add_names_of_the_service(lab)
+    return "the commands of 0.5.0 formed a cluster, and empty volumes formed none"
 
 
-def _released_commands() -> list[str]:
-    guide = (images.RELEASED_TREE / "docs/kubernetes.md").read_text("utf-8")
-    return commands(guide.partition("\n## Set up\n")[2].partition("\n## ")[0])
+def _released_commands(version: str, heading: str) -> list[str]:
+    guide = run("git", "-C", ROOT, "show", f"{RELEASED[version]}:docs/{GUIDE}")
+    return commands(guide.partition(f"\n## {heading}\n")[2].partition("\n##")[0])
 
 
 def _wait_for_the_job(lab: Lab) -> None:
@@ -76,7 +78,7 @@ def _wait_for_the_job(lab: Lab) -> None:
 def last_release(lab: Lab) -> str:
     _set_up_last_release(lab)
     old_id = steps.statuses(lab)[1]["cluster_id"]
-    _add_timers(lab.operator.home / "deploy", before="[kv]")
+    _add_timers(lab.operator.home / "deploy")
     *applying, rollout = shown("Upgrade without Helm", steps.NEXT_IMAGE)
     for line in applying:
         lab.operator.type(line)
@@ -85,21 +87,18 @@ def last_release(lab: Lab) -> str:
     _wait_for_the_job(lab)
     found = {(status["cluster_id"], status["version"]) for status in steps.statuses(lab).values()}
     require(found == {(old_id, __version__)} and len(steps.pods(lab)) == 4, f"four nodes were not upgraded: {found}")
-    _add_names_of_the_service(lab)
     return f"upgraded four nodes of {LAST_RELEASE}, with their certificates"
 
 
 def _set_up_last_release(lab: Lab) -> None:
     """Follow the guide of that release, and add a fourth voter."""
     lab.reset()
-    _add_timers(lab.operator.home / "released/deploy", before="[tls]")
-    lab.operator.type(f"sed -i 's|image: .*|image: {images.RELEASED}|' released/deploy/kubernetes/*.yaml")
+    _add_timers(lab.operator.home / "released/deploy")
     lab.install_raftctl(images.kept(images.RELEASED))
     try:
-        for line in _released_commands():
-            lab.operator.type(
-                line.replace("deploy/kubernetes", "released/deploy/kubernetes").replace("3=", "4=raft-3.raft 3=")
-            )
+        for line in _released_commands(LAST_RELEASE, "Set up without Helm"):
+            of_release = line.replace("deploy/", "released/deploy/").replace(steps.IMAGE_OF_GUIDE, images.RELEASED)
+            lab.operator.type(of_release.replace("3=", "4=raft-3.raft 3="))
     finally:
         lab.install_raftctl(images.kept(images.NEW))
     lab.operator.type("kubectl scale statefulset raft --replicas=4")
@@ -110,19 +109,19 @@ def _set_up_last_release(lab: Lab) -> None:
 
 def _add_names_of_the_service(lab: Lab) -> None:
     (issue,) = [line for line in shown("Set up without Helm") if line.startswith("raftctl cert node")]
-    lab.operator.type(f"{issue} 4=raft-3.raft --renew")
+    lab.operator.type(f"{issue} --renew")
     lab.operator.type(shown("Change certificates and tokens")[-1])
 
     def have_the_name() -> bool:
-        return ["raft-client" in one["tls"]["certificate"]["names"] for one in steps.statuses(lab).values()] == [True] * 4
+        return ["raft-client" in one["tls"]["certificate"]["names"] for one in steps.statuses(lab).values()] == [True] * 3
 
     wait_until(have_the_name, "all nodes have the new certificates", pause_s=5)
     lab.operator.type(f"{RAFTCTL} -e https://raft-client:9101 kv put greeting hello")
 
 
-def _add_timers(deploy: Path, *, before: str) -> None:
-    """Add the lab's timers to the operator's `raft.yaml`, before a section of node.toml."""
+def _add_timers(deploy: Path) -> None:
+    """Add the lab's timers to the operator's `raft.yaml`, before the section [kv] of node.toml."""
     file = deploy / "kubernetes/raft.yaml"
-    lines = ["[raft]", *(f"{key} = {value}" for key, value in steps.TIMERS.items()), before]
-    pattern = rf"^( +){re.escape(before)}$"
+    lines = ["[raft]", *(f"{key} = {value}" for key, value in steps.TIMERS.items()), "[kv]"]
+    pattern = r"^( +)\[kv\]$"
     file.write_text(re.sub(pattern, "\n".join(rf"\1{line}" for line in lines), file.read_text(), flags=re.MULTILINE))

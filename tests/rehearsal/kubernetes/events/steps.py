@@ -7,11 +7,12 @@ import re
 from typing import Any, Final
 
 from tests.rehearsal.kubernetes import images
-from tests.rehearsal.kubernetes.lab import GUIDE, RAFTCTL, Lab
+from tests.rehearsal.kubernetes.lab import GUIDE, RAFTCTL, Lab, shown
 from tests.rehearsal.programs import require, wait_until
 from tests.samples import sections
 
-FIRST_IMAGE: Final = {"registry.example.com/raft-engine:VERSION": images.NEW}
+IMAGE_OF_GUIDE: Final = "registry.example.com/raft-engine:VERSION"
+FIRST_IMAGE: Final = {IMAGE_OF_GUIDE: images.NEW}
 NEXT_IMAGE: Final = {"registry.example.com/raft-engine:NEW": "raft-engine:next"}
 TIMERS: Final = {"election_timeout_min_ms": 1000, "election_timeout_max_ms": 2000}
 """All hosts share a few processors. With the default timers, the start of a pod can cause an election."""
@@ -26,11 +27,21 @@ def example(heading: str) -> str:
     return found[1]
 
 
-def start_writer(lab: Lab) -> None:
-    """Start the writer with what the chart gives an application."""
+def installation(values: str = "", *, helm: str = "helm") -> str:
+    """Return the guide's command that installs the chart, with the lab's timers and further values."""
+    (line,) = shown("Set up", FIRST_IMAGE | {"helm install": f"{helm} install"})
+    return f"{line} {SET_TIMERS} --set {values}" if values else f"{line} {SET_TIMERS}"
+
+
+def fetch_credentials(lab: Lab) -> dict[str, str]:
+    """Save what the chart gives an application, and return the names of the files."""
     for key in ("ca.crt", "token"):
         lab.operator.type(f"kubectl get secret raft-client -o json | jq -j '.data[\"{key}\"] | @base64d' > app.{key}")
-    lab.writer.start("raft-client.data.svc", ca="app.ca.crt", token="app.token")
+    return {"ca": "app.ca.crt", "token": "app.token"}
+
+
+def start_writer(lab: Lab) -> None:
+    lab.writer.start("raft-client.data.svc", **fetch_credentials(lab))
 
 
 def statuses(lab: Lab) -> dict[int, Any]:
@@ -51,12 +62,31 @@ def pods(lab: Lab) -> dict[str, str]:
     return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in lab.get("pods -l app=raft")["items"]}
 
 
-def require_refusal(lab: Lab, line: str, reason: str) -> None:
-    """Type a command of Helm that the guard must refuse. Helm must print the reason, and leave the StatefulSet alone."""
-    before = lab.get("statefulset raft")["spec"]
+def images_of_pods(lab: Lab) -> set[str]:
+    return {pod["spec"]["containers"][0]["image"] for pod in lab.get("pods -l app=raft")["items"]}
+
+
+def voters(lab: Lab) -> list[int]:
+    return sorted(node["node_id"] for node in lab.raftctl("member list")["nodes"] if node["role"] == "voter")
+
+
+def deployed_revision(lab: Lab) -> int:
+    """Return the revision that Helm applied last with success."""
+    records = lab.get("secrets -l owner=helm,name=raft,status=deployed")["items"]
+    return max(int(record["metadata"]["labels"]["version"]) for record in records)
+
+
+def require_refusal(lab: Lab, line: str, reason: str) -> str:
+    """Type a command of Helm that must be refused, and return its output. It may not change or create the StatefulSet."""
+
+    def specifications() -> list[Any]:
+        return [one["spec"] for one in lab.get("statefulsets")["items"]]
+
+    before = specifications()
     printed = lab.operator.type(f"{line} 2>&1", code=1)
     require(reason in printed, f"{line} does not say {reason!r}:\n{printed}")
-    require(lab.get("statefulset raft")["spec"] == before, f"{line} has changed the StatefulSet")
+    require(specifications() == before, f"{line} has changed the StatefulSet")
+    return printed
 
 
 def wait_for_setup(lab: Lab) -> None:

@@ -1,0 +1,92 @@
+"""Upgrades that replace the pods, and the ways back from one that has halted."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from raft_engine import __version__
+from tests.rehearsal.kubernetes import images
+from tests.rehearsal.kubernetes.events import steps
+from tests.rehearsal.kubernetes.lab import Lab
+from tests.rehearsal.programs import require, wait_until
+from tests.rehearsal.wheels import LAST_RELEASE
+
+TOO_MUCH_MEMORY: Final = "resources.requests.memory=900Ti"
+ONE_ZONE: Final = "antiAffinity=required,topologyKey=kubernetes.io/os"
+"""All workers have the same value of this label, so a second pod fits nowhere. The rule adds a field to the template."""
+
+
+def upgrade(lab: Lab) -> str:
+    before, revision = steps.identity(lab), steps.deployed_revision(lab)
+    lab.operator.type(f"{steps.UPGRADE} --set {TOO_MUCH_MEMORY}")
+    _wait_until_halted(lab)
+    lab.follow("Change settings, or upgrade", steps.NEXT_IMAGE | {"--wait": "--set resources.requests.memory=300Mi --wait"})
+    require(steps.images_of_pods(lab) == {"raft-engine:next"}, "a pod has the old image")
+    lab.operator.type(f"helm rollback raft {revision} --wait")
+    require(steps.images_of_pods(lab) == {images.NEW}, "a pod has not been rolled back")
+    steps.wait_for_setup(lab)
+    require(steps.identity(lab) == before, "the cluster or a secret was replaced")
+    return "corrected a halted upgrade, and rolled all pods back"
+
+
+def rollbacks(lab: Lab, *, helm: str, automatically: str) -> str:
+    """`automatically` is the option with which this version of Helm takes a failed upgrade back."""
+    halting = f"{steps.UPGRADE.replace('helm', helm, 1)} --set {ONE_ZONE}"
+    with _taken_back(lab):
+        printed = lab.operator.type(f"{halting} {automatically} --timeout 100s 2>&1", code=1)
+        require("has been rolled back" in printed, f"Helm has not rolled the release back:\n{printed}")
+    revision = steps.deployed_revision(lab)
+    with _taken_back(lab):
+        lab.operator.type(f"{halting} --wait --timeout 45s", code=1)
+        _wait_until_halted(lab)
+        lab.follow("End a halted rollout", {"helm rollback": f"{helm} rollback", "REVISION": revision})
+    return f"{automatically} and a rollback each ended a halted rollout"
+
+
+def paused_repair(lab: Lab) -> str:
+    lab.operator.type(f"{steps.UPGRADE} --set paused=true,{TOO_MUCH_MEMORY} && kubectl delete pod raft-0")
+    lab.follow("When the change is the repair")
+    requests = [pod["spec"]["containers"][0]["resources"]["requests"] for pod in lab.get("pods -l app=raft")["items"]]
+    require({one["memory"] for one in requests} == {"512Mi"}, "the rollout has not ended")
+    return "the first pod could not start, and paused=true repaired it"
+
+
+def last_chart(lab: Lab) -> str:
+    lab.reset()
+    lab.operator.type(steps.installation(f"image={images.RELEASED}").replace("deploy/", "released/deploy/"))
+    steps.start_writer(lab)
+    before = steps.identity(lab)
+    with _taken_back(lab):
+        lab.operator.type(f"{steps.UPGRADE} --set image={images.NEW},{ONE_ZONE}")
+        _wait_until_halted(lab)
+        lab.follow("Return to a chart of version 0.6.0", {"REVISION": 1})
+    lab.follow("Change settings, or upgrade", steps.NEXT_IMAGE)
+    steps.wait_for_setup(lab)
+    versions = [status["version"] for status in steps.statuses(lab).values()]
+    require(versions == [__version__] * 3, f"the nodes run {versions}")
+    require(steps.identity(lab) == before, "the cluster or a secret was replaced")
+    return f"took a halted upgrade from {LAST_RELEASE} back, and then upgraded"
+
+
+def _wait_until_halted(lab: Lab) -> None:
+    def reasons() -> list[str]:
+        pods = lab.get("pods -l app=raft")["items"]
+        return [condition.get("reason") for pod in pods for condition in pod["status"].get("conditions", [])]
+
+    wait_until(lambda: "Unschedulable" in reasons(), "a pod fits on no worker", pause_s=1)
+
+
+@contextmanager
+def _taken_back(lab: Lab) -> Iterator[None]:
+    """The block must restore the pod template, replace only the last pod, and leave the release unlocked."""
+    template, before = lab.get("statefulset raft")["spec"]["template"], steps.pods(lab)
+    yield
+    statefulset = lab.get("statefulset raft")
+    require(statefulset["spec"]["template"] == template, "the pod template is not the earlier one")
+    require(statefulset["status"]["readyReplicas"] == len(before), "Helm has ended before all pods were ready")
+    replaced = [name for name, uid in steps.pods(lab).items() if uid != before[name]]
+    require(replaced == ["raft-2"], f"the rollout and its end have replaced {replaced}")
+    states = {record["metadata"]["labels"]["status"] for record in lab.get("secrets -l owner=helm")["items"]}
+    require(not any(state.startswith("pending") for state in states), f"the release is locked: {states}")
