@@ -77,7 +77,7 @@ for file in environment.glob("wheels/*.whl"):
         path.chmod(0o755)
 """
 _USE_PIP = r"""
-set -- "$(printf %s "$*" | sed 's,^sys.meta_path,import sysconfig; sysconfig.get_config_vars()["WHEEL_PKG_DIR"] = "'"${0%/*}"'"; &,')"
+set -- "$(printf %s "$*" | sed 's,sys.meta_path,import sysconfig; sysconfig.get_config_vars()["WHEEL_PKG_DIR"] = "'"${0%/*}"'"; &,')"
 """
 """Makes the installer look for the wheel of pip among the stand-ins."""
 
