@@ -173,7 +173,7 @@ def _plan(request: Request, record: Record, service: Service, cleanup: ExitStack
     put_data(request, report.settings, changes, cleanup, is_new=service.is_new)
     if service.is_new:
         _check_addresses(report.settings)
-    elif service.is_running and not request.keeps_previous:  # no rollback would follow a failed start
+    elif service.is_running:
         _check_new_addresses(present, new_settings, knows_ports=not _started_before_change(service, record))
     decision = _decide(request, service, software, has_problems=bool(report.problems), has_data=report.has_data)
     report.starts = decision.starts

@@ -21,13 +21,17 @@ KILLED_IN_ROLLBACK: Final = f"""{{
 
 
 def wrong_setting(cluster: Cluster) -> str:
-    """The plan can tell that a directory lacks the data, but only a start shows that a port is not available."""
+    """The plan tells that a directory lacks the data, and the machine that a port is taken. A wrong port needs a start."""
     before = _installed(cluster)
     with _edited(cluster, r"(?m)^data_dir *=.*", 'data_dir = "/srv/raft"'):
         cluster.operator.type(APPLY, code=5)
     require(_installed(cluster) == before, "a refused setting has reached a machine")
     with _edited(cluster, ":7101", ":22"):
-        node = _fail_on_one_node(cluster, APPLY, cause=":22")
+        message = cluster.operator.error(APPLY, code=8)["message"]
+    require("cannot listen" in message, f"the error does not name the port: {message}")
+    require(cluster.read_services() == cluster.services, "a node was stopped for a port that is taken")
+    with _edited(cluster, ":7101", ":7102"):
+        node = _fail_on_one_node(cluster, f"{APPLY} --timeout 30s", cause="leader")
     _require_nothing_left(cluster)
     return f"node {node} was rolled back"
 
