@@ -201,6 +201,30 @@ def test_a_corrected_mistake_heals(machines, mistake, column, remedy):
     stage.assert_whole()
 
 
+# -- new addresses ---------------------------------------------------------------------------------
+
+
+def test_no_node_is_stopped_for_an_address_that_its_machine_lacks(machines):
+    machines.apply("--package", "wheels")
+    file, process = settings_file(machines, 3), machines[3].systemctl("show", "InvocationID")
+    file.write_text(file.read_text().replace(f'"{machines[3].directory.name}:7101"', '"192.0.2.1:7101"'))
+    assert "cannot listen on 192.0.2.1:7101" in machines.apply(*IMPATIENT, code=8).error["message"]
+    assert machines[3].systemctl("show", "InvocationID") == process
+
+
+def test_the_advice_after_a_rollback_moves_a_node_to_another_port(machines):
+    machines.apply("--package", "wheels")
+    file = settings_file(machines, 3)
+    file.write_text(file.read_text().replace(":7101", ":7102"))
+    commands = machines.apply(*IMPATIENT, code=8).error["hint_commands"]
+    stop, apply, set_address = commands[-3:]
+    subprocess.run(stop, env=machines.environment(), check=True)
+    machines.raftctl(*apply[1:], *YES, *IMPATIENT, code=10)
+    machines.raftctl(*set_address[1:], *YES)
+    machines.raftctl("health", "--wait")
+    FirstInstallation(machines).assert_whole()
+
+
 # -- a mistake whose rollback is killed ------------------------------------------------------------
 
 

@@ -376,7 +376,7 @@ class Survey:
                 rules.append(no_lock(observed, node, lock_holder))
             sentence = f"with version {report.version}: restart node {node}, which takes no part"
             if self._has_unfinished_rollback(observed, node):
-                sentence += ", and finish its rollback unless it then follows the leader"
+                sentence += "; if it still takes none, put back what it had when it last worked"
             restarts = restarts.then(_Restarts([node], rules, [sentence]))
         return restarts.postponed() if self._is_urgent and _would_refuse(session, restarts.rules) else restarts
 

@@ -23,10 +23,13 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
+from raft_engine.common.deployment import SHIPPED
 from raft_engine.common.installer.machine import Report, Request
-from raftctl.advice import Advice, Command
+from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.checks.findings import Finding
+from raftctl.checks.recovery_advice import to_move
 from raftctl.cluster.observation import Observation
+from raftctl.cluster.sites import Site
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run, Step
 from raftctl.runbook.journal import restated
@@ -93,9 +96,20 @@ class Restart:
     def _explained(self, run: Run, error: CtlError) -> CtlError:
         """Return the failure of a restart, with the node's own error if it has logged one."""
         error.add_hint("once the cause is fixed, to go on", self.command)
+        error.add_hint(self._how_to_move(run))
         if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run)):
             return restated(error, error.code, f"node {self._node} did not come back: {failure}")
         return error
+
+    def _how_to_move(self, run: Run) -> Advice:
+        """Return how a node keeps a new Raft address. The leader cannot reach it there, so each restart is rolled back."""
+        with suppress(CtlError):
+            observed = self._observe(run)
+            if (status := observed.status(self._node)) and observed.moved_from(self._node):
+                stop = Site(SHIPPED, observed.membership.nodes[self._node]).service("stop")
+                lead_in = f"if node {self._node} is meant to move to {printable(status.advertised.raft)}"
+                return Advice(lead_in, stop, "then", self.command, "then", to_move(observed, status))
+        return NO_ADVICE
 
     def _failure(self, run: Run) -> str:
         """Return the node's own error, or "" if the node takes part or has logged none."""
