@@ -23,6 +23,8 @@ from typing import Annotated, NamedTuple
 import typer
 
 from raft_engine.common.certificates import utc
+from raft_engine.common.installer.clients import revoked_in
+from raft_engine.common.installer.machine import text_of
 from raft_engine.common.token_lines import ROLES, TokenLine, owner_of, shown_prefixes, tag_of
 from raftctl.actions.action import Plan
 from raftctl.actions.perform import approve
@@ -204,6 +206,11 @@ def _list_from_nodes(session: Session) -> None:
 def _list_from_file(session: Session, folder: CertificateFolder) -> None:
     lines, expiries = _local_copy(folder)
     _show_tokens(session, [(_credential_of(line), []) for line in lines], expiries, with_nodes=False)
+    revoked = revoked_in(text_of(folder.tokens_file))
+    for line in lines:
+        if line.id in revoked:
+            again = folder.command(Command("token revoke", line.id))
+            session.output.warn(Advice(f"{printable(line.name)} was revoked, but its line is back; to remove it", again))
     session.output.note(
         Advice(f"this list is from {folder.tokens_file}; to check that the nodes have that file", Command("doctor"))
     )

@@ -71,6 +71,19 @@ def test_a_merge_conflicts_only_in_the_tokens_file_and_is_named(raftctl):
     assert mentions(raftctl("cluster apply", code=3).err, "merge conflict", "both sides")
 
 
+def test_a_revoked_line_that_a_merge_has_brought_back_is_named(raftctl):
+    raftctl("token create read old")
+    tokens = Path("certs/tokens")
+    (line,) = (line for line in tokens.read_text().splitlines() if line.split()[1:2] == ["old"])
+    token_id = line.partition("sha256:")[2][:8]
+    raftctl(f"token revoke {token_id}")
+    assert "is back" not in raftctl("token list").err
+    tokens.write_text(f"{tokens.read_text()}{line}\n")
+    assert mentions(raftctl("token list").err, "is back", f"token revoke {token_id}")
+    raftctl(f"token revoke {token_id}")
+    assert "is back" not in raftctl("token list").err
+
+
 def test_a_context_with_a_replaced_ca_is_named(raftctl):
     for line in ("cert client bob --role admin", "context export --cert certs/client-bob.crt"):
         raftctl(line)
