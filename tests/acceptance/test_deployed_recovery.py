@@ -22,6 +22,7 @@ pytestmark = pytest.mark.full
 @pytest.fixture
 def machines(tmp_path):
     cluster = Deployed(tmp_path, 3, name="orders", **CALM)
+    cluster.replace_pip()
     cluster.describe()
     cluster.apply("--package", "wheels", "--backups-on", "3", "--repairs-on", "1")
     cluster.raftctl("kv", "put", "key", "value")
