@@ -96,29 +96,29 @@ class Restart:
     def _explained(self, run: Run, error: CtlError) -> CtlError:
         """Return the failure of a restart, with the node's own error if it has logged one."""
         error.add_hint("once the cause is fixed, to go on", self.command)
-        error.add_hint(self._how_to_move(run))
-        if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run)):
-            return restated(error, error.code, f"node {self._node} did not come back: {failure}")
+        with suppress(CtlError):  # an explanation that fails must not hide the error
+            observed = self._observe(run)
+            error.add_hint(self._how_to_move(observed))
+            if error.code in {"command_failed", "not_observed"} and (failure := self._failure(run, observed)):
+                return restated(error, error.code, f"node {self._node} did not come back: {failure}")
         return error
 
-    def _how_to_move(self, run: Run) -> Advice:
+    def _how_to_move(self, observed: Observation) -> Advice:
         """Return how a node keeps a new Raft address. The leader cannot reach it there, so each restart is rolled back."""
-        with suppress(CtlError):
-            observed = self._observe(run)
-            if (status := observed.status(self._node)) and observed.moved_from(self._node):
-                stop = Site(SHIPPED, observed.membership.nodes[self._node]).service("stop")
-                lead_in = f"if node {self._node} is meant to move to {printable(status.advertised.raft)}"
-                return Advice(lead_in, stop, "then", self.command, "then", to_move(observed, status))
-        return NO_ADVICE
+        status = observed.status(self._node)
+        if status is None or not observed.moved_from(self._node):
+            return NO_ADVICE
+        stop = Site(SHIPPED, observed.membership.nodes[self._node]).service("stop")
+        lead_in = f"if node {self._node} is meant to move to {printable(status.advertised.raft)}"
+        return Advice(lead_in, stop, "then", self.command, "then", to_move(observed, status))
 
-    def _failure(self, run: Run) -> str:
+    def _failure(self, run: Run, observed: Observation) -> str:
         """Return the node's own error, or "" if the node takes part or has logged none."""
-        with suppress(CtlError):
-            if not takes_part(self._observe(run), self._node):
-                # The dry run of a rollback changes nothing, and reports the error in the node's log.
-                inquiry = replace(self.request, rolls_back=True, dry_run=True)
-                return printable(self._send(run, inquiry).failure)
-        return ""
+        if takes_part(observed, self._node):
+            return ""
+        # The dry run of a rollback changes nothing, and reports the error in the node's log.
+        inquiry = replace(self.request, rolls_back=True, dry_run=True)
+        return printable(self._send(run, inquiry).failure)
 
     def _rollback_rules(self, run: Run, observed: Observation) -> list[Finding]:
         """Check the rules for stopping the node, if the rollback may stop it."""
