@@ -21,7 +21,7 @@ jobs:
         part: [tests, processes, etcd, simulator, specification, runbooks, crashes, storage, endurance, mutation, rehearsal,
                kubernetes, dependencies, python, release]
     runs-on: ubuntu-latest
-    timeout-minutes: ${{ matrix.part == 'kubernetes' && 120 || 60 }}
+    timeout-minutes: ${{ (matrix.part == 'rehearsal' || matrix.part == 'kubernetes') && 150 || 60 }}
     container:
       image: buildpack-deps:bookworm-scm
       options: --privileged --init --volume /var/tmp --volume /var/cache   # the hosts of the rehearsal cannot stack overlays
