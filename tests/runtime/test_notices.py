@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
 
 from raft_engine.config import Config
@@ -135,7 +133,7 @@ async def test_a_reader_that_waits_for_the_index_is_notified_at_once(dispatched)
 def commit(loop: EngineLoop, sent: list[object]) -> list[int]:
     """Commit an entry that nodes 2 and 3 hold, and return the nodes that are told at once."""
     sent.clear()
-    loop._dispatcher._apply_worker = Mock()
+    loop._dispatcher._apply_worker._is_halted = True  # so it does not look for the entry, which no log has
     notices = [SendMessage(peer(node), NOTICE) for node in (2, 3)]
     loop._dispatcher.dispatch([Apply(LogIndex(0), ENTRY.log_id), *notices])
     loop._dispatcher.flush()
