@@ -13,6 +13,8 @@ from typing import Final
 from raft_engine.types.entry import Entry
 
 STEP_BYTES: Final = 1024 * 1024
+ROUNDING_BYTES: Final = 2 * STEP_BYTES
+"""How much less than its limit `end_of_surplus` may keep: a step at each end of the kept entries."""
 
 
 def bytes_of(entries: Sequence[Entry]) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.core.events import PeerConnected, PeerLost, PurgeLogRequested, ReadsRequested
+from raft_engine.core.log_sizes import ROUNDING_BYTES
 from raft_engine.core.progress import Mode
 from raft_engine.types.messages import ReadIndexResponse
 from tests.core.builder import Node, append, at, leader, leader_with_a_write, leads, mine, outcomes, peer, ranges, sent
@@ -21,11 +22,11 @@ def wait(node: Node, for_ms: int, *, is_silent: bool = False) -> list[tuple[int,
     return ranges(commands)
 
 
-def with_snapshot(**config) -> Node:
+def with_snapshot(entry_bytes: int = 1, **config) -> Node:
     """Return a leader with a snapshot up to entry 5. Node 3 has acknowledged entry 2."""
     node = leader(config=config)
     for index in (3, 4, 5):
-        node.write()
+        node.write(bytes(entry_bytes))
         node.flush()
         node.accept(2, index)
     node.applied(mine(5), 3)
@@ -78,9 +79,19 @@ def test_entries_are_kept_until_a_target_has_caught_up():
 
 
 def test_entries_are_kept_only_within_the_limit_in_bytes():
-    node = with_snapshot(max_inflight_requests=1, max_in_snapshot_log_bytes_to_keep=0)
+    node = with_snapshot(2 * ROUNDING_BYTES, max_inflight_requests=1, max_in_snapshot_log_bytes_to_keep=0)
     node.accept(3, 3)
     assert (node.state.log.purged.index, node.target(3).mode) == (5, Mode.SNAPSHOT)
+
+
+@pytest.mark.parametrize("entries_max", [0, 100])
+def test_rounding_purges_no_needed_entries_within_the_limit_in_bytes(entries_max):
+    limits = {"max_in_snapshot_log_to_keep": entries_max, "max_in_snapshot_log_bytes_to_keep": 2500}
+    node = with_snapshot(1000, max_inflight_requests=1, **limits)
+    assert ranges(node.accept(3, 3)) == [(3, 3, 5)]
+    node.accept(3, 5)
+    node.tick(10)
+    assert node.state.log.purged.index == 5
 
 
 def test_a_slow_read_index_serves_the_reads_that_it_was_requested_for():
