@@ -58,7 +58,10 @@ def _files(directory: str, names: str) -> list[str]:
 PARTS = {
     "triggers": Part(
         [*_files("raftctl/actions/", "triggers purge election forced_election"), "raftctl/checks/trigger_rules.py"],
-        _files("tests/raftctl/actions/test_", "triggers trigger_plans triggers_in_trouble"),
+        [
+            *_files("tests/raftctl/actions/test_", "triggers trigger_plans triggers_in_trouble"),
+            "tests/raftctl/commands/test_preferred_leader.py",
+        ],
         is_pure=True,
     ),
     "rules": Part(
@@ -81,7 +84,9 @@ PARTS = {
     ),
     "locks": Part(
         _files("raft_engine/recipes/", "locks calling/waiting"),
-        _files("tests/recipes/test_", "lock_timing lock_grants outages leaving waiting leases locks queues plain_calls"),
+        _files(
+            "tests/recipes/test_", "lock_timing lock_grants outages leaving exit waiting leases locks queues plain_calls"
+        ),
     ),
     "queues": Part(
         _files("raft_engine/recipes/", "queues shared_state stored/leases"),

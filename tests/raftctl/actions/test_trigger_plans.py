@@ -670,6 +670,12 @@ def run_on(node: int) -> RunSummary:
     return RunSummary(id="r", running=True, operator="ann", step=1, steps=2, nodes=[node], text="a rejoin", command="")
 
 
+@pytest.mark.parametrize(("is_running", "code"), [(True, "locked"), (False, "refused")])
+def test_a_start_is_locked_out_only_while_the_run_is_alive(is_running, code):
+    run = msgspec.structs.replace(run_on(3), running=is_running)
+    assert refusal(start(poll({3: STOPPED}), run).findings, "start").code == code
+
+
 @pytest.mark.parametrize(("status", "tier", "words"), [(STOPPED, Tier.MODERATE, "starts"), ({}, Tier.MILD, "already")])
 def test_only_the_start_of_a_stopped_engine_needs_confirmation(status, tier, words):
     action = start(poll({3: status}))

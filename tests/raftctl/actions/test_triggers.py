@@ -595,6 +595,12 @@ def test_force_campaigns_only_if_the_handover_has_certainly_failed(cluster, raft
     assert cluster.paths == paths
 
 
+def test_a_second_handover_expects_the_leader_that_the_first_has_left(cluster, raftctl, clock):
+    cluster.answers(HANDOVER, lambda _request: cluster.lead(1, 4) or problem(409, "election_lost"))
+    raftctl(FORCE)
+    assert [body["expect"]["term"] for *_, body in cluster.mutations] == [2, 4]
+
+
 def test_force_sends_nothing_more_to_a_node_that_won_late(cluster, raftctl, clock):
     cluster.answers(HANDOVER, lambda _request: cluster.lead(2, 3) or problem(409, "transfer_timed_out"))
     data = raftctl(FORCE).data

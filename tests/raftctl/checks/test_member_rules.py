@@ -292,6 +292,13 @@ def test_a_lack_of_space_is_explained_and_can_be_overridden(observed, words, adv
     assert words in found.measured
 
 
+@pytest.mark.parametrize(("copied_bytes", "verdict"), [(6, "fail"), (7, "ok")])
+def test_the_space_of_an_early_copy_counts_as_free(copied_bytes, verdict):
+    copy = {"index": 100, "state": "fetching", "stored_bytes": copied_bytes}
+    observed = poll(own={3: {"free_bytes": SPACE_RESERVE_BYTES - 7, "early_copy": copy}})
+    assert enough_space(observed, 3).verdict == verdict
+
+
 def test_a_full_leader_is_told_how_much_to_free():
     found = enough_space(poll(own={1: {"free_bytes": BULK_RESERVE_BYTES - 7}}), 3)
     assert "free 7 B on node 1" in found.hint

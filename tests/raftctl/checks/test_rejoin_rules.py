@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftctl.checks.findings import LockHolder
+from raftctl.checks.findings import LockHolder, refusal
 from raftctl.checks.rejoin_rules import (
     blank_rules,
     comparable,
@@ -71,6 +71,12 @@ def test_a_node_of_a_healthy_cluster_may_rejoin():
 )
 def test_the_start_of_a_dead_node_depends_on_the_rest_of_the_cluster(observed, lock_holder, refused):
     assert refusing(rules_to_start(observed, 3, lock_holder)) == refused
+
+
+@pytest.mark.parametrize(("lock_holder", "code"), [(LockHolder("a restart runs", "wait"), "locked"), (None, "refused")])
+def test_only_a_held_lock_is_reported_as_locked(lock_holder, code):
+    found = named("no-lock", rejoin_rules(poll(replication={3: {"revert_armed": True}}), 3, lock_holder))
+    assert refusal([found], "rejoin").code == code
 
 
 @pytest.mark.parametrize("target", [1, 3])

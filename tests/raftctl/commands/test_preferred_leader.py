@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import httpx
 import pytest
 
 from raft_engine.common.installer.settings import parse_settings
@@ -43,6 +44,13 @@ def test_elect_transfers_to_the_preferred_voter_once(cluster, raftctl):
     results = [raftctl("trigger elect --yes -o json").data for _ in range(2)]
     assert [(one["action"], one["node"], one["changed"]) for one in results] == [("elect", 3, True), ("elect", 3, False)]
     assert (cluster.leader, cluster.paths) == (3, [TRANSFER])
+
+
+@pytest.mark.parametrize("option", ["--yes", "--yes --dry-run"])
+@pytest.mark.parametrize("is_fit", [True, False])
+def test_only_a_transfer_is_reported_without_a_pre_vote(cluster, raftctl, option, is_fit):
+    cluster.nodes[3]["stalled_recently"] = not is_fit
+    assert raftctl(f"trigger elect {option} -o json").data["requested"] == {"pre_vote": not is_fit}
 
 
 @pytest.mark.parametrize("fault", UNFIT)
@@ -121,6 +129,25 @@ def test_elect_succeeds_if_another_caller_has_made_the_same_transfer(cluster, ra
 
     cluster.answers(TRANSFER, overtaken)
     raftctl("trigger elect --yes", code=exit_code)
+
+
+def test_elect_waits_for_the_transfer_of_another_caller(cluster, raftctl):
+    def follows_for_one_more_poll(_request):
+        reply = httpx.Response(200, json=cluster.nodes[3])
+        cluster.lead(3, 3)
+        return reply
+
+    def overtaken(_request):
+        cluster.answers("/v1/status", follows_for_one_more_poll, method="GET", node=3)
+        return problem(409, "transfer_in_progress")
+
+    cluster.answers(TRANSFER, overtaken)
+    assert raftctl("trigger elect --yes -o json").data["leader"] == 3
+
+
+def test_a_failed_transfer_is_not_taken_for_that_of_another_caller(cluster, raftctl):
+    cluster.answers(TRANSFER, lambda _request: cluster.lead(3, 3) or problem(409, "target_refused"))
+    raftctl("trigger elect --yes", code=5)
 
 
 @pytest.mark.parametrize(("fault", "successor"), [(None, 3), ("drained", 2), ("slow to store", 2), ("stalled lately", 2)])
