@@ -84,9 +84,11 @@ _HEADLINE: Final = {
 _TOPICS: Final = {
     f"^{TRANSFER}": "a planned transfer of leadership",
     "^frozen disk": "failover when the leader's disk hangs",
+    "watcher at the leader$": "a watcher at the leader",
     "watcher at a follower$": "a watcher at a follower",
     "watcher at .*, without pauses": "a watcher of rapid writes",
     f"^{CONNECT}writes, 1 ": "a single writer through `connect`",
+    f"^{CONNECT}linearizable reads, 1 task": "a single asyncio reader through `connect`",
     "hand-overs of one lock": "a contended lock",
     "verify a backup": "verifying a backup",
     "delete a prefix": "deleting a prefix",
