@@ -74,6 +74,7 @@ async def test_it_stays_readable_while_newer_snapshots_replace_its_own(trio):
         backup.read(len(data) - 100, 10)
 
 
+@pytest.mark.slow
 async def test_without_a_quorum_there_is_only_a_stale_one(cluster, leader):
     await leader.client_write(b"word")
     await cluster.stop(*(node_id for node_id in cluster.ids if node_id != leader.node_id))

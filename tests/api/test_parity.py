@@ -332,6 +332,7 @@ async def test_writers_are_sent_to_the_new_leader_while_leadership_moves(make):
     assert 240 == len(set(cluster.machines[1].words))
 
 
+@pytest.mark.slow
 async def test_a_removed_leader_leads_until_it_is_asked_to_leave(make):
     cluster = await make(removed_leader_step_down_ms=-1)
     first = await cluster.leader()
@@ -398,6 +399,7 @@ class LaggingTransport(LocalTransport):
         loop.call_at(self.lag_s, super().deliver, sender, message)
 
 
+@pytest.mark.slow
 async def test_a_lagging_network_holds_up_neither_writes_nor_a_change_of_members(make, monkeypatch):
     monkeypatch.setattr("tests.runtime.cluster.LocalTransport", LaggingTransport)
     cluster = await make(1, election_timeout_min_ms=400, election_timeout_max_ms=800, heartbeat_interval_ms=50)
@@ -450,6 +452,7 @@ async def stop_all_but_a_follower(make) -> tuple[Cluster, int, int]:
     return cluster, follower.node_id, written.log_id.index
 
 
+@pytest.mark.slow
 async def test_a_node_that_lost_its_state_machine_recovers_when_there_is_a_quorum_again(make):
     cluster, node_id, index = await stop_all_but_a_follower(make)
     await cluster.start(node_id)
@@ -572,6 +575,7 @@ async def test_flags_are_switched_one_by_one_and_do_not_undo_each_other(alone):
     await alone.wait().metrics(lambda seen: seen.runtime_flags == wanted, "the flags")
 
 
+@pytest.mark.slow
 async def test_a_restarted_node_has_recovered_when_a_leader_has_confirmed_what_it_holds(make):
     cluster, node_id, index = await stop_all_but_a_follower(make)
     await cluster.start(node_id)

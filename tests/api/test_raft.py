@@ -192,6 +192,7 @@ async def test_a_node_far_behind_is_brought_up_by_a_snapshot(leader, cluster):
     assert cluster.machines[behind].restored == 1
 
 
+@pytest.mark.slow
 async def test_a_node_behind_the_cache_is_brought_up_from_the_log(cluster, monkeypatch):
     monkeypatch.setattr("raft_engine.runtime.loop.EntryCache", partial(EntryCache, bytes_max=4096))
     leader = await cluster.leader()

@@ -152,6 +152,7 @@ def test_an_unexpected_status_is_wrong(client, node):
     assert len(client.wrong) == 1
 
 
+@pytest.mark.slow
 def test_every_kind_of_operation_agrees_with_an_honest_store(client, node):
     client._batch = lambda: None  # the store here knows no batches
     while set(client.done) != {"put", "compare-and-set", "delete", "batch", "read", "lease read"}:

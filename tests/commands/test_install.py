@@ -41,6 +41,7 @@ def test_a_dry_run_lists_the_changes_and_a_second_call_makes_none(host):
     assert f"\nStateDirectory={host.data.name}\n" in (UNITS / SERVICE).read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cluster", "node"), [("orders", 2), ("billing", 1), ("orders", 1)])
 def test_another_node_or_cluster_is_refused_even_under_the_same_name(host, tmp_path, cluster, node):
     host.install()
@@ -103,6 +104,7 @@ def test_cluster_apply_is_not_advised_an_option_of_install(host):
         host.ask(files=older, approved=[])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["token", "certificate", "authority", "refusal"])
 def test_an_older_copy_needs_an_override(host, tmp_path, kind):
     line = host.add_token()
@@ -124,6 +126,7 @@ def test_an_older_copy_needs_an_override(host, tmp_path, kind):
     assert host.install("--allow-revoked")["changed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_adopted", [False, True])
 @pytest.mark.parametrize("version", ["0.4", "0.5"])
 def test_a_token_that_was_revoked_before_the_adoption_does_not_return(host, version, is_adopted):
@@ -155,6 +158,7 @@ def test_a_revocation_outlives_its_comment(host):
     assert line.id in host.install(code=5)["error"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_on_machine_first", [False, True])
 def test_a_line_that_install_has_delivered_goes_with_its_deletion(host, is_on_machine_first):
     file = host.directory / "tokens"
@@ -177,6 +181,7 @@ def test_cluster_apply_keeps_a_line_that_install_has_delivered(host):
     assert str(line) in host.deliver().clients
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deletion_killed", [False, True])
 def test_a_killed_installation_knows_the_lines_that_it_has_delivered(host, monkeypatch, is_deletion_killed):
     def die(file, _target):
@@ -201,6 +206,7 @@ def test_a_killed_installation_knows_the_lines_that_it_has_delivered(host, monke
     assert (host.etc / "tokens").read_text() == older
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_added_by_hand", [False, True])
 def test_any_other_missing_line_stays_until_its_revocation_is_recorded(host, is_added_by_hand):
     host.install()
@@ -255,6 +261,7 @@ def test_a_line_may_be_appended_by_hand(host):
     assert "ann.example.com" in str(host.install()["changes"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("added", [{}, {"of_a_later_version": 1}])
 def test_a_stored_record_keeps_a_token_revoked(host, added):
     host.install()
@@ -276,6 +283,7 @@ def test_edits_on_both_sides_are_merged_and_the_node_is_not_restarted(host):
     assert host.install()["needs_restart"] is False
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", ["[raft]\nnonsense = 1\n", "[[["])
 def test_an_invalid_edit_does_not_block_credentials(host, edit):
     host.install()
@@ -319,6 +327,7 @@ def test_another_order_of_the_tokens_is_no_change(host):
     assert not host.install()["changed"]
 
 
+@pytest.mark.slow
 def test_a_drop_in_of_the_backup_unit_outlasts_an_upgrade_and_is_reported(host):
     host.install()
     drop_in = host.root / "etc/systemd/system/raft-backup.service.d/restic.conf"

@@ -15,6 +15,8 @@ from raftctl.runbook.apply.delivery import files_of
 from raftctl.runbook.apply.replaced import settings_known
 from tests.commands.installed_host import Host, write_data
 
+pytestmark = pytest.mark.slow
+
 NAME = "storage.snapshots_to_keep"
 
 

@@ -52,6 +52,7 @@ def test_a_withdrawn_setting_needs_no_restart(host):
     assert (host.deliver().needs_restart, host.ask(switches=True).changes) == (False, [])
 
 
+@pytest.mark.slow
 def test_a_rollback_restores_settings_and_software_but_no_access(host):
     line = host.add_token()
     host.edit("[tls]", "[tls]\naccept_expired = true")
@@ -85,6 +86,7 @@ def test_a_rollback_ends_a_process_that_runs_with_an_earlier_change(host):
     assert (host.calls.count("start"), NAME in host.settings) == (3, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("starts", [True, False])
 def test_a_restart_keeps_its_change_only_if_the_node_starts(host, starts):
     append(host.directory / "node.toml", TUNING)
@@ -95,6 +97,7 @@ def test_a_restart_keeps_its_change_only_if_the_node_starts(host, starts):
     assert (host.is_running, NAME in host.settings, host.ask(dry_run=True).can_roll_back) == (True, starts, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_restarted", [False, True])
 def test_a_rollback_stops_no_working_node(host, is_restarted):
     switch(host)
@@ -104,6 +107,7 @@ def test_a_rollback_stops_no_working_node(host, is_restarted):
     assert (NAME in host.settings, "stop" in host.calls) == (is_restarted, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("inspected", "version"),
     [({"problems": []}, "0.5.0"), ({"problems": [{"kind": "newer_format"}]}, "0.6.0"), (None, "0.6.0")],
@@ -157,6 +161,7 @@ def point_at_other_disk(host):
     return host.root / "srv"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["missing", "of a running node", "outdated", "partial", "mixed"])
 def test_a_directory_without_the_latest_data_is_refused(host, kind):
     target = point_at_other_disk(host)

@@ -166,6 +166,7 @@ def test_a_slow_transfer_continues_from_a_copy(stores, tmp_path, monkeypatch):
     held.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("free_mib", "is_sent"), [(33, True), (1, False)])
 def test_a_transfer_leaves_the_space_that_the_log_needs(stores, tmp_path, monkeypatch, free_mib, is_sent):
     monkeypatch.setattr(open_views, "HELD_BACK_BYTES_MIN", 10_000)

@@ -107,6 +107,7 @@ async def test_refused_tokens_are_one_line_and_a_count(node, app, client):
     assert "wrong" not in json.dumps([first["detail"].replace("wrong tokens", ""), counted])
 
 
+@pytest.mark.slow
 async def test_the_counts_of_all_refused_addresses_are_written_at_the_end(node, monkeypatch):
     monkeypatch.setattr(audit, "WRITE_S", 60)
     addresses = audit._ADDRESSES_MAX + 1

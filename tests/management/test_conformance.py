@@ -206,6 +206,7 @@ async def test_a_client_that_closed_its_half_still_gets_its_reply(endpoint, path
         assert await reader.read() == b""
 
 
+@pytest.mark.slow
 async def test_a_client_that_closed_its_half_is_not_waited_for_for_ever(endpoint, monkeypatch):
     monkeypatch.setattr(connection, "HALF_CLOSED_S", 0.0)
     tag = (await endpoint.talk([b"GET /v1/status HTTP/1.1\r\n" + HOST + b"\r\n"], ["GET"]))[0].headers["etag"].strip('"')

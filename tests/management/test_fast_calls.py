@@ -134,6 +134,7 @@ def test_calls_need_only_the_roles_that_the_fast_path_checks():
     assert {endpoint.role for endpoint in routes.endpoints} == {Role.READ, Role.WRITE}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PATHS)
 async def test_results_and_refusals(alike, path):
     queries = ["", "?", "?wait=0ms", "?wait=2s", "?wait=600001ms", "?wait=1ms&wait=1ms", "?other=1", "/", "x"]

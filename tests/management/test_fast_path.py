@@ -368,6 +368,7 @@ async def test_a_client_that_disconnects_is_forgotten(endpoint, monkeypatch):
         await forgotten.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("submit", "sent", "code"), [("submit_write", PUT, b"outcome_unknown"), ("submit_read", GET, b"shutting_down")]
 )

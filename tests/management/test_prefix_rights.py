@@ -145,6 +145,7 @@ async def test_after_does_not_lead_out_of_a_prefix(node, client):
     assert ([item["key"] for item in listed.json()["items"]], deleted.json()["deleted"]) == (["shop/a"], 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT"])
 @pytest.mark.parametrize(("key", "is_refused"), [("shop%2Fa", False), ("bank/a", True)])
 async def test_the_fast_path_never_admits_other_keys(http, method, key, is_refused):

@@ -328,6 +328,7 @@ async def test_a_status_that_changed_already_is_answered_at_once(node, client):
     assert (reply.status_code, reply.json()["term"]) == (200, 8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "happen",
     [

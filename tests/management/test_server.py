@@ -180,6 +180,7 @@ async def test_a_connection_on_which_nothing_comes_is_closed(endpoint, monkeypat
     assert await endpoint.send(b"", half_close=False) == b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?timeout=5s"])
 @pytest.mark.parametrize("missing", [1, 2, 20, 60])
 async def test_a_request_that_does_not_come_to_its_end_is_408(endpoint, monkeypatch, path, missing):

@@ -139,6 +139,7 @@ def keeps_a_generator(self):
     self.value = (number for number in range(3))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("member", "message"),
     [

@@ -232,6 +232,7 @@ def objection_to(edits, cluster, running=None):
     return returning.objection(state, returning.returning_readers(state, NODES), 2, needs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("history", "starting"),
     [

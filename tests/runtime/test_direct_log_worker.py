@@ -138,6 +138,7 @@ async def test_it_writes_the_same_files_as_the_log_itself(tmp_path, monkeypatch,
     assert writer.appends_in_python < appends / 2
 
 
+@pytest.mark.slow
 async def test_what_gathers_during_an_append_becomes_one_batch(tmp_path):
     with Writer(tmp_path) as writer:
         await writer.do(append(1))

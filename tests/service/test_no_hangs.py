@@ -52,6 +52,7 @@ def test_a_pickled_storage_failure_keeps_the_name_of_its_cause():
     assert "ENOSPC" == pickle.loads(pickle.dumps(error)).error_name
 
 
+@pytest.mark.slow
 async def test_work_that_an_ending_loop_drops_or_cancels_raises_stopped():
     async def home_of_thread() -> Home:
         return Home()

@@ -40,6 +40,7 @@ async def test_a_node_that_is_no_member_is_refused(tmp_path):
         await open_raft(tmp_path / "1", node_id=2, members={1: "127.0.0.1:7101"}, state_machine=Counter)
 
 
+@pytest.mark.slow
 async def test_an_endpoint_that_cannot_listen_gives_everything_back(tmp_path):
     services = Services(tmp_path, 1)
     taken = services.members[1].raft

@@ -34,6 +34,7 @@ async def test_a_node_works_without_the_default_executor(tmp_path):
         await services.stop()
 
 
+@pytest.mark.slow
 def test_no_module_of_the_engine_calls_the_default_executor():
     call = re.compile(r"\bto_thread\(|run_in_executor\(\s*None|loop(\(\))?\.get(addr|name)info\(")
     assert [] == [path for path in Path(raft_engine.__file__).parent.rglob("*.py") if call.search(path.read_text())]

@@ -43,6 +43,7 @@ def test_recording_ends_at_its_limit():
     assert 25 <= len(recorder.lines) < 30
 
 
+@pytest.mark.slow
 def test_each_incarnation_of_a_node_has_a_name_of_its_own(runs):
     assert all(name[:-1] in {f"n{number}" for number in range(1, 8)} for run in runs for name in run.names)
 

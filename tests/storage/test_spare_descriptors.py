@@ -24,6 +24,7 @@ def _no_garbage():
     gc.collect()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prepare_ahead", [False, True])
 def test_segments_are_begun_without_a_free_descriptor(tmp_path, prepare_ahead):
     data_dir = DataDir(tmp_path / "n1", "demo", NodeId(1), segment_bytes=4096, prepare_ahead=prepare_ahead)

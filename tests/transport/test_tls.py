@@ -366,6 +366,7 @@ def test_the_first_bytes_tell_tls_from_plaintext():
     assert [speaks_tls(first) for first in (b"G", b"GET", b"\x16\x04", b"\x2a\x00\x00\x00raft")] == [False] * 4
 
 
+@pytest.mark.slow
 async def test_no_session_is_resumed(listening, authority):
     """A resumed session is not verified again."""
     port = await listening()

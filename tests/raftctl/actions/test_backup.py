@@ -508,6 +508,7 @@ def served(cluster, clock, monkeypatch):
     return backup
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failures", "is_resumed"), [(["unreachable"] * 2, True), (["unreachable"] * 3, False), (["backup_not_found"], False)]
 )
@@ -518,6 +519,7 @@ def test_a_download_is_resumed_unless_the_node_or_its_backup_is_gone(raftctl, se
     assert (tmp_path / "x").read_bytes() == served.data
 
 
+@pytest.mark.slow
 def test_a_timeout_while_resuming_keeps_the_download(raftctl, served, tmp_path):
     (tmp_path / "x.part").write_bytes(served.data[:-100])
     served.failures += ["unreachable"] * 2

@@ -51,6 +51,7 @@ def test_force_gives_up_a_node_that_gets_no_closer(cluster, raftctl, clock):
     assert (raftctl(FORCE, code=5).error["code"], cluster.mutations) == ("target_lagging", [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("option", "code", "paths"), [("", 0, [HANDOVER]), ("--timeout 30s", 5, [])])
 def test_force_waits_for_a_node_that_gets_closer_unless_a_time_is_named(cluster, raftctl, clock, option, code, paths):
     target = cluster.target(3)

@@ -115,6 +115,7 @@ def test_follower_that_always_trails_an_older_leader_makes_progress(cluster, raf
     raftctl("health")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["rejoin-node 2", "rolling-restart --only 2"])
 def test_write_before_the_stop_reveals_a_hanging_disk(cluster, raftctl, command):
     def hang(_request):
@@ -127,6 +128,7 @@ def test_write_before_the_stop_reveals_a_hanging_disk(cluster, raftctl, command)
     assert "/v1/node/stop-raft" not in cluster.paths
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", ["remove", "demote"])
 def test_write_before_a_voter_leaves_reveals_a_hanging_disk(cluster, raftctl, verb):
     def hang(_request):

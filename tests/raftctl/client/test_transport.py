@@ -122,6 +122,7 @@ def test_a_bad_reply_is_a_lost_reply(serve, monkeypatch, reply):
     assert lost.value.code == "reply_lost"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [OK + b"x: ", OK + b"content-length: 99999\r\n\r\n"], ids=["head", "body"])
 def test_the_timeout_covers_a_reply_that_trickles_in(serve, start):
     over = threading.Event()

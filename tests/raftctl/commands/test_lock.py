@@ -74,6 +74,7 @@ def test_etcd_and_older_nodes_are_refused(raftctl, cluster):
     assert cluster.mutations == []
 
 
+@pytest.mark.slow
 def test_a_cluster_that_never_answers_is_given_up_without_a_timeout(raftctl, cluster):
     cluster.down = dict.fromkeys((1, 2, 3), httpx.ConnectError("refused"))
     raftctl("lock k -- true", code=4)

@@ -120,6 +120,7 @@ def test_a_failed_transfer_is_followed_by_no_campaign(cluster, raftctl):
     assert cluster.paths == [TRANSFER]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", ["transfer_in_progress", "precondition_failed"])
 @pytest.mark.parametrize(("winner", "exit_code"), [(3, 0), (2, 6)])
 def test_elect_succeeds_if_another_caller_has_made_the_same_transfer(cluster, raftctl, code, winner, exit_code):

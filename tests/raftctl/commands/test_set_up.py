@@ -169,6 +169,7 @@ def test_an_abort_goes_to_a_node_that_is_prepared(blank, cluster, raftctl):
     assert [("POST", 3, "/v1/init", {"abort": True})] == cluster.mutations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("afterwards", "code"), [("blank", 0), ("prepared", 7), ("started", 7)])
 def test_an_abort_whose_reply_is_lost_succeeds_only_if_the_node_is_blank(blank, cluster, raftctl, afterwards, code):
     def reply_is_lost(request):

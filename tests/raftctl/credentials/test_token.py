@@ -162,6 +162,7 @@ def test_a_name_before_the_role_gets_the_right_command(raftctl, here):
     assert "raftctl token create write shop" in raftctl("token create shop write", code=2).err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("typed", ["Bob", "bob", "BOB"])
 def test_a_name_revokes_every_spelling(raftctl, here, typed):
     raftctl("cluster new orders 127.0.0.1")

@@ -84,6 +84,7 @@ def test_a_long_copy_keeps_its_lease_and_the_lock(cluster, raftctl):
     assert len(revisions) > 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["fails", "stalls", "refuses", "times out"])
 def test_the_run_goes_on_without_the_copy(cluster, raftctl, trouble):
     if trouble == "refuses":
@@ -95,6 +96,7 @@ def test_the_run_goes_on_without_the_copy(cluster, raftctl, trouble):
     assert cluster.copy_at_stop is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "node", "change"),
     [

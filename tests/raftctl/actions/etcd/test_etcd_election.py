@@ -128,6 +128,7 @@ def test_a_campaign_is_not_supported(raftctl, members):
     assert members.requests == []
 
 
+@pytest.mark.slow
 def test_a_transfer_that_is_not_seen_is_no_success(raftctl, members):
     members.obeys = False
     raftctl("trigger elect --force --yes", code=7)

@@ -45,6 +45,7 @@ def count_waits(*, metrics="", applied=(), has_timeout=False, code="not_observed
         return error.message, len(waits)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("progress", [{"metrics": page(running=1, failures=2)}, {"applied": [1, 2, 3, 4, 5]}])
 def test_only_the_default_limit_is_extended_by_progress(progress):
     assert count_waits(**progress) == ("done", WAITS_NEEDED)
@@ -57,6 +58,7 @@ def test_a_member_without_a_promising_transfer_gets_no_more_time(metrics):
     assert count_waits(metrics=metrics) == ("late", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("applied", [[1], [1, 2, 3]])
 def test_the_first_wait_without_headway_is_the_last(applied):
     assert count_waits(applied=applied) == ("late", len(applied))
