@@ -169,9 +169,9 @@ class SharedQueue(Recipe[Owner_co]):
         line = (id(self._shared), "queue", self.name, with_claims)
         with Place(line, style) as place:
             while time.monotonic() < deadline:
-                is_first = await place.until_first(deadline)
+                await place.until_first(deadline)
                 # Any other caller reads once at its deadline, so that an outage does not pass for an empty queue.
-                offer = await (watch.next(deadline) if is_first else watch.now())
+                offer = await watch.next(deadline)
                 if offer is None:  # nothing has arrived yet
                     continue
                 item = await accept(*offer)
