@@ -13,8 +13,6 @@ from typing import Final
 from raft_engine.types.entry import Entry
 
 STEP_BYTES: Final = 1024 * 1024
-ROUNDING_BYTES: Final = 2 * STEP_BYTES
-"""How much less than its limit `end_of_surplus` may keep: a step at each end of the kept entries."""
 
 
 def bytes_of(entries: Sequence[Entry]) -> int:
@@ -93,3 +91,11 @@ class LogSizes:
             return 0
         step = bisect_left(self._step_totals, total_to_purge)  # the first step whose end reaches that total
         return min(self._step_last_indexes[step], upto)
+
+    def end_of_certain_surplus(self, upto: int, bytes_max: int) -> int:
+        """Like `end_of_surplus`, but round the other way, so that at least `bytes_max` remain."""
+        whole_steps = bisect_right(self._step_last_indexes, upto)
+        if not whole_steps:
+            return 0
+        surplus_steps = bisect_right(self._step_totals, self._step_totals[whole_steps - 1] - bytes_max, 0, whole_steps)
+        return self._step_last_indexes[surplus_steps - 1] if surplus_steps else 0

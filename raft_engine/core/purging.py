@@ -22,7 +22,6 @@ from __future__ import annotations
 
 from raft_engine.core.commands import PurgeLog
 from raft_engine.core.events import PurgeLogRequested
-from raft_engine.core.log_sizes import ROUNDING_BYTES
 from raft_engine.core.outbox import Outbox
 from raft_engine.core.state import PurgeFlushed, PurgeWaiter, RaftState
 from raft_engine.types.ids import Millis, NodeId
@@ -58,10 +57,10 @@ def by_policy(state: RaftState, now: Millis, out: Outbox) -> None:
 
     - `wanted_upto` keeps as many entries as the settings allow.
     - `unneeded_upto` is the same, or lower while a target is catching up (rule 4).
-    - `forced_upto` is purged in any case, to hold the limit in bytes. It leaves a margin, so that the
-      rounding of the log's size does not cost a target another snapshot.
+    - `forced_upto` is purged in any case, to hold the limit in bytes. It is rounded down, so that the
+      inexact size of the log does not cost a target another snapshot.
     """
-    forced_upto = _end_of_surplus(state, margin_bytes=ROUNDING_BYTES)
+    forced_upto = state.log.sizes.end_of_certain_surplus(state.snapshot.last_log_id.index, _kept_bytes_max(state))
     wanted_upto = _wanted_upto(state)
     unneeded_upto = _unneeded_upto(state, wanted_upto, now)
     upto = max(unneeded_upto, forced_upto)
@@ -80,17 +79,14 @@ def release_kept_entries(state: RaftState, now: Millis, out: Outbox) -> None:
 
 def _wanted_upto(state: RaftState) -> int:
     """Return the last entry that exceeds the limit in entries or the limit in bytes."""
-    by_count = state.snapshot.last_log_id.index - state.config.max_in_snapshot_log_to_keep
-    return max(by_count, _end_of_surplus(state, margin_bytes=0))
+    snapshot_end = state.snapshot.last_log_id.index
+    by_count = snapshot_end - state.config.max_in_snapshot_log_to_keep
+    return max(by_count, state.log.sizes.end_of_surplus(snapshot_end, _kept_bytes_max(state)))
 
 
-def _end_of_surplus(state: RaftState, *, margin_bytes: int) -> int:
-    """Return the last entry that exceeds the limit in bytes by more than the margin.
-
-    The limit is the setting or the size of the snapshot, whichever is larger. Beyond it, a snapshot is cheaper to send.
-    """
-    bytes_max = max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
-    return state.log.sizes.end_of_surplus(state.snapshot.last_log_id.index, bytes_max + margin_bytes)
+def _kept_bytes_max(state: RaftState) -> int:
+    """Return the limit in bytes. Up to the size of the snapshot, entries are cheaper to send than the snapshot."""
+    return max(state.config.max_in_snapshot_log_bytes_to_keep, state.snapshot.size_bytes)
 
 
 def _unneeded_upto(state: RaftState, wanted: int, now: Millis) -> int:

@@ -29,6 +29,14 @@ def test_what_is_beyond_a_bound_ends_with_a_step(bytes_max: int, end: int):
     assert end == sizes(5, 7, 9).end_of_surplus(9, bytes_max)
 
 
+@pytest.mark.parametrize(
+    ("upto", "bytes_max", "end"),
+    [(9, 201, 0), (9, 200, 5), (9, 101, 5), (9, 100, 7), (9, 0, 9), (8, 101, 0), (8, 100, 5), (8, 0, 7), (4, 0, 0)],
+)
+def test_the_certain_surplus_has_no_entry_that_may_be_within_the_bound(upto, bytes_max, end):
+    assert end == sizes(5, 7, 9).end_of_certain_surplus(upto, bytes_max)
+
+
 def test_the_surplus_ends_where_the_entries_asked_about_do():
     assert 8 == sizes(5, 7, 9).end_of_surplus(8, 0)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raft_engine.core.events import PeerConnected, PeerLost, PurgeLogRequested, ReadsRequested
-from raft_engine.core.log_sizes import ROUNDING_BYTES
+from raft_engine.core.log_sizes import STEP_BYTES, LogSizes
 from raft_engine.core.progress import Mode
 from raft_engine.types.messages import ReadIndexResponse
 from tests.core.builder import Node, append, at, leader, leader_with_a_write, leads, mine, outcomes, peer, ranges, sent
@@ -22,7 +22,7 @@ def wait(node: Node, for_ms: int, *, is_silent: bool = False) -> list[tuple[int,
     return ranges(commands)
 
 
-def with_snapshot(entry_bytes: int = 1, **config) -> Node:
+def with_snapshot(entry_bytes: int = 1, sizes: LogSizes | None = None, **config) -> Node:
     """Return a leader with a snapshot up to entry 5. Node 3 has acknowledged entry 2."""
     node = leader(config=config)
     for index in (3, 4, 5):
@@ -30,6 +30,7 @@ def with_snapshot(entry_bytes: int = 1, **config) -> Node:
         node.flush()
         node.accept(2, index)
     node.applied(mine(5), 3)
+    node.state.log.sizes = sizes or node.state.log.sizes
     node.snapshot_at(5)
     return node
 
@@ -79,8 +80,9 @@ def test_entries_are_kept_until_a_target_has_caught_up():
 
 
 def test_entries_are_kept_only_within_the_limit_in_bytes():
-    node = with_snapshot(2 * ROUNDING_BYTES, max_inflight_requests=1, max_in_snapshot_log_bytes_to_keep=0)
+    node = with_snapshot(STEP_BYTES, max_inflight_requests=1, max_in_snapshot_log_bytes_to_keep=0)
     node.accept(3, 3)
+    node.tick(10)
     assert (node.state.log.purged.index, node.target(3).mode) == (5, Mode.SNAPSHOT)
 
 
@@ -92,6 +94,12 @@ def test_rounding_purges_no_needed_entries_within_the_limit_in_bytes(entries_max
     node.accept(3, 5)
     node.tick(10)
     assert node.state.log.purged.index == 5
+
+
+def test_needed_entries_are_kept_if_only_the_size_of_their_whole_segment_is_known():
+    after_restart = LogSizes([(5, 64 * STEP_BYTES)])
+    node = with_snapshot(sizes=after_restart, max_inflight_requests=1, max_in_snapshot_log_bytes_to_keep=8 * STEP_BYTES)
+    assert ranges(node.accept(3, 3)) == [(3, 3, 5)]
 
 
 def test_a_slow_read_index_serves_the_reads_that_it_was_requested_for():
