@@ -16,7 +16,6 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from operations import Cluster
-from operators import until
 from systems import BenchError
 
 POLL_S: Final = 0.05
@@ -57,9 +56,17 @@ def watch_rejoin(cluster: Cluster) -> Rejoin:
         begun = time.perf_counter()
         command = thread.submit(rebuild)
         absent_s = _absence_s(cluster, number, old_run, pause)
-        until("rebuilt node that serves", lambda: cluster.serves(number), AFTER_COMMAND_S)
+        while not _serves(cluster, number):
+            pause()
         serves_at = time.perf_counter()
         return Rejoin(1000 * absent_s, 1000 * (serves_at - begun), 1000 * (command.result() - begun))
+
+
+def _serves(cluster: Cluster, number: int) -> bool:
+    try:
+        return cluster.serves(number)
+    except OSError:
+        return False
 
 
 def _absence_s(cluster: Cluster, number: int, old_run: int, pause: Callable[[], None]) -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import MagicMock
@@ -43,6 +44,24 @@ def polls_without_tolerance(monkeypatch, runs, progress):
 )
 def test_the_time_without_tolerance(monkeypatch, runs, progress, polls):
     assert polls_without_tolerance(monkeypatch, runs, progress) == polls
+
+
+def test_a_member_may_lag_for_as_long_as_the_command_runs(monkeypatch):
+    monkeypatch.setattr(rejoin_watch, "AFTER_COMMAND_S", 0)
+    has_served = threading.Event()
+
+    def answers():
+        yield from (OSError, False)
+        has_served.set()
+        yield True
+
+    cluster = MagicMock()
+    cluster.voting_run.side_effect = [OLD, NEW]
+    cluster.progress.return_value = Progress(9, 9)
+    cluster.serves.side_effect = answers()
+    cluster.rejoin.side_effect = lambda _: has_served.wait(20)
+    rejoin_watch.watch_rejoin(cluster)
+    assert has_served.is_set()
 
 
 def test_a_refused_command_ends_the_watch():
