@@ -7,17 +7,26 @@ decides, so one test of a file that is marked `full` can be marked `slow`. Of a 
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from hashlib import sha256
+from pathlib import Path
 
 import pytest
 
 TIERS = ("quick", "slow", "full")
+_MARKED_FILE = re.compile(rb"^pytestmark = .*\bpytest\.mark\.(slow|full)\b", re.MULTILINE)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tier", action="append", choices=TIERS, help="run only this tier; may be repeated")
     parser.addoption("--tenth", metavar="TEXT", help="run a tenth of the tests, chosen by this text")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the quick tier the import of a file that is marked as a whole, because no marker makes a test quick again."""
+    is_candidate = config.option.tier == ["quick"] and collection_path.match("test_*.py")
+    return True if is_candidate and _MARKED_FILE.search(collection_path.read_bytes()) else None
 
 
 def _tiers(items: list[pytest.Item]) -> dict[pytest.Item, str]:

@@ -55,6 +55,14 @@ def test_the_closest_marker_decides_the_tier(tmp_path, tier, tests):
     assert selected(tmp_path, TESTS, "--tier", tier) == tests.split()
 
 
+@pytest.mark.parametrize(("tier", "is_imported"), [("quick", False), ("slow", True)])
+def test_the_quick_tier_does_not_import_a_marked_file(tmp_path, tier, is_imported):
+    trace = tmp_path / "imported"
+    (tmp_path / "test_long.py").write_text(f"import os, pytest\npytestmark = pytest.mark.full\nos.mkdir({str(trace)!r})")
+    selected(tmp_path, TESTS, "--tier", tier)
+    assert trace.exists() == is_imported
+
+
 def test_the_commit_chooses_the_tenth(tmp_path):
     source = "\n".join(f"def test_{number}(): ..." for number in range(50))
     first, again, other = (selected(tmp_path, source, "--tenth", commit) for commit in ("one", "one", "three"))
