@@ -119,6 +119,12 @@ class Session:
         if self._assumed_context is not None and not names_other_cluster:
             self.assume_context(self._assumed_context)
 
+    @property
+    def is_local_cluster(self) -> bool:
+        """Whether the endpoints are those of a cluster that `dev up` has created."""
+        context = self.settings.context_if_readable
+        return context is not None and bool(context.sandbox) and self.settings.endpoints_are_of_context
+
     def assume_context(self, context: ContextEntry | None) -> None:
         """Use a context that was derived from a cluster's directory. With None, use the ordinary settings again.
 
@@ -439,7 +445,7 @@ class Session:
         """
         observed = self.unless_cut_short(self.client.observe(full_timeout_for=full_timeout_for), last)
         if not observed.statuses:
-            raise no_answer_error(observed)
+            raise no_answer_error(observed, is_local=self.is_local_cluster)
         self.seen = observed
         self._first_seen = self._first_seen or observed
         return observed
@@ -622,12 +628,13 @@ def _require_engine(client: ClusterClient) -> HttpClusterClient:
     return client
 
 
-def no_answer_error(observed: Observation) -> CtlError:
+def no_answer_error(observed: Observation, *, is_local: bool = False) -> CtlError:
     """Return the error for a cluster of which no node answered. A rejected token is reported as such."""
     errors = [node.error for node in observed.nodes if node.error]
     code = _code_of_refusal([error.code for error in errors])
     if code is None:
-        return no_node_answers([(error.detail, error.hint) for error in errors], check_with=Command("context list"))
+        silent = [(error.detail, error.hint) for error in errors]
+        return no_node_answers(silent, check_with=Command("context list"), is_local=is_local)
     details = [
         f"{node.management} {node.error.detail}" if node.is_misplaced else node.error.detail
         for node in observed.nodes

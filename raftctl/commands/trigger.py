@@ -184,7 +184,11 @@ def snapshot(session: Session, node: NodeOption = None, everywhere: AllOption = 
 
 def _upto(text: str) -> str:
     """Return the limit of a purge: the word `snapshot`, or an index in plain digits. Raise `ValueError` otherwise."""
-    return text if text == "snapshot" else str(parse_number(text, least=1, most=None))
+    if text == "snapshot":
+        return text
+    if text.isalpha():
+        raise ValueError(f"{text!r} is neither a number nor the word snapshot")
+    return str(parse_number(text, least=1, most=None))
 
 
 def purge_log(

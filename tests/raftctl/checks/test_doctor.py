@@ -123,6 +123,21 @@ def test_each_problem_is_found_with_its_fix_and_exits_with_10(cluster, raftctl, 
 
 
 @pytest.mark.parametrize("is_local", [True, False])
+@pytest.mark.parametrize("line", ["status", "rejoin-node 3 --yes"])
+def test_a_stopped_local_cluster_is_started_by_dev_up(cluster, raftctl, line, is_local):
+    if is_local:
+        raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
+    cluster.down.update(dict.fromkeys(cluster.nodes, REFUSED))
+    assert is_local is ("raftctl dev up" in raftctl(line, code=4).err)
+
+
+def test_a_silent_endpoint_is_named_once(cluster, raftctl):
+    cluster.down.update(dict.fromkeys(cluster.nodes, REFUSED))
+    lines = [line for line in raftctl("doctor", code=None).out.splitlines() if "connection refused" in line]
+    assert {line.count("http://") for line in lines} == {1}
+
+
+@pytest.mark.parametrize("is_local", [True, False])
 def test_a_stopped_node_of_dev_up_is_started_by_dev_start(cluster, raftctl, is_local):
     if is_local:
         raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")

@@ -139,6 +139,10 @@ def test_a_number_is_whole_or_refused(cluster, raftctl, line, typed, expected):
     assert [] == cluster.requests
 
 
+def test_a_mistyped_limit_of_a_purge_names_the_valid_word(cluster, raftctl):
+    assert "the word snapshot" in raftctl("purge-log --upto snapshto", code=2).err
+
+
 def test_digits_may_be_grouped_by_underscores(cluster, raftctl):
     raftctl("purge-log --yes --upto 1_000")
     assert 1000 == cluster.mutations[0][3]["upto"]
