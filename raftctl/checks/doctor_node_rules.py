@@ -86,8 +86,7 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is None or node.is_misplaced or is_former_endpoint(facts.now, node):
             continue
-        is_named = node.node_id is not None or node.error.detail.startswith(node.management)
-        evidence = node.error.detail if is_named else f"{node.management}: {node.error.detail}"
+        evidence = node.error.detail if node.node_id is not None else f"{node.management}: {node.error.detail}"
         if node.is_unknown:
             yield Diagnosis(Severity.WARN, evidence, "use a longer --timeout", node=node.node_id)
         elif node.error.code in _FOR_ERROR:

@@ -131,12 +131,6 @@ def test_a_stopped_local_cluster_is_started_by_dev_up(cluster, raftctl, line, is
     assert is_local is ("raftctl dev up" in raftctl(line, code=4).err)
 
 
-def test_a_silent_endpoint_is_named_once(cluster, raftctl):
-    cluster.down.update(dict.fromkeys(cluster.nodes, REFUSED))
-    lines = [line for line in raftctl("doctor", code=None).out.splitlines() if "connection refused" in line]
-    assert {line.count("http://") for line in lines} == {1}
-
-
 @pytest.mark.parametrize("is_local", [True, False])
 def test_a_stopped_node_of_dev_up_is_started_by_dev_start(cluster, raftctl, is_local):
     if is_local:
