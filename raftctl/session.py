@@ -119,12 +119,6 @@ class Session:
         if self._assumed_context is not None and not names_other_cluster:
             self.assume_context(self._assumed_context)
 
-    @property
-    def is_local_cluster(self) -> bool:
-        """Whether the endpoints are those of a cluster that `dev up` has created."""
-        context = self.settings.context_if_readable
-        return context is not None and bool(context.sandbox) and self.settings.endpoints_are_of_context
-
     def assume_context(self, context: ContextEntry | None) -> None:
         """Use a context that was derived from a cluster's directory. With None, use the ordinary settings again.
 
@@ -445,7 +439,7 @@ class Session:
         """
         observed = self.unless_cut_short(self.client.observe(full_timeout_for=full_timeout_for), last)
         if not observed.statuses:
-            raise no_answer_error(observed, is_local=self.is_local_cluster)
+            raise no_answer_error(observed)
         self.seen = observed
         self._first_seen = self._first_seen or observed
         return observed
@@ -578,8 +572,8 @@ class Session:
             workable_hint = workable(self.seen, error.hint)
         elif self.seen is None and error.exit_code in _WITHOUT_ACCESS:
             self._add_hint_of_credentials(error)
-        if error.code == "unreachable" and (pod := self._pod_of_endpoints()):
-            error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
+        if error.code == "unreachable":
+            self._add_hint_of_deployment(error)
         # The second try stays out of the error itself. A run would copy it to `next_commands`, which scripts follow
         # without a person, and the missing confirmation would then be given automatically.
         if self.output.second_try and second_try.is_remedy_for(error):
@@ -594,6 +588,17 @@ class Session:
             )
         elif reaches_cluster(self.command):
             error.add_hint(hint_after_failure(self.settings))
+
+    def _add_hint_of_deployment(self, error: CtlError) -> None:
+        """Say how to find or start silent nodes, if the settings show where the nodes run."""
+        if pod := self._pod_of_endpoints():
+            error.add_hint("to see whether the pods run", pod.kubectl("get", "pods"), first=True)
+        elif self.seen is None and reaches_cluster(self.command) and self._has_endpoints_of_dev_up():
+            error.add_hint("if the local cluster is stopped", Command("dev up"), first=True)
+
+    def _has_endpoints_of_dev_up(self) -> bool:
+        context = self.settings.context_if_readable
+        return context is not None and bool(context.sandbox) and self.settings.endpoints_are_of_context
 
     def _pod_of_endpoints(self) -> Pod | None:
         try:
@@ -628,13 +633,12 @@ def _require_engine(client: ClusterClient) -> HttpClusterClient:
     return client
 
 
-def no_answer_error(observed: Observation, *, is_local: bool = False) -> CtlError:
+def no_answer_error(observed: Observation) -> CtlError:
     """Return the error for a cluster of which no node answered. A rejected token is reported as such."""
     errors = [node.error for node in observed.nodes if node.error]
     code = _code_of_refusal([error.code for error in errors])
     if code is None:
-        silent = [(error.detail, error.hint) for error in errors]
-        return no_node_answers(silent, check_with=Command("context list"), is_local=is_local)
+        return no_node_answers([(error.detail, error.hint) for error in errors], check_with=Command("context list"))
     details = [
         f"{node.management} {node.error.detail}" if node.is_misplaced else node.error.detail
         for node in observed.nodes

@@ -86,7 +86,8 @@ def _answers(facts: DoctorInput) -> Iterator[Diagnosis]:
     for node in facts.now.nodes:
         if node.error is None or node.is_misplaced or is_former_endpoint(facts.now, node):
             continue
-        evidence = node.error.detail if node.node_id is not None else f"{node.management}: {node.error.detail}"
+        is_named = node.node_id is not None or bool(node.error.cause)  # the detail of a failed request has its URL
+        evidence = node.error.detail if is_named else f"{node.management}: {node.error.detail}"
         if node.is_unknown:
             yield Diagnosis(Severity.WARN, evidence, "use a longer --timeout", node=node.node_id)
         elif node.error.code in _FOR_ERROR:

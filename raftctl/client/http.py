@@ -380,12 +380,10 @@ def _may_only_need_time(error: NotSentError | NoReplyError, method: str) -> bool
     return method == "GET"
 
 
-def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command, *, is_local: bool = False) -> CtlError:
+def no_node_answers(silent: Sequence[tuple[str, Advice]], check_with: Command) -> CtlError:
     """Return the error for the case that no node answers. `silent` has the reason and the hint for each node."""
     hints = list(dict.fromkeys(hint for _reason, hint in silent))
     hint = _hint_for_all(hints, check_with)
-    if is_local:
-        hint = Advice("if the local cluster is stopped", Command("dev up"), hint)
     return CtlError("unreachable", "no node answers", reasons=[reason for reason, _hint in silent], hint=hint)
 
 

@@ -161,6 +161,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
     node_settings = _node_settings(session, now)
 
     # This machine: its context and, on an admin's machine, the certificate directory with the tokens file.
+    entry = session.settings.context_if_readable
     known_cluster, lost_cluster = _remembered_ids(session)
     folder = _own_folder(session)
     tokens = None if folder is None else _tokens_in(folder)
@@ -183,7 +184,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         authorities=_authorities(session),
         certificate_folder=folder or folder_of(session.settings.cacert),
         version=__version__,
-        is_local=session.is_local_cluster,
+        is_local=entry is not None and bool(entry.sandbox),
         known_cluster=known_cluster,
         lost_cluster=lost_cluster,
         living_cluster=_refusal_of_init(session, now),

@@ -24,7 +24,7 @@ def list_snapshots(session: Session) -> None:
     names = [item["last_log_id"] for item in items if item["last_log_id"] is not None]
     session.output.show_items("snapshots", items, [Table(columns, rows)], names=names)
     if not observed.statuses:
-        raise no_answer_error(observed, is_local=session.is_local_cluster)
+        raise no_answer_error(observed)
 
 
 def _item(node: NodeReport) -> dict[str, object]:

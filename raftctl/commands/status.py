@@ -53,7 +53,7 @@ def _show_once(session: Session) -> None:
     observed = session.client.observe()
     _show_status(session, observed)
     if not observed.statuses:
-        raise name_unfinished_run(no_answer_error(observed, is_local=session.is_local_cluster), open_runs(session, observed))
+        raise name_unfinished_run(no_answer_error(observed), open_runs(session, observed))
 
 
 def _start_watching(session: Session, interval: str) -> None:
@@ -91,7 +91,7 @@ def _watch(session: Session, every_s: float, limit_s: float) -> None:
         session.exit_code = ExitCode.INTERRUPTED
         return
     if not observed.statuses:
-        raise no_answer_error(observed, is_local=session.is_local_cluster)
+        raise no_answer_error(observed)
 
 
 def _show_status(session: Session, observed: Observation) -> None:
@@ -130,7 +130,7 @@ def nodes(session: Session) -> None:
     table = cluster.nodes_table(observed, wide=session.output.wide)
     session.output.show("nodes", {"nodes": items}, [table], items=items, names=cluster.node_ids(observed))
     if not observed.statuses:
-        raise no_answer_error(observed, is_local=session.is_local_cluster)
+        raise no_answer_error(observed)
 
 
 def health(

@@ -53,7 +53,7 @@ def top(
                 poll_count += 1
                 if poll_count == count:
                     if not observed.statuses:
-                        raise no_answer_error(observed, is_local=session.is_local_cluster)
+                        raise no_answer_error(observed)
                     return
                 elapsed_s = time.monotonic() - begun
                 has_quit = _pause(screen, max(0.0, every_s - elapsed_s))

@@ -19,7 +19,7 @@ from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.commands import doctor as command
 from raftctl.runbook.journal import FORMAT, Journal
 from tests.messages import advised, mentions
-from tests.raftctl.fake_cluster import REFUSED, log_id, problem
+from tests.raftctl.fake_cluster import REFUSED, log_id, problem, url
 
 
 @pytest.fixture(autouse=True)
@@ -123,12 +123,24 @@ def test_each_problem_is_found_with_its_fix_and_exits_with_10(cluster, raftctl, 
 
 
 @pytest.mark.parametrize("is_local", [True, False])
-@pytest.mark.parametrize("line", ["status", "rejoin-node 3 --yes"])
+@pytest.mark.parametrize("line", ["status", "rejoin-node 3 --yes", "kv get greeting", "kv put greeting hello"])
 def test_a_stopped_local_cluster_is_started_by_dev_up(cluster, raftctl, line, is_local):
     if is_local:
         raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
     cluster.down.update(dict.fromkeys(cluster.nodes, REFUSED))
     assert is_local is ("raftctl dev up" in raftctl(line, code=4).err)
+
+
+def test_a_silent_endpoint_is_named_once(cluster, raftctl):
+    cluster.down.update(dict.fromkeys(cluster.nodes, REFUSED))
+    lines = [line for line in raftctl("doctor", code=None).out.splitlines() if "connection refused" in line]
+    assert {1} == {line.count("http://") for line in lines}
+
+
+def test_dev_start_is_advised_through_one_endpoint_of_a_local_cluster(cluster, raftctl):
+    raftctl.config.write_text(raftctl.config.read_text("utf-8") + 'sandbox = "dev"\n', "utf-8")
+    cluster.down[3] = REFUSED
+    assert "raftctl dev start 3" in raftctl(f"doctor -c demo -e {url(1)}", code=10).out
 
 
 @pytest.mark.parametrize("is_local", [True, False])
