@@ -29,7 +29,7 @@ from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import default_domain, with_https
 from raft_engine.config import Config, config_from_mapping, nearest
 from raft_engine.errors import ConfigError
-from raft_engine.management.access import (
+from raft_engine.management.protocol.access import (
     Security,
     Token,
     allowed_hosts,
@@ -37,7 +37,7 @@ from raft_engine.management.access import (
     load_tokens,
     why_tokens_exposed,
 )
-from raft_engine.management.proxies import Network
+from raft_engine.management.protocol.proxies import Network
 from raft_engine.node_exposure import Exposure, exposure_of, reach_in_words
 from raft_engine.node_settings import keys_of, table_with
 from raft_engine.storage.directory.misplaced_data import holds_data

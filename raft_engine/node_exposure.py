@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from raft_engine.common.hosts import is_ip_address, is_loopback
-from raft_engine.management.access import host_name
+from raft_engine.management.protocol.access import host_name
 from raft_engine.transport.tls_settings import TlsSettings
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from raft_engine.management.problems import PROBLEMS
+from raft_engine.management.protocol.problems import PROBLEMS
 from raft_engine.management.routes.openapi import description
 from scripts.generated_blocks import filled
 

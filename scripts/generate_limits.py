@@ -8,8 +8,9 @@ from typing import Final
 from raft_engine.common import token_lines, ttl_keys
 from raft_engine.config import Config
 from raft_engine.kv import commands, recent, store
-from raft_engine.management import admission, authentication, events, request_response
+from raft_engine.management import admission, authentication, events
 from raft_engine.management.http import connection, parser
+from raft_engine.management.protocol import request_response
 from raft_engine.management.routes import changes, kv, kv_replies
 from raft_engine.recipes.client import batches, endpoints
 from raft_engine.recipes.stored import state

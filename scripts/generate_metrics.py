@@ -11,7 +11,7 @@ from raft_engine.common.certificates import Certificate
 from raft_engine.common.tls import Credentials
 from raft_engine.management.context import Context
 from raft_engine.management.routes.prometheus import exposition
-from raft_engine.management.store_reads import Counts
+from raft_engine.store_access.store_reads import Counts
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.tls_settings import TlsSettings
 from raft_engine.types.ids import NodeId, PeerId

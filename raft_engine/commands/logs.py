@@ -20,7 +20,7 @@ from typing import Final, TextIO
 import msgspec
 
 from raft_engine.common.text import printable, printable_json
-from raft_engine.management.log_writer import LogWriter, log_writer
+from raft_engine.diagnostics.log_writer import LogWriter, log_writer
 
 FORMATS: Final = ("text", "json")
 _STDERR: Final = 2

@@ -80,7 +80,7 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunSummary(msgspec.Struct, frozen=True, kw_only=True):
-    """A run as `status` shows it: see `RunBody` in `management/schema.py`."""
+    """A run as `status` shows it: see `RunBody` in `management/protocol/schema.py`."""
 
     id: str
     running: bool

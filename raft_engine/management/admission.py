@@ -20,8 +20,8 @@ from collections.abc import Callable, Collection, Iterator, Sized
 from heapq import nsmallest
 from typing import Final, Protocol
 
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Message, Receive
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Message, Receive
 from raft_engine.types.outcomes import RefusalCode
 
 CONNECTIONS_MAX: Final = 4096

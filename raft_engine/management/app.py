@@ -19,20 +19,20 @@ import msgspec
 from starlette.exceptions import HTTPException
 from starlette.routing import Match, Route, Router
 
-from raft_engine.management.access import Role
 from raft_engine.management.admission import Arriving
 from raft_engine.management.audit import REFUSALS
 from raft_engine.management.authentication import Caller
-from raft_engine.management.conditions import check_untagged
 from raft_engine.management.context import Context
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import Call, Endpoint, FastPathCall
 from raft_engine.management.events import EventLog
 from raft_engine.management.page import PAGE
-from raft_engine.management.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
-from raft_engine.management.proxies import client_address
-from raft_engine.management.request_response import (
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.conditions import check_untagged
+from raft_engine.management.protocol.problems import ProblemError, as_problem, leader_body, left_unanswered, malformed
+from raft_engine.management.protocol.proxies import client_address
+from raft_engine.management.protocol.request_response import (
     AFTER_REDIRECT,
     BASE_HEADERS,
     EVENT_STREAM,

@@ -23,10 +23,10 @@ from raft_engine.common.tasks import Tasks
 from raft_engine.common.text import printable_json
 from raft_engine.common.threads import in_daemon_thread
 from raft_engine.common.token_lines import shown_prefixes
-from raft_engine.management.access import Security, Token
 from raft_engine.management.authentication import Caller
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Reply, Scope
+from raft_engine.management.protocol.access import Security, Token
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Reply, Scope
 from raft_engine.management.request_state import Change, state_of
 from raft_engine.storage.directory.audit_file import FILE_NAME, AuditFile
 from raft_engine.types.ids import NodeId

@@ -18,10 +18,10 @@ import msgspec
 
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.networks import network_of
-from raft_engine.management.access import Limit, Role, Security, Token
 from raft_engine.management.prefix_rights import check_limit
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import AFTER_REDIRECT
+from raft_engine.management.protocol.access import Limit, Role, Security, Token
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import AFTER_REDIRECT
 
 _MISSING_HINT: Final = f"send it as: Authorization: Bearer TOKEN; after a redirect, {AFTER_REDIRECT}"
 _UNKNOWN_HINT: Final = "if the token is new, copy the tokens file to every node; if it was revoked, ask for a new one"

@@ -10,7 +10,6 @@ from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
-from raft_engine.management.access import Role
 from raft_engine.management.admission import Bodies
 from raft_engine.management.authentication import NOBODY, Authentication, Caller, check_again
 from raft_engine.management.control import NodeControl
@@ -18,11 +17,12 @@ from raft_engine.management.convert import expectation_of, metrics_of, unmet_exp
 from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
 from raft_engine.management.prefix_rights import Reach, qualified
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import HeaderList, Scope, idempotency_key, standing_headers
+from raft_engine.management.protocol.schema import ExpectBody
 from raft_engine.management.readiness import Readiness
-from raft_engine.management.request_response import HeaderList, Scope, idempotency_key, standing_headers
 from raft_engine.management.request_state import state_of
-from raft_engine.management.schema import ExpectBody
 from raft_engine.management.watchers import Watchers
 from raft_engine.runtime.fatal_error import FAILURE_HINT
 from raft_engine.types.ids import NodeId, Term

@@ -16,11 +16,11 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.lifecycle.early_copy import EarlyCopy
 from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received
-from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
-from raft_engine.management.forwarded_keys import KeyForwarder
-from raft_engine.management.store_reads import CountsReader
+from raft_engine.management.protocol.access import Security
 from raft_engine.storage.directory.retired import Retired
+from raft_engine.store_access.forwarded_keys import KeyForwarder
+from raft_engine.store_access.store_reads import CountsReader
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
 from raft_engine.types.deploys import SetAside

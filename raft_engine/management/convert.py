@@ -13,9 +13,9 @@ from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.deployment import here
 from raft_engine.lifecycle.early_copy import CopyProgress
-from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
-from raft_engine.management.store_reads import Counts
+from raft_engine.management.protocol import schema
+from raft_engine.store_access.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.comparison import Comparison
 from raft_engine.types.durations import median

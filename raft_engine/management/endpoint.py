@@ -7,14 +7,14 @@ from typing import Any, Final, get_type_hints
 
 import msgspec
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.convert import action_reply, expectation_of, metrics_of
 from raft_engine.management.events import EventLog
 from raft_engine.management.prefix_rights import Reach
-from raft_engine.management.problems import malformed
-from raft_engine.management.request_response import DEFAULT_WAIT_S, JSON_BODY_BYTES_MAX, Fields, Reply, json_reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import malformed
+from raft_engine.management.protocol.request_response import DEFAULT_WAIT_S, JSON_BODY_BYTES_MAX, Fields, Reply, json_reply
 from raft_engine.types.outcomes import Expectation, TriggerOutcome
 
 ACTED: Final[dict[int, type[msgspec.Struct] | str]] = {200: schema.ActionReply, 202: schema.ActionReply}

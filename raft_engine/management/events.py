@@ -21,7 +21,7 @@ import msgspec
 from raft_engine.common.tasks import wait_set
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
-from raft_engine.management.store_reads import Counts
+from raft_engine.store_access.store_reads import Counts
 
 KINDS: Final = ("leader", "term", "membership", "replication", "snapshot", "purge", "revert", "alarm")
 KEPT_MAX: Final = 1024

@@ -13,8 +13,8 @@ from collections import OrderedDict
 from hashlib import sha256
 from typing import Final
 
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Reply
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Reply
 
 REPLIES_MAX: Final = 1024
 _REPLAYED: Final = (b"idempotency-replayed", b"true")

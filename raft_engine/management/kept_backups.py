@@ -16,7 +16,7 @@ from typing import Final
 from raft_engine.api.backup import PIECE_BYTES, Backup
 from raft_engine.api.backup_stream import PART_BYTES, BackupStream
 from raft_engine.common.threads import in_thread
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.problems import ProblemError
 
 KEPT_S: Final = 600.0
 """How long a backup is kept after the last request for it."""

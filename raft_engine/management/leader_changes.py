@@ -18,8 +18,8 @@ from raft_engine.api.raft import CONFIRMED_WITHIN_S, Raft
 from raft_engine.api.write_forwarder import RETRY_S
 from raft_engine.common.tasks import settle
 from raft_engine.errors import ForwardToLeader
-from raft_engine.management.forwarded_keys import needs_leader
-from raft_engine.management.problems import ProblemError, refusal_problem
+from raft_engine.management.protocol.problems import ProblemError, refusal_problem
+from raft_engine.store_access.forwarded_keys import needs_leader
 from raft_engine.types.outcomes import Outcome, Refusal, RefusalCode
 
 T = TypeVar("T")

@@ -13,8 +13,8 @@ from urllib.parse import quote
 from raft_engine.common.hosts import is_loopback
 from raft_engine.common.networks import unmapped
 from raft_engine.management.app import ManagementApp
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import BASE_HEADERS, Receive, Scope, Send, problem_reply, send_reply
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import BASE_HEADERS, Receive, Scope, Send, problem_reply, send_reply
 from raft_engine.runtime.cross_thread import Home
 
 _PASSED_ON: Final = ("type", "asgi", "http_version", "method", "scheme", "query_string", "headers", "client", "server")

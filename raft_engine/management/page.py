@@ -13,9 +13,9 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from raft_engine.management.access import Role
 from raft_engine.management.endpoint import Call, Routes
-from raft_engine.management.request_response import Reply
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.request_response import Reply
 
 _FILES: Final = Path(__file__).parent / "page_files"
 

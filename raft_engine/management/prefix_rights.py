@@ -14,9 +14,9 @@ import hashlib
 from collections.abc import Callable, Sequence
 
 from raft_engine.common.token_lines import shown_prefixes
-from raft_engine.management.access import Limit, Role
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Scope
+from raft_engine.management.protocol.access import Limit, Role
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Scope
 
 Reach = Callable[[Scope], Sequence[bytes]]
 """Returns the keys and prefixes of a request. It is called only for a limited credential."""

@@ -13,11 +13,11 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.certificates import Certificate
-from raft_engine.management.access import Role, Security
 from raft_engine.management.admission import Arriving, Presence
 from raft_engine.management.authentication import Trust
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields, Scope
+from raft_engine.management.protocol.access import Role, Security
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Fields, Scope
 
 STATE_KEY: Final = "raft_engine.request"
 NOT_MATCHED: Final = "none"

@@ -15,8 +15,8 @@ from typing import Any, Final
 import msgspec
 
 from raft_engine.management.context import Context
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import DEFAULT_WAIT_S, Scope, Send
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import DEFAULT_WAIT_S, Scope, Send
 from raft_engine.management.request_state import STATE_KEY, RequestState, state_of
 from raft_engine.types.outcomes import RefusalCode
 

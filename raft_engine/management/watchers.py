@@ -24,7 +24,7 @@ from raft_engine.kv.recent import Advance, ChangeWindow
 from raft_engine.management.admission import Presence, descriptors_max, polls_max
 from raft_engine.management.control import NodeControl
 from raft_engine.management.leader_changes import repeat_read
-from raft_engine.management.problems import IF_IT_LASTS, ProblemError, as_problem, unreadable
+from raft_engine.management.protocol.problems import IF_IT_LASTS, ProblemError, as_problem, unreadable
 from raft_engine.types.hints import Hint
 from raft_engine.types.outcomes import Refusal, RefusalCode
 

@@ -2,6 +2,7 @@
 machines written as classes.
 """
 
+from raft_engine.common.moved_modules import keep_released_paths
 from raft_engine.recipes import released_paths
 from raft_engine.recipes.calling.clock import reset_time
 from raft_engine.recipes.definition.styles import Awaited
@@ -32,4 +33,4 @@ __all__ = [
     "while_leading",
 ]
 
-released_paths.install()
+keep_released_paths(released_paths.PRESENT_BY_RELEASED)

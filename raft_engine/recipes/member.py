@@ -23,7 +23,7 @@ from raft_engine.api.exactly_once import RESULTS_MAX, Expired
 from raft_engine.api.pending_write import missing_quorum
 from raft_engine.common.threads import in_thread
 from raft_engine.errors import Rejected, SessionExpired
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.recipes.calling import leaving, once
 from raft_engine.recipes.calling.codec import Codec, ExactCall, Request
 from raft_engine.recipes.calling.slow_queries import SlowQueries

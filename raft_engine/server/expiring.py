@@ -29,7 +29,7 @@ from raft_engine.kv.commands import Applied, Condition, encode_delete
 from raft_engine.kv.expiry import STEP_MAX_S, AgeClock, ExpiryCounts, StoredRecord, encode_expiry, read_records
 from raft_engine.kv.prefix_deletion import YIELD_S
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, read_off_loop
+from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, read_off_loop
 from raft_engine.types.log_id import LogId
 
 TICK_S = 0.25

@@ -17,7 +17,6 @@ from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE, STREAM_VERSION
 from raft_engine.lifecycle.class_guard import record_class
-from raft_engine.management.forwarded_keys import KeyForwarder, take_forwarded
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.server.expiring import Expirer
 from raft_engine.server.node import Host
@@ -26,6 +25,7 @@ from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.state_note import read_note
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
+from raft_engine.store_access.forwarded_keys import KeyForwarder, take_forwarded
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.metrics import Alarm

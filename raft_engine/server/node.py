@@ -30,8 +30,6 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received, UploadedBackup
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.control import Application
-from raft_engine.management.forwarded_keys import KeyForwarder
-from raft_engine.management.store_reads import CountsReader
 from raft_engine.node_config import NodeConfig, settings_by_name, why_not_reached
 from raft_engine.server.address_warnings import address_warnings
 from raft_engine.server.certificate_alarms import why_misnamed
@@ -47,6 +45,8 @@ from raft_engine.storage.files import Files
 from raft_engine.storage.identity import DirectoryGoneError
 from raft_engine.storage.inspect.report import log_problems
 from raft_engine.storage.interface import StateMachine
+from raft_engine.store_access.forwarded_keys import KeyForwarder
+from raft_engine.store_access.store_reads import CountsReader
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.forwarding import Submit

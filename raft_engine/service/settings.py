@@ -10,7 +10,7 @@ import msgspec
 from raft_engine.common.hosts import is_ip_address
 from raft_engine.config import Config
 from raft_engine.errors import ConfigError
-from raft_engine.management.access import host_name
+from raft_engine.management.protocol.access import host_name
 from raft_engine.node_config import (
     SCRUB_INTERVAL_S,
     NodeConfig,

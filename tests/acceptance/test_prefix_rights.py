@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.management.access import hash_token
+from raft_engine.management.protocol.access import hash_token
 from tests.acceptance.cluster import Cluster
 from tests.acceptance.conftest import ClusterMaker
 from tests.acceptance.releases import RELEASED, source_of

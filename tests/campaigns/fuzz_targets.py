@@ -19,10 +19,10 @@ from raft_engine.errors import StorageError, TransportError
 from raft_engine.kv.commands import Check, Condition, Delete, Put, decode_command, encode_operations, encode_put
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.stream import decode_state
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields, decode_json
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Fields, decode_json
+from raft_engine.management.protocol.schema import OperationsRequest
 from raft_engine.management.routes.table import ENDPOINTS
-from raft_engine.management.schema import OperationsRequest
 from raft_engine.storage.backup_format import BackupChecksum, BackupDescription, BackupReader, encode_backup
 from raft_engine.storage.directory.replacement import decode_replacement
 from raft_engine.storage.directory.wipe_plans import Restore, Wipe, decode_plan

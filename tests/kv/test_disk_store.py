@@ -31,8 +31,8 @@ from raft_engine.kv.connections import raise_translated
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.store import REMEMBERED_MAX
-from raft_engine.management.store_reads import prefetch
 from raft_engine.storage.files import NO_SPACE_ADVICE, Files
+from raft_engine.store_access.store_reads import prefetch
 from raft_engine.types.log_id import BEFORE_LOG
 from tests.kv.database_files import execute
 from tests.kv.entries import LEADER, STORES, TERM, Log, contents, digest, entry, new_store, nth

@@ -19,12 +19,12 @@ from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.stream import STATE_MACHINE
 from raft_engine.lifecycle.early_copy import CopyProgress
 from raft_engine.lifecycle.uploaded_backup import Received
-from raft_engine.management.access import Security
 from raft_engine.management.audit import AuditLog
-from raft_engine.management.store_reads import CountsReader
+from raft_engine.management.protocol.access import Security
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.storage.memory import MemorySnapshots
+from raft_engine.store_access.store_reads import CountsReader
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.counters import Counters

@@ -8,7 +8,7 @@ import pytest
 
 from raft_engine.management import admission
 from raft_engine.management.admission import Admission, Bodies, connections_max, reserved
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.problems import ProblemError
 from tests.management.wire import read_reply, request, until
 
 GET = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"

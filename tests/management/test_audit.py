@@ -14,8 +14,8 @@ import pytest
 from raft_engine.commands.logs import JsonFormatter
 from raft_engine.errors import InitializeError
 from raft_engine.management import audit
-from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.access import Role, Security, Token
+from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.routes.table import ENDPOINTS
 from tests.management.secured import TOKENS, secured
 from tests.messages import mentions

@@ -8,9 +8,9 @@ import pytest
 
 from raft_engine.common.certificates import read_certificates
 from raft_engine.common.networks import network_of
-from raft_engine.management.access import Role, Security
 from raft_engine.management.authentication import FREE_GUESSES, Authentication
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.access import Role, Security
+from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.transport.tls_settings import TlsSettings
 from tests.certificates import DAY, Authority
 from tests.management.secured import TOKENS, secured

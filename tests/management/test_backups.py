@@ -18,9 +18,9 @@ from raft_engine.errors import Refused
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.stream import decode_state
 from raft_engine.management import kept_backups
-from raft_engine.management.access import Role, Security, Token
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields
+from raft_engine.management.protocol.access import Role, Security, Token
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Fields
 from raft_engine.management.routes.ranges import wanted_range
 from raft_engine.storage.backup_format import BackupReader
 from raft_engine.types.outcomes import RefusalCode

@@ -15,7 +15,7 @@ from raft_engine.kv.commands import Check, Condition, Delete, Put, encode_delete
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.kv.recent import ChangeWindow
 from raft_engine.management import admission, revocation, watchers
-from raft_engine.management.access import Role
+from raft_engine.management.protocol.access import Role
 from raft_engine.management.routes import changes as routes
 from raft_engine.types.entry import EntryKind
 from raft_engine.types.outcomes import RefusalCode

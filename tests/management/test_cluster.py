@@ -10,11 +10,11 @@ import msgspec
 import pytest
 
 from raft_engine.lifecycle.member import OlderMemberError
-from raft_engine.management.access import Role
 from raft_engine.management.app import ManagementApp
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.schema import MemberError
 from raft_engine.management.routes import cluster_status as looking
 from raft_engine.management.routes.cluster_status import MEMBER_ANSWERS_WITHIN_S, Quorum, encoded_status, worst_quorum
-from raft_engine.management.schema import MemberError
 from raft_engine.types.ids import Incarnation, NodeId, PeerId
 from raft_engine.types.membership import EMPTY_MEMBERSHIP, Membership, NodeAddress, StoredMembership
 from raft_engine.types.metrics import ServerState

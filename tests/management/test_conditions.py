@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raft_engine.kv.commands import encode_put
-from raft_engine.management.conditions import read_preconditions
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields
+from raft_engine.management.protocol.conditions import read_preconditions
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Fields
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused
 

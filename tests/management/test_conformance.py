@@ -7,9 +7,9 @@ import hashlib
 
 import pytest
 
-from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.http import connection
 from raft_engine.management.http import lingering_close as lingering
+from raft_engine.management.protocol.access import Role, Security, Token
 from tests.management.wire import read_reply, request, status_of, until
 
 HOST = b"Host: localhost\r\n"

@@ -11,11 +11,11 @@ import pytest
 
 from raft_engine.errors import Rejected, SessionExpired
 from raft_engine.management import admission, revocation
-from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.http import connection, server
 from raft_engine.management.http.fast_path import INCOMPLETE, FastPath
 from raft_engine.management.http.parser import ParsingConnection
+from raft_engine.management.protocol.access import Role
 from raft_engine.management.routes.calls import routes
 from raft_engine.types.reply import Reply
 from tests.management.fakes import FakeNode

@@ -13,9 +13,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.http import connection, fast_path
 from raft_engine.management.http.fast_path import INCOMPLETE, Request
+from raft_engine.management.protocol.access import Role, Security, Token
 from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
 from tests.management.fakes import refused

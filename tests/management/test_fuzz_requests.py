@@ -8,8 +8,8 @@ import httptools
 import pytest
 
 from raft_engine.management.http.fast_path import INCOMPLETE
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import (
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import (
     parse_count,
     parse_duration,
     parse_text,

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from raft_engine.management.kept_backups import KeptBackups
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.problems import ProblemError
 
 
 async def test_a_request_that_waits_for_a_backup_is_told_that_it_was_deleted():

@@ -15,9 +15,9 @@ import httpx
 import pytest
 
 from raft_engine.management import admission
-from raft_engine.management.access import hash_token
 from raft_engine.management.http import parser
 from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.protocol.access import hash_token
 from tests.management.piped import DATE, INTERIM, Pipe
 from tests.management.program import start_program, wait_until_ready
 from tests.management.wire import read_reply, until

@@ -1,8 +1,8 @@
-"""What is logged once a minute: raft_engine/management/log_throttle.py."""
+"""What is logged once a minute: raft_engine/diagnostics/log_throttle.py."""
 
 from __future__ import annotations
 
-from raft_engine.management.log_throttle import KEPT_MAX, REMEMBERED_S, Recent
+from raft_engine.diagnostics.log_throttle import KEPT_MAX, REMEMBERED_S, Recent
 
 
 def test_the_same_is_logged_once_a_minute():

@@ -12,8 +12,8 @@ import httpx
 import pytest
 
 from raft_engine.commands.logs import JsonFormatter, TextFormatter
-from raft_engine.management import log_writer
-from raft_engine.management.log_writer import LogWriter
+from raft_engine.diagnostics import log_writer
+from raft_engine.diagnostics.log_writer import LogWriter
 from tests.management.program import start_program, wait_until_ready
 from tests.server.node_files import Files
 
@@ -73,7 +73,7 @@ def test_a_node_with_a_full_pipe_serves_counts_and_ends(tmp_path):
     files, (reading, writing) = Files(tmp_path, bootstrap=True), full_pipe()
     url = files.addresses[1].management
     process = start_program(
-        files, writing, "from raft_engine.management import log_writer; log_writer.QUEUE_BYTES_MAX = 500"
+        files, writing, "from raft_engine.diagnostics import log_writer; log_writer.QUEUE_BYTES_MAX = 500"
     )
     try:
         wait_until_ready(process, url)

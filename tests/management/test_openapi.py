@@ -7,7 +7,7 @@ import re
 import pytest
 
 from raft_engine.management.page import PAGE
-from raft_engine.management.problems import PROBLEMS
+from raft_engine.management.protocol.problems import PROBLEMS
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.openapi import DESCRIPTION, description
 from raft_engine.management.routes.table import ENDPOINTS

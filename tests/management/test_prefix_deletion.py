@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from raft_engine.kv.commands import ConditionFailed, encode_put
+from raft_engine.management.protocol.schema import DeletionReply
 from raft_engine.management.routes import kv
-from raft_engine.management.schema import DeletionReply
 from raft_engine.types.log_id import LogId
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 

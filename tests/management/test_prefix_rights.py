@@ -10,9 +10,9 @@ from raft_engine.common.certificates import read_certificates
 from raft_engine.common.token_lines import parse_line
 from raft_engine.kv.commands import encode_put
 from raft_engine.management import revocation
-from raft_engine.management.access import Role, Security, Token, hash_token
 from raft_engine.management.authentication import Authentication
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.access import Role, Security, Token, hash_token
+from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.openapi import DESCRIPTION, description
 from raft_engine.management.routes.table import ENDPOINTS

@@ -16,7 +16,7 @@ from raft_engine.errors import (
     TransportError,
     refused,
 )
-from raft_engine.management.problems import PROBLEMS, ProblemError, as_problem, problem_body, problem_headers
+from raft_engine.management.protocol.problems import PROBLEMS, ProblemError, as_problem, problem_body, problem_headers
 from raft_engine.management.routes.kv_replies import write_timed_out
 from raft_engine.types.ids import NodeId
 from raft_engine.types.outcomes import Refusal, RefusalCode

@@ -16,7 +16,7 @@ import httpx
 import msgspec
 import pytest
 
-from raft_engine.management.access import Role, Security, Token
+from raft_engine.management.protocol.access import Role, Security, Token
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import ServerState

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import (
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import (
     ClientGoneError,
     Fields,
     idempotency_key,

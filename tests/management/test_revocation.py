@@ -11,7 +11,7 @@ import pytest
 
 from raft_engine.kv.commands import encode_put
 from raft_engine.management import revocation
-from raft_engine.management.access import Role
+from raft_engine.management.protocol.access import Role
 from tests.management.samples import BEARER, access
 from tests.management.wire import read_reply, request, until
 

@@ -11,7 +11,7 @@ import pytest
 
 from raft_engine.errors import Damaged, InitializeError, Panicked, Stopped, refused, revert_refused
 from raft_engine.kv.commands import encode_put
-from raft_engine.management.access import Role
+from raft_engine.management.protocol.access import Role
 from raft_engine.management.routes.table import ENDPOINTS
 from raft_engine.runtime.leader_link import Outage
 from raft_engine.types.bootstrap import BootstrapState

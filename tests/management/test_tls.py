@@ -20,13 +20,13 @@ import pytest_asyncio
 
 from raft_engine.common.certificates import read_certificates
 from raft_engine.common.tls import client_context, read_credentials
-from raft_engine.management.access import Role, Security, Token
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.http.server import ManagementServer
+from raft_engine.management.protocol.access import Role, Security, Token
 from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.prometheus import exposition
-from raft_engine.management.store_reads import Counts
+from raft_engine.store_access.store_reads import Counts
 from raft_engine.transport.credentials import NodeTls, load_tls
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.certificates import DAY, Authority
@@ -287,7 +287,7 @@ async def test_a_stream_ends_with_the_access_of_its_certificate(endpoint, author
             endpoint.node.security = msgspec.structs.replace(endpoint.node.security, tls=settings)
         elif cause == "expired":
             monkeypatch.setattr(
-                "raft_engine.management.access.time", SimpleNamespace(time=lambda: certificate.not_after + 1)
+                "raft_engine.management.protocol.access.time", SimpleNamespace(time=lambda: certificate.not_after + 1)
             )
         else:
             other = Authority(tmp_path)

@@ -6,8 +6,8 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields, read_body
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Fields, read_body
 from tests.management.asgi import part, receiving
 from tests.management.wire import status_of
 

@@ -24,7 +24,7 @@ import msgspec
 import respx
 
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
-from raft_engine.management import schema
+from raft_engine.management.protocol import schema
 from raftctl import __version__
 from raftctl.actions import survey
 from raftctl.client import parallel, transport

@@ -6,7 +6,7 @@ import httpx
 import msgspec
 import pytest
 
-from raft_engine.management import schema
+from raft_engine.management.protocol import schema
 from tests.raftctl.fake_cluster import FakeCluster, Json, url
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from raft_engine import AccessDenied, ConfigError, ForwardToLeader, OutcomeUnknown, Rejected, connect, sync
 from raft_engine.errors import TransportError
-from raft_engine.management.access import hash_token
+from raft_engine.management.protocol.access import hash_token
 from raft_engine.recipes import LockBusy, NotYetSupported, Shared, command, query, while_leading
 from raft_engine.recipes.client import batches
 from raft_engine.recipes.client.awaited_connections import AwaitedPool

@@ -17,7 +17,7 @@ import pytest
 from raft_engine import AccessDenied, AsyncShared, ForwardToLeader, Rejected, Shared, command, connect, query, sync, watch
 from raft_engine.api.call_style import BLOCKING
 from raft_engine.errors import Stopped
-from raft_engine.management.access import hash_token
+from raft_engine.management.protocol.access import hash_token
 from raft_engine.recipes import LockInfo, watching
 from raft_engine.recipes.client import remote
 from raft_engine.recipes.client.endpoints import Endpoints

@@ -12,7 +12,7 @@ import pytest
 from raft_engine import open_raft, sync
 from raft_engine.__main__ import main
 from raft_engine.errors import ConfigError, TransportError
-from raft_engine.management.access import hash_token
+from raft_engine.management.protocol.access import hash_token
 from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
 from raft_engine.server.node import Node

@@ -1,4 +1,4 @@
-"""Writes of keys at a follower: raft_engine/management/forwarded_keys.py and api/write_forwarder.py.
+"""Writes of keys at a follower: raft_engine/store_access/forwarded_keys.py and api/write_forwarder.py.
 
 No election timer runs out during these tests, and node 1 leads at first.
 """
@@ -13,8 +13,8 @@ import pytest
 
 from raft_engine.api import write_forwarder
 from raft_engine.errors import Rejected
-from raft_engine.management import forwarded_keys
 from raft_engine.server import key_value_host
+from raft_engine.store_access import forwarded_keys
 from raft_engine.transport import forwarding
 from raft_engine.transport.listener import Listener
 from raft_engine.types.outcomes import Refusal, RefusalCode

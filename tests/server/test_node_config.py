@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from raft_engine.errors import ConfigError
-from raft_engine.management.access import Role, hash_token
+from raft_engine.management.protocol.access import Role, hash_token
 from raft_engine.node_config import NodeConfig, load_node_config, why_not_reached
 from raft_engine.node_settings import SETTINGS
 from raft_engine.storage.directory.data_dir import DataDir

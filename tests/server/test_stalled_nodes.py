@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from raft_engine.diagnostics.log_writer import LogWriter
 from raft_engine.kv.commands import encode_put
 from raft_engine.kv.database import Database
-from raft_engine.management.log_writer import LogWriter
 from raft_engine.storage.files import Files
 from raft_engine.storage.log.segment_log import SegmentLog
 from tests.polling import until

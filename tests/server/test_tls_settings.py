@@ -13,7 +13,7 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.common.certificates import read_certificates
 from raft_engine.errors import ConfigError
-from raft_engine.management.access import Role, hash_token
+from raft_engine.management.protocol.access import Role, hash_token
 from raft_engine.node_config import load_node_config, settings_by_name
 from raft_engine.node_settings import SETTINGS
 from raft_engine.server.certificate_watch import CertificateWatch, load_or_refuse

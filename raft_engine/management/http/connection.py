@@ -30,8 +30,8 @@ from raft_engine.management.endpoint import FastPathCall
 from raft_engine.management.http.fast_path import DEFERRED, INCOMPLETE, FastPath, Slot
 from raft_engine.management.http.parser import NEVER, ParsingConnection
 from raft_engine.management.http.response_cycle import Cycle
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import DEFAULT_WAIT_S
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import DEFAULT_WAIT_S
 from raft_engine.management.request_state import STATE_KEY, RequestState
 
 REQUEST_ARRIVES_WITHIN_S: Final = 30.0

@@ -47,15 +47,14 @@ from raft_engine.common.certificates import Certificate
 from raft_engine.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, Applied
 from raft_engine.kv.operator_keys import is_operators
 from raft_engine.kv.plain_puts import encode_plain_put
-from raft_engine.management.access import Role, Security
 from raft_engine.management.authentication import digest_of
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import FastPathCall
-from raft_engine.management.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
-from raft_engine.management.problems import ProblemError, as_problem, left_unanswered, refusal_problem, unreadable
-from raft_engine.management.request_response import (
+from raft_engine.management.protocol.access import Role, Security
+from raft_engine.management.protocol.problems import ProblemError, as_problem, left_unanswered, refusal_problem, unreadable
+from raft_engine.management.protocol.request_response import (
     DEFAULT_WAIT_S,
     Fields,
     HeaderList,
@@ -68,7 +67,8 @@ from raft_engine.management.request_response import (
 from raft_engine.management.routes.calls import routes
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
-from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch
+from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
+from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, prefetch
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import Ticket
 from raft_engine.types.log_id import LogId

@@ -25,8 +25,8 @@ from raft_engine.management.admission import Presence
 from raft_engine.management.authentication import Trust
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.http.response_cycle import Cycle
-from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
-from raft_engine.management.request_response import HeaderList
+from raft_engine.management.protocol.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
+from raft_engine.management.protocol.request_response import HeaderList
 from raft_engine.management.request_state import STATE_KEY, RequestState
 
 HEADER_BYTES_MAX: Final = 32 * 1024

@@ -14,14 +14,14 @@ from typing import cast
 import msgspec
 import uvicorn
 
+from raft_engine.diagnostics.log_throttle import Recent
 from raft_engine.errors import TransportError
 from raft_engine.management.admission import Admission, connections_max, descriptors_max
 from raft_engine.management.app import ManagementApp
 from raft_engine.management.control import NodeControl
 from raft_engine.management.http.connection import Connection, sweep
 from raft_engine.management.http.fast_path import FastPath
-from raft_engine.management.log_throttle import Recent
-from raft_engine.management.problems import PROBLEM_JSON, ProblemError, problem_body
+from raft_engine.management.protocol.problems import PROBLEM_JSON, ProblemError, problem_body
 from raft_engine.transport.accept_loop import Acceptor
 from raft_engine.transport.dual_stack import DualStack
 from raft_engine.transport.tls_port import TlsPort

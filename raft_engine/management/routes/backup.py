@@ -15,15 +15,15 @@ from typing import Final
 from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
 from raft_engine.lifecycle.uploaded_backup import Part
-from raft_engine.management import schema
-from raft_engine.management.access import Role
-from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import log_id_body
 from raft_engine.management.endpoint import Call, Routes, acted
 from raft_engine.management.kept_backups import KeptBackup
 from raft_engine.management.leader_changes import repeat_backup
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.conditions import read_preconditions
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import Reply, json_reply
 from raft_engine.management.routes.ranges import wanted_range
 from raft_engine.storage.backup_format import BackupDescription, file_name
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome

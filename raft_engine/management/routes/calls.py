@@ -13,13 +13,13 @@ from msgspec import Meta, Struct
 from msgspec.structs import astuple
 
 from raft_engine.errors import ForwardToLeader, RaftError, Rejected, SessionExpired
-from raft_engine.management.access import Role
 from raft_engine.management.control import Application
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import Call, Routes
-from raft_engine.management.problems import ProblemError, as_problem, problem_body
-from raft_engine.management.request_response import Reply, json_reply
-from raft_engine.management.schema import Mutation, Problem
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import ProblemError, as_problem, problem_body
+from raft_engine.management.protocol.request_response import Reply, json_reply
+from raft_engine.management.protocol.schema import Mutation, Problem
 from raft_engine.types import reply as outcome
 from raft_engine.types.outcomes import RefusalCode
 

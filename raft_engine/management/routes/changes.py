@@ -15,17 +15,17 @@ from raft_engine.common.ttl_keys import is_ttl_bookkeeping
 from raft_engine.kv.commands import PUT, REVISION_MAX, WireOperation
 from raft_engine.kv.recent import RECORD_OVERHEAD_BYTES, ChangeWindow, OutsideWindowError, changes_in
 from raft_engine.kv.views import Item
-from raft_engine.management import schema
 from raft_engine.management.admission import Presence
-from raft_engine.management.conditions import Preconditions
 from raft_engine.management.context import Context
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Reply, Scope, json_reply, parse_count, parse_duration
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.conditions import Preconditions
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import Reply, Scope, json_reply, parse_count, parse_duration
 from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, key_as_text
-from raft_engine.management.store_reads import check_absence_is_proved, prefetch
 from raft_engine.management.watchers import Feed, Selection, confirm_current
 from raft_engine.runtime.yielding import Turns
+from raft_engine.store_access.store_reads import check_absence_is_proved, prefetch
 
 CHANGES_MAX: Final = 1000
 CHANGES_BYTES_MAX: Final = 4 * 1024 * 1024

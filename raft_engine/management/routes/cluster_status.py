@@ -16,9 +16,9 @@ from raft_engine.common.limits import LAG_MAX, QUORUM_SILENT_MS_MAX
 from raft_engine.core.quorum import majority
 from raft_engine.errors import TransportError
 from raft_engine.lifecycle.member import OlderMemberError
-from raft_engine.management import schema
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of, status_body
+from raft_engine.management.protocol import schema
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import Membership, NodeAddress
 from raft_engine.types.metrics import ReplicationState, ServerState

@@ -15,12 +15,12 @@ from raft_engine.common.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.convert import barrier_reply
 from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Reply, json_reply, parse_count
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Reply, json_reply, parse_count
 from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.outcomes import RefusalCode
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.convert import early_copy_body
 from raft_engine.management.endpoint import Call, Routes, acted
-from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.request_response import Reply, json_reply
 from raft_engine.types.outcomes import TriggerOutcome
 
 routes: Final = Routes()

@@ -45,15 +45,14 @@ from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
 from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX, is_operators
 from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_deletion
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.authentication import Caller, check_again
-from raft_engine.management.conditions import Preconditions, check_untagged, read_preconditions
 from raft_engine.management.context import Context
-from raft_engine.management.forwarded_keys import needs_leader
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
-from raft_engine.management.problems import ProblemError, malformed, refusal_problem, unreadable
-from raft_engine.management.request_response import (
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.conditions import Preconditions, check_untagged, read_preconditions
+from raft_engine.management.protocol.problems import ProblemError, malformed, refusal_problem, unreadable
+from raft_engine.management.protocol.request_response import (
     DEFAULT_WAIT_S,
     JSON,
     JSON_BODY_BYTES_MAX,
@@ -102,9 +101,10 @@ from raft_engine.management.routes.kv_table import (
     TTL_QUERY,
     WRITE_QUERY,
 )
-from raft_engine.management.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
 from raft_engine.management.watchers import Selection
 from raft_engine.runtime.yielding import Turns
+from raft_engine.store_access.forwarded_keys import needs_leader
+from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, prefetch, read_off_loop
 from raft_engine.types.ids import Ticket
 from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
 

@@ -8,10 +8,10 @@ from raft_engine.common.quantities import seconds
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raft_engine.kv.commands import Applied, ConditionFailed
 from raft_engine.kv.operator_keys import is_operators
-from raft_engine.management import schema
-from raft_engine.management.conditions import read_preconditions
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Fields, Receive, Reply, json_reply, printable, read_body
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.conditions import read_preconditions
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import Fields, Receive, Reply, json_reply, printable, read_body
 from raft_engine.management.routes.kv_replies import condition_failed, written_reply
 from raft_engine.types.outcomes import WriteOutcome
 

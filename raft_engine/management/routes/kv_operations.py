@@ -6,8 +6,8 @@ from __future__ import annotations
 
 from raft_engine.kv.commands import VALUE_BYTES_MAX, Check, Delete, Operation, Put
 from raft_engine.kv.operator_keys import KEY_PREFIX
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.schema import DeleteOperation, OperationsRequest, PutOperation
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.schema import DeleteOperation, OperationsRequest, PutOperation
 
 
 def operations_of(request: OperationsRequest) -> tuple[list[Operation], bool]:

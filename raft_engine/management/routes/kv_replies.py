@@ -11,12 +11,12 @@ from raft_engine.api.engine_view import outline_of
 from raft_engine.common.pacer import Pacer
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.management import schema
-from raft_engine.management.conditions import Preconditions
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.problems import IF_IT_LASTS, ProblemError, unreadable
-from raft_engine.management.request_response import Reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.conditions import Preconditions
+from raft_engine.management.protocol.problems import IF_IT_LASTS, ProblemError, unreadable
+from raft_engine.management.protocol.request_response import Reply
 from raft_engine.management.routes.kv_table import OCTETS
 from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.hints import Hint

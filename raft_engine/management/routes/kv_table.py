@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.endpoint import Description
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
 
 COLLECTION: Final = "/v1/kv"
 ITEM: Final = "/v1/kv/{key}"

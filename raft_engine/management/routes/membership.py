@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes, acted, check_address
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Reply, parse_count
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import Reply, parse_count
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.membership import NodeAddress

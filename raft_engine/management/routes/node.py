@@ -6,13 +6,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.context import Context
 from raft_engine.management.convert import log_id_of, metrics_of
 from raft_engine.management.endpoint import Call, Routes, acted
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import Reply, json_reply
 from raft_engine.types.outcomes import RefusalCode, TriggerOutcome
 
 routes: Final = Routes()

@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import msgspec
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.endpoint import Call, Description, Routes
 from raft_engine.management.page import PAGE
-from raft_engine.management.problems import PROBLEM_JSON, PROBLEMS
-from raft_engine.management.request_response import Reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import PROBLEM_JSON, PROBLEMS
+from raft_engine.management.protocol.request_response import Reply
 from raft_engine.management.routes.kv_table import KV_ENDPOINTS
 from raft_engine.management.routes.table import ENDPOINTS
 

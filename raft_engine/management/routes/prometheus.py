@@ -13,9 +13,9 @@ from collections.abc import Container, Iterable, Mapping
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
+from raft_engine.diagnostics.log_writer import log_writer
 from raft_engine.management.admission import descriptors_max, open_descriptors, polls_max
 from raft_engine.management.convert import metrics_of
-from raft_engine.management.log_writer import log_writer
 from raft_engine.types.deploys import SetAside
 from raft_engine.types.durations import BOUNDS_MS, Histogram
 from raft_engine.types.ids import NOBODY, NodeId
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from raft_engine.kv.store import KeyValueStore
     from raft_engine.management.context import Context
     from raft_engine.management.control import NodeControl
-    from raft_engine.management.store_reads import Counts
+    from raft_engine.store_access.store_reads import Counts
     from raft_engine.transport.credentials import LoadedTls, NodeTls
     from raft_engine.types.comparison import Comparison
     from raft_engine.types.counters import Counters

@@ -10,8 +10,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Fields
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Fields
 
 _RANGE: Final = re.compile(rb"bytes=[ \t]*(?:(\d{1,18})-(\d{0,18})|-(\d{1,18}))[ \t]*", re.IGNORECASE)
 """`bytes=FIRST-LAST`, which includes LAST, `bytes=FIRST-` up to the end, or `bytes=-LENGTH` for the last bytes."""

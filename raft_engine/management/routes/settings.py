@@ -9,13 +9,13 @@ from __future__ import annotations
 from typing import Final
 
 from raft_engine.common.token_lines import tag_of
-from raft_engine.management import schema
-from raft_engine.management.access import Role
-from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.endpoint import Call, Routes
 from raft_engine.management.prefix_rights import no_keys
-from raft_engine.management.problems import ProblemError
-from raft_engine.management.request_response import Reply, json_reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.conditions import read_preconditions
+from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.request_response import Reply, json_reply
 from raft_engine.types.outcomes import RefusalCode
 
 routes: Final = Routes()

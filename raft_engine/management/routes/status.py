@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from raft_engine.management import schema
-from raft_engine.management.access import Role
-from raft_engine.management.conditions import read_preconditions
 from raft_engine.management.convert import metrics_of, status_body
 from raft_engine.management.endpoint import Call, Routes
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import EVENT_STREAM, Reply, json_reply, parse_count, parse_text
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.conditions import read_preconditions
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import EVENT_STREAM, Reply, json_reply, parse_count, parse_text
 from raft_engine.management.routes.cluster_status import poll_members
 from raft_engine.management.routes.prometheus import exposition
 from raft_engine.types.outcomes import RefusalCode

@@ -9,12 +9,12 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.wording import node_list
-from raft_engine.management import schema
-from raft_engine.management.access import Role
 from raft_engine.management.convert import address_of, runtime_config_body
 from raft_engine.management.endpoint import ANY_NODE, LEADER_ONLY, Call, Routes, acted, check_address
-from raft_engine.management.problems import malformed
-from raft_engine.management.request_response import Reply
+from raft_engine.management.protocol import schema
+from raft_engine.management.protocol.access import Role
+from raft_engine.management.protocol.problems import malformed
+from raft_engine.management.protocol.request_response import Reply
 from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.metrics import RuntimeFlags
 from raft_engine.types.outcomes import TriggerOutcome

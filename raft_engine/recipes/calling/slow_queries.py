@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-from raft_engine.management.problems import ProblemError
+from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.reply import Reply

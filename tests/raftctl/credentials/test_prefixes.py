@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raft_engine.management.access import Limit, Role, load_tokens
+from raft_engine.management.protocol.access import Limit, Role, load_tokens
 
 
 @pytest.fixture

@@ -28,7 +28,7 @@ from raft_engine.errors import (
 )
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed, decode_command
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.management.store_reads import check_can_apply
+from raft_engine.store_access.store_reads import check_can_apply
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import EncodedResult, ForwardingRefusedError
 from raft_engine.types.metrics import Outline, RaftMetrics

@@ -29,7 +29,7 @@ from raft_engine.errors import (
     TransportError,
     WouldLose,
 )
-from raft_engine.management import schema
+from raft_engine.management.protocol import schema
 from raft_engine.runtime.fatal_error import FAILURE_HINT
 from raft_engine.storage.recovery_hints import for_node
 from raft_engine.transport.credentials import NodeTls
@@ -38,7 +38,7 @@ from raft_engine.types.ids import NOBODY, NodeId
 from raft_engine.types.metrics import RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("raft_engine.management.problems")
 
 PROBLEM_JSON: Final = b"application/problem+json"
 _TYPE_PREFIX: Final = "urn:raft-engine:problem:"

@@ -29,7 +29,7 @@ from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import node_ids, why_exposed
 from raft_engine.common.token_lines import DIGEST_PREFIX, TokenLine, parse_line
 from raft_engine.errors import ConfigError
-from raft_engine.management.proxies import Network
+from raft_engine.management.protocol.proxies import Network
 from raft_engine.transport.tls_settings import TlsSettings
 
 _LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")

@@ -19,9 +19,9 @@ import msgspec
 
 from raft_engine.common.quantities import seconds
 from raft_engine.common.text import UnreadableTextError, decode
-from raft_engine.management.access import Security, host_name
-from raft_engine.management.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
-from raft_engine.management.schema import ExpectBody
+from raft_engine.management.protocol.access import Security, host_name
+from raft_engine.management.protocol.problems import PROBLEM_JSON, ProblemError, malformed, problem_body, problem_headers
+from raft_engine.management.protocol.schema import ExpectBody
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import NOBODY, NodeId, Term
 from raft_engine.types.metrics import RaftMetrics

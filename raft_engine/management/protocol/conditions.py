@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 
 from raft_engine.kv.commands import REVISION_MAX, Condition
-from raft_engine.management.problems import ProblemError, malformed
-from raft_engine.management.request_response import Fields
+from raft_engine.management.protocol.problems import ProblemError, malformed
+from raft_engine.management.protocol.request_response import Fields
 from raft_engine.types.outcomes import RefusalCode
 
 _ELEMENT: Final = re.compile(

@@ -1,0 +1,1 @@
+"""What requests and replies consist of: bodies, headers, errors and credentials."""
