@@ -9,6 +9,7 @@ import math
 import time
 from collections.abc import Iterator
 from http import HTTPStatus
+from itertools import groupby
 from typing import Final
 
 from raft_engine.common.ttl_keys import is_ttl_bookkeeping
@@ -42,28 +43,32 @@ class KeyWatch:
         """Where the last poll was answered."""
         session.engine.stay_with_cluster()  # another cluster may use the same revisions
 
-    def from_now(self) -> Iterator[KeyChange]:
-        """Yield each present key as a put, and then the changes."""
+    def from_now(self) -> Iterator[Iterator[KeyChange]]:
+        """Yield the present keys as one group of puts, and then the changes of each revision as a group."""
         revision = self._poll(None).upto_revision  # before the list, so that a change during the list is not missed
         listed_later: dict[bytes, int] = {}
-        for key, value, key_revision in self._present_keys():
-            if key_revision > revision:
-                listed_later[key] = key_revision
-            if not is_ttl_bookkeeping(key):  # no node reports their changes
-                yield KeyChange("put", "", key_revision, value, key, is_listed=True)
-        for change in self.after(revision):
-            if change.revision > listed_later.get(change.key_bytes, 0):
-                yield change
 
-    def after(self, revision: int) -> Iterator[KeyChange]:
-        """Yield the changes after a revision.
+        def listed() -> Iterator[KeyChange]:
+            for key, value, key_revision in self._present_keys():
+                if key_revision > revision:
+                    listed_later[key] = key_revision
+                if not is_ttl_bookkeeping(key):  # no node reports their changes
+                    yield KeyChange("put", "", key_revision, value, key, is_listed=True)
+
+        yield listed()
+        for changes in self.after(revision):
+            yield (change for change in changes if change.revision > listed_later.get(change.key_bytes, 0))
+
+    def after(self, revision: int) -> Iterator[Iterator[KeyChange]]:
+        """Yield the changes of each later revision as a group. A reply never ends inside a revision.
 
         Raises:
             CtlError: `changes_unavailable` if no node has them, or another error if no node answers within `--timeout`.
         """
         while True:
             reply = self._poll(revision)
-            yield from reply.changes
+            for _, changes in groupby(reply.changes, key=lambda change: change.revision):
+                yield changes
             revision = reply.upto_revision
             if time.monotonic() >= self._ends_at:
                 return

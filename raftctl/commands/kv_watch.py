@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from itertools import islice
+from collections.abc import Iterator
 from typing import Annotated
 
 from raftctl.actions.coordination_support import requiring_coordination
@@ -35,6 +35,9 @@ def watch(
     Each line has the revision, put or delete, the key and the value. With -o json or -o jsonl, each line
     is a JSON document. If a node fails, the command continues at another one, and neither misses nor repeats
     a change. If no node has the changes any more, the exit code is 6.
+
+    One revision can change several keys. With --after, --count finishes the last revision, so that the next
+    command can continue after it. Without --after, the count is exact.
     """
     start = key if prefix is None else prefix
     if start is None or (key is not None and prefix is not None):
@@ -45,10 +48,38 @@ def watch(
     with requiring_coordination(session, "kv watch"):
         followed = KeyWatch(session, typed_bytes(start), is_prefix=prefix is not None, for_s=for_s)
         try:
-            for change in islice(followed.from_now() if after is None else followed.after(after), count):
-                _show(session, change)
+            if after is None:
+                _show_exactly(session, followed.from_now(), count or math.inf)
+            else:
+                _show_whole_revisions(session, followed.after(after), count or math.inf)
         except KeyboardInterrupt:
             session.exit_code = ExitCode.INTERRUPTED
+
+
+def _show_whole_revisions(session: Session, revisions: Iterator[Iterator[KeyChange]], count: float) -> None:
+    for changes in revisions:
+        for change in changes:
+            _show(session, change)
+            count -= 1
+        if count <= 0:
+            return
+
+
+def _show_exactly(session: Session, groups: Iterator[Iterator[KeyChange]], count: float) -> None:
+    for changes in groups:
+        for change in changes:
+            count -= 1
+            if count == 0 and next(changes, None) is not None:
+                session.output.warn(_cut_after(change))  # first, so that the last JSON document has the warning
+            _show(session, change)
+            if count == 0:
+                return
+
+
+def _cut_after(last: KeyChange) -> str:
+    if last.is_listed:
+        return "--count leaves out some of the present keys, which a later watch with --after may never print"
+    return f"--count leaves out some changes of revision {last.revision}; to get them, continue with --after {last.revision - 1}"
 
 
 def _show(session: Session, change: KeyChange) -> None:

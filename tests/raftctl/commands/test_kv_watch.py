@@ -59,6 +59,35 @@ def test_each_change_is_one_document(cluster, raftctl, output):
     ]
 
 
+BATCH = [("delete", "a/1", 12), ("delete", "a/2", 12), ("delete", "a/3", 12)]
+
+
+@pytest.mark.parametrize(("count", "printed"), [(1, 3), (2, 3), (3, 3), (4, 4)])
+def test_with_after_the_count_finishes_its_revision(cluster, raftctl, polls, count, printed):
+    cluster.answers(CHANGES, reply(13, *BATCH, ("put", "a/4", 13)), method="GET")
+    ended = raftctl(f"kv watch --prefix a/ --after 11 --count {count} -o name")
+    assert (["a/1", "a/2", "a/3", "a/4"][:printed], "", 1) == (ended.out.split(), ended.err, len(polls))
+
+
+@pytest.mark.parametrize(("count", "warned"), [(1, "present keys"), (2, None), (3, "--after 11"), (5, None)])
+def test_without_after_the_count_is_exact_and_a_cut_gets_a_warning(cluster, raftctl, count, warned):
+    cluster.keys = {b"a/1": (b"", 7), b"a/2": (b"", 7)}
+    cluster.answers(CHANGES, reply(10), reply(13, *BATCH, ("put", "a/4", 13)), method="GET")
+    lines = raftctl(f"kv watch --prefix a/ --count {count} -o json").out.splitlines()
+    assert count == len(lines)
+    assert [warned in warning for warning in json.loads(lines[-1])["warnings"]] == ([True] if warned else [])
+
+
+def test_the_end_of_the_time_cuts_no_revision(cluster, raftctl, clock, monkeypatch):
+    def late(_request):
+        clock.sleep(2)
+        return reply(12, *BATCH)
+
+    monkeypatch.setattr("raftctl.actions.key_watch.time", clock)
+    cluster.answers(CHANGES, late, method="GET")
+    assert ["a/1", "a/2", "a/3"] == raftctl("kv watch --prefix a/ --after 11 --for 1s -o name").out.split()
+
+
 def test_the_notes_about_expiring_keys_are_not_listed(cluster, raftctl):
     cluster.keys = {b"raftctl/ttl": (b"", 7), b"z": (b"", 7)}
     cluster.answers(CHANGES, reply(10), method="GET")
