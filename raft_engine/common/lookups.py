@@ -5,7 +5,8 @@ most attempts to connect may take. So a look-up runs in a thread of its own, and
 
 - Every attempt begins a look-up, unless one is pending for that name. A changed address is thus picked up, and each
   name has at most one thread. Neither a shutdown nor the exit of the process waits for these threads.
-- If the look-up does not end at once, or gets no answer from a name server, the attempt uses the last answer.
+- If the look-up does not end at once, or fails, the attempt uses the last answer. No error proves that a name was
+  deleted: glibc reports a timeout as "no such name" if another source follows `dns` in nsswitch.conf, as on RHEL.
 
 All callers in a process share the answers.
 """
@@ -20,7 +21,6 @@ import socket
 import threading
 import time
 from concurrent.futures import Future
-from typing import Final
 
 from raft_engine.common.forks import PerProcess
 from raft_engine.common.hosts import is_ip_address
@@ -29,8 +29,6 @@ FRESH_S = 0.1
 """How long a look-up may take before the last answer is used in its place."""
 FIRST_LOOKUP_S = 15.0
 """How long `wait_for_first_lookup` lets a look-up take. That is enough for two silent name servers out of three."""
-_NO_SUCH_NAME: Final = frozenset({socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)})
-"""The errors that are an answer of a name server, and so replace the last answer."""
 
 
 class SlowLookupError(OSError):
@@ -98,8 +96,7 @@ class _Name:
             lookup.set_result(None)
 
     def _note_failure(self, error: OSError) -> None:
-        is_answer = isinstance(error, socket.gaierror) and error.errno in _NO_SUCH_NAME
-        if is_answer or not isinstance(self._outcome, list):
+        if not isinstance(self._outcome, list):
             self._outcome = error
 
     def wait_s(self, timeout_s: float) -> float | None:

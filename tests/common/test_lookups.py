@@ -50,15 +50,12 @@ def test_a_quick_answer_replaces_the_last_one_at_once(known):
     assert NEW == addresses_of("db.test", DEADLINE_S)
 
 
-def test_the_last_answer_outlasts_the_name_servers(known):
-    known.answers["db.test"] = NO_NAME_SERVER
+@pytest.mark.parametrize("error", [NO_NAME_SERVER, NO_SUCH_NAME, [], OSError("Too many open files")], ids=str)
+def test_only_a_new_address_replaces_the_last_answer(known, error):
+    known.answers["db.test"] = error
     assert OLD == addresses_of("db.test", DEADLINE_S)
-
-
-def test_a_deleted_name_loses_its_address(known):
-    known.answers["db.test"] = NO_SUCH_NAME
-    with pytest.raises(socket.gaierror):
-        addresses_of("db.test", DEADLINE_S)
+    known.answers["db.test"] = NEW
+    assert NEW == addresses_of("db.test", DEADLINE_S)
 
 
 def test_the_families_alternate(resolver):
