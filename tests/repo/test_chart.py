@@ -147,6 +147,16 @@ def test_these_values_restart_no_pod(values):
 
 
 @pytest.mark.full
+def test_argo_cd_keeps_what_helm_keeps():
+    annotated = {name: one["metadata"].get("annotations", {}) for name, one in render({"backup": {"enabled": True}}).items()}
+    assert {"PersistentVolumeClaim/raft-backups": "Prune=false,Delete=false"} == {
+        name: annotations.get("argocd.argoproj.io/sync-options")
+        for name, annotations in annotated.items()
+        if annotations.get("helm.sh/resource-policy") == "keep"
+    }
+
+
+@pytest.mark.full
 def test_settings_reach_only_the_pods_that_start_with_them():
     settings = {
         "raft": {"max_uncommitted_bytes": 134217728, "enable_pre_vote": False},

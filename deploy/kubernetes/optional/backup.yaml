@@ -1,8 +1,13 @@
-# Generated from deploy/helm/raft (c9187d012c58). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (aef43f286112). docs/kubernetes.md says how to use your copy.
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: raft-backups, labels: {app: raft-backups}, annotations: {helm.sh/resource-policy: keep}}
+metadata:
+  name: raft-backups
+  labels: {app: raft-backups}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
   resources: {requests: {storage: 10Gi}}

@@ -3,7 +3,12 @@
 # The volume of the scheduled backups.
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata: {name: {{ $name }}, labels: {app: {{ $name }}}, annotations: {helm.sh/resource-policy: keep}}
+metadata:
+  name: {{ $name }}
+  labels: {app: {{ $name }}}
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   {{- include "raft.claim" .Values.backup.storage | nindent 2 }}
 ---
