@@ -117,10 +117,18 @@ def run_restore(options: argparse.Namespace) -> int:
     if not confirmed(options, cluster, f"brings back the retired data of node {node_id}"):
         return report_unconfirmed(options)
     with stopped_directory(path, cluster, node_id) as data_dir:
-        aside = data_dir.restore_retired(Path(options.retired).name)
+        aside = data_dir.restore_retired(Path(options.retired).name, _is_housekeeping)
         note_change(path, node_id, "restore", restored=Path(options.retired).name, retired=aside)
     print(path / aside)
     return DONE
+
+
+def _is_housekeeping(data: bytes) -> bool:
+    # Imported here, because a wipe needs neither, and a rebuilt node is away while that command starts.
+    from raft_engine.kv.expiry import is_expiry
+    from raft_engine.recipes.versions.announcing import is_written_unasked
+
+    return is_expiry(data) or is_written_unasked(data)
 
 
 def target_of(options: argparse.Namespace) -> tuple[Path, str, NodeId]:

@@ -12,8 +12,28 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from raft_engine.common.ttl_keys import FLAG_KEY, RECORD_PREFIX, TTL_MAX_S, TtlRecord, encode_record, record_key, record_of
-from raft_engine.kv.commands import Check, Condition, Delete, Operation, Put, encode_operations
+from raft_engine.common.ttl_keys import (
+    FLAG_KEY,
+    RECORD_PREFIX,
+    TTL_MAX_S,
+    TtlRecord,
+    encode_record,
+    is_ttl_bookkeeping,
+    record_key,
+    record_of,
+)
+from raft_engine.kv.commands import (
+    CHECK,
+    DELETE,
+    BadCommand,
+    Check,
+    Condition,
+    Delete,
+    Operation,
+    Put,
+    decode_command,
+    encode_operations,
+)
 from raft_engine.kv.store import KeyValueStore
 
 STEP_MAX_S: Final = 1.0
@@ -117,6 +137,21 @@ def encode_expiry(store: KeyValueStore, due: Iterable[StoredRecord]) -> tuple[by
             # Only a newer revision proves that the key has become permanent. This read may have missed the key.
             operations.append(Check(key, revision))
     return encode_operations(operations), key_count
+
+
+def is_expiry(data: bytes) -> bool:
+    """Return whether an entry's data is a command of `encode_expiry`, or the deletion of the flag that follows the last one."""
+    command = decode_command(data)
+    if isinstance(command, BadCommand) or command.idempotency_key is not None:
+        return False
+    previous_key = b""
+    for operation in command.operations:
+        if operation.kind not in {DELETE, CHECK} or operation.condition is None:
+            return False
+        if not is_ttl_bookkeeping(operation.key) and previous_key != record_key(operation.key):
+            return False
+        previous_key = operation.key
+    return True
 
 
 @dataclass

@@ -19,10 +19,15 @@ import pytest
 from raft_engine.__main__ import main
 from raft_engine.commands import new_cluster
 from raft_engine.common.recovery_plan import EntryId, Lost, RecoveryPlan, Start, Survivor, encode_plan
+from raft_engine.common.ttl_keys import FLAG_KEY, record_key
 from raft_engine.errors import TransportError
+from raft_engine.kv.commands import Condition, Delete, encode_delete, encode_operations, encode_put
 from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.expiry import encode_expiring_put, encode_expiry, encode_renewal, read_records
 from raft_engine.kv.memory_store import MemoryStore
 from raft_engine.lifecycle import joining
+from raft_engine.recipes.definition.calls import encode_call
+from raft_engine.recipes.versions.announcing import REPORT, TIME_NOTE, Report, entry_of
 from raft_engine.runtime.startup_recovery import restore_node
 from raft_engine.storage.directory import replacement
 from raft_engine.storage.directory.audit_file import FILE_NAME as AUDIT_NAME
@@ -412,6 +417,41 @@ def test_a_snapshot_is_no_write_if_the_log_shows_what_is_in_it(tmp_path, config,
         data_dir.log.sync()
     data_dir.close()
     assert main(["restore", "--config", str(config), "--retired", retired]) == code
+
+
+def expiry(*later: bytes) -> bytes:
+    """Return the command with which the key `web` expires, after these further commands."""
+    store = MemoryStore()
+    for index, data in enumerate([encode_expiring_put(b"web", b"", 1000), *later], 1):
+        store.apply([make_entry(Term(1), NodeId(1), LogIndex(index), EntryKind.NORMAL, data)])
+    return encode_expiry(store, read_records(store, b"", 10)[0])[0]
+
+
+BY_NODES = {
+    "expiry": expiry(),
+    "record of a deleted key": expiry(encode_delete(b"web")),
+    "record of a permanent key": expiry(encode_put(b"web", b"")),
+    "flag": encode_delete(FLAG_KEY, Condition(1)),
+    "report": entry_of(REPORT, Report(-1, 5)),
+    "time note": encode_call(TIME_NOTE, {}, 0),
+}
+BY_CLIENTS = {
+    "release": encode_delete(b"web", Condition(1)),
+    "renewal": encode_renewal(b"web", 1, 1000),
+    "other key": encode_operations([Delete(record_key(b"web"), Condition(1)), Delete(b"db", Condition(1))]),
+    "command": encode_call("sell", {}, 0),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", BY_NODES | BY_CLIENTS)
+def test_only_a_client_closes_the_way_back(tmp_path, config, directory, capsys, name):
+    assert main([*write_plan(tmp_path, plan_for(directory)), *NAMED]) == 0
+    retired = Path(capsys.readouterr().out.strip()).name
+    _store, data_dir = found_store(directory)
+    write(data_dir.log, [make_entry(Term(901), NodeId(1), LogIndex(7001), EntryKind.NORMAL, (BY_NODES | BY_CLIENTS)[name])])
+    data_dir.close()
+    assert main(["restore", "--config", str(config), "--retired", retired]) == (5 if name in BY_CLIENTS else 0)
 
 
 @pytest.mark.slow

@@ -48,7 +48,7 @@ import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.errors import RaftError, Rejected, WaitTimeout
-from raft_engine.recipes.definition.calls import PLAIN_VERSION, encode_call
+from raft_engine.recipes.definition.calls import PLAIN_VERSION, decode_call, encode_call
 from raft_engine.recipes.definition.program import Program, Programs
 from raft_engine.recipes.stored.leases import Lease, TimeNote
 from raft_engine.recipes.stored.state import CALLS, CLUSTER, EXACT, RECORDED, SORTED, TRACKED, State
@@ -59,6 +59,7 @@ from raft_engine.recipes.versions.starting import check_version
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
 from raft_engine.types.deploys import SetAside
+from raft_engine.types.unreadable import UNREADABLE
 
 RECIPES_VERSION: Final = TRACKED
 """The version of this package's entries.
@@ -115,6 +116,14 @@ class Expectation(msgspec.Struct, frozen=True):
 def entry_of(name: str, arguments: msgspec.Struct) -> bytes:
     """Return the data of a report, an announcement or a time note."""
     return encode_call(name, msgspec.structs.asdict(arguments), 0)
+
+
+def is_written_unasked(data: bytes) -> bool:
+    """Return whether an entry's data is a report, an announcement or a time note."""
+    try:
+        return decode_call(data).name in {REPORT, ANNOUNCEMENT, DEPLOYMENT, TIME_NOTE}
+    except UNREADABLE:
+        return False
 
 
 def members_of(raft: ServiceRaft) -> Collection[int]:

@@ -45,8 +45,8 @@ import msgspec
 from raft_engine.common.deployment import command_line
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.storage.directory.private_directory import prepare_directory
+from raft_engine.storage.directory.replacement import IsHousekeeping, finish_replacement, is_replaced
 from raft_engine.storage.directory.replacement import bring_back as undo_replacement
-from raft_engine.storage.directory.replacement import finish_replacement, is_replaced
 from raft_engine.storage.directory.spare_point import read_spare_point, write_spare_point
 from raft_engine.storage.directory.wipe import check_barrier, finish_interrupted, wipe
 from raft_engine.storage.directory.wipe import restore as undo_wipe
@@ -435,11 +435,15 @@ class DataDir:
         self.close_stores()
         return wipe(self.path, recover_until, reason, self._files)
 
-    def restore_retired(self, name: str) -> str:
+    def restore_retired(self, name: str, is_housekeeping: IsHousekeeping = lambda _: False) -> str:
         """Undo a wipe, or a replacement of the whole directory, with the retired data in `name`.
         Return the directory to which the current data was moved.
 
         The engine must be stopped; the stores are closed.
+
+        Args:
+            name: The directory with the retired data.
+            is_housekeeping: Recognises the entries that may be lost when a replacement is undone.
 
         Raises:
             StorageError: The directory does not exist, or an undo would lose entries acknowledged
@@ -455,7 +459,7 @@ class DataDir:
                 path=str(self.path),
                 hint=f"stop the process, then {command_line('raft-engine restore --config node.toml --retired', name)}",
             )
-        moved_to, self._identity = undo_replacement(self.path, name, self._files)
+        moved_to, self._identity = undo_replacement(self.path, name, self._files, is_housekeeping)
         return moved_to
 
     def stored_hard_state(self) -> HardState:

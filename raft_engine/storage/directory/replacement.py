@@ -17,6 +17,7 @@ Described in docs/disaster.md.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -48,6 +49,9 @@ REPLACED_NAME: Final = "replaced.json"
 NODE_FILES: Final = (IDENTITY_NAME, HARD_STATE_NAME, *RETIRED_PARTS, *PLAN_NAMES, CONTACT_NAME)
 """All files of a node. The old identity is moved away first, and the new one is moved into place last,
 so that no program starts with incomplete data."""
+
+IsHousekeeping = Callable[[bytes], bool]
+"""Tells from the data of a normal entry whether a node wrote the entry by itself, without a client."""
 
 
 class Replaced(msgspec.Struct, frozen=True):
@@ -155,7 +159,9 @@ def finish_replacement(path: Path, files: Files) -> None:
                 files.fsync_dir(path)
 
 
-def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
+def bring_back(
+    path: Path, name: str, files: Files, is_housekeeping: IsHousekeeping = lambda _: False
+) -> tuple[str, Identity]:
     """Restore a whole data directory that was replaced.
 
     Returns:
@@ -168,7 +174,7 @@ def bring_back(path: Path, name: str, files: Files) -> tuple[str, Identity]:
         StorageFailed: The disk failed.
     """
     with disk_errors("bringing retired data back", path):
-        _check_may_come_back(path, name, files)
+        _check_may_come_back(path, name, files, is_housekeeping)
         has_log = files.exists(path / name / LOG_DIRECTORY / MARKS_NAME)
         last = last_readable(path / name, files) if has_log else BEFORE_LOG
         aside = replace_data(path, name, last, "the previous data was restored", files)
@@ -259,8 +265,8 @@ def decode_replacement(data: bytes, path: str) -> _Plan:
 # --- conditions for restoring old data ------------------------------------------------------------
 
 
-def _check_may_come_back(path: Path, name: str, files: Files) -> None:
-    """Refuse to restore the old data if something was written to its replacement.
+def _check_may_come_back(path: Path, name: str, files: Files, is_housekeeping: IsHousekeeping) -> None:
+    """Refuse to restore the old data if a client has written to its replacement.
 
     Raises:
         StorageError: The data cannot be read or used.
@@ -276,7 +282,7 @@ def _check_may_come_back(path: Path, name: str, files: Files) -> None:
             path=str(path),
             hint=f"that is {directly_replaced}" if directly_replaced else "",
         )
-    written = _written_since(path, replaced.last_at_replacement, files)
+    written = _written_since(path, replaced.last_at_replacement, files, is_housekeeping)
     if written:
         raise WouldLose(
             f"{written} was written since the current data replaced {name}: it would be lost",
@@ -303,7 +309,7 @@ def _read_replaced(directory: Path, files: Files) -> Replaced:
         return msgspec.json.decode(files.read_whole(file), type=Replaced)
 
 
-def _written_since(path: Path, after: LogId, files: Files) -> str:
+def _written_since(path: Path, after: LogId, files: Files, is_housekeeping: IsHousekeeping) -> str:
     """Return a description of what clients may have written since the entry `after`, or "" if they
     wrote nothing.
 
@@ -314,7 +320,7 @@ def _written_since(path: Path, after: LogId, files: Files) -> str:
     checked_upto = after.index  # up to here, the log has no gap and no client's write
     if files.exists(path / LOG_DIRECTORY / MARKS_NAME):
         for entry in entries_in(path, LogIndex(after.index + 1), files=files):
-            if entry.kind == EntryKind.NORMAL:
+            if entry.kind == EntryKind.NORMAL and not is_housekeeping(entry.data):
                 return f"entry {entry.log_id}"
             if entry.index == checked_upto + 1:
                 checked_upto = entry.index
