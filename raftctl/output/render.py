@@ -384,10 +384,13 @@ class Output:
         if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
             self._write_stderr(self._drawn(part, sys.stderr))
 
-    def warn(self, *parts: Hint) -> None:
-        """Print a warning, and keep it for the JSON document. `parts` are those of an `Advice`."""
+    def warn(self, *parts: Hint, always: bool = False) -> None:
+        """Print a warning, and keep it for the JSON document. `parts` are those of an `Advice`.
+
+        With `always`, the warning is printed in every format, and also with `--quiet`.
+        """
         self.warnings.append(printable(str(self.aim(Advice(*parts)))))
-        if self.for_people and not self._settings.flags.quiet:
+        if always or (self.for_people and not self._settings.flags.quiet):
             self._write_stderr(self._drawn_advice("warning: ", Advice(*parts), sys.stderr, Tone.WARN))
 
     def note_second_try(self) -> None:
