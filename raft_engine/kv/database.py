@@ -264,22 +264,23 @@ class Database:
         with _translating("writing the state machine", self.path):
             writer = self._writer
             self._limit_vacuum(vacuum_pages)
-            writer.execute("BEGIN IMMEDIATE")
-            meta = self._write_rows(changes, remembered, applied, window)
-            write_tags(writer, self._tag, self._files, self._descriptor)
-            # SQLite verifies neither held-back frames nor a page that is cut short. The statements above may have read
+            # SQLite verifies neither held-back frames nor a page that is cut short. The statements may read
             # either, so both are checked before their result is committed.
-            self.wal.verify(self.wal.held_back)
+            with self.wal.verifying_statements(writer):
+                writer.execute("BEGIN IMMEDIATE")
+                meta = self._write_rows(changes, remembered, applied, window)
+                write_tags(writer, self._tag, self._files, self._descriptor)
             self.check_last_page()
             writer.execute("COMMIT")
-            self.free_pages = _free_pages(writer)
+            with self.wal.verifying_statements(writer):  # the next commit may use the page that this read caches
+                self.free_pages = _free_pages(writer)
             self.meta = meta
             self._checkpoint_after_commit(is_urgent)
 
     def _limit_vacuum(self, vacuum_pages: int) -> None:
         """Let the next commit give back at most `vacuum_pages` free pages, and none while frames are held back.
 
-        SQLite moves pages during COMMIT, after `write` has verified the held-back frames, so it could copy a
+        SQLite moves pages during COMMIT, whose reads `write` does not verify, so it could copy a
         damaged frame unnoticed. The file cannot shrink while frames are held back anyway.
         """
         self._writer.autovacuum_pages(lambda *_: 0 if self.wal.held_back.size else vacuum_pages)
@@ -322,7 +323,7 @@ class Database:
         if self.wal.size() < _REUSED_WAL_BYTES:
             self._checkpoint("TRUNCATE")
             return
-        write_gradually(self.wal.descriptor, is_urgent)
+        write_gradually(self.wal.descriptor, is_urgent, start=self.wal.held_back.size)
         self._checkpoint("PASSIVE")
 
     def try_empty_wal(self) -> bool:
@@ -330,7 +331,6 @@ class Database:
         whether the file holds every commit.
         """
         with _translating("checkpointing the state machine", self.path):
-            self.wal.verify(self.wal.held_back)
             return self._checkpoint("TRUNCATE")
 
     def empty_wal_with_retries(self) -> bool:
@@ -354,14 +354,15 @@ class Database:
         with self._reader.lock:
             pass
         self._writer.set_busy_timeout(0)
-        _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
+        with self.wal.verifying_checkpoint(self._writer):
+            _busy, frames, moved = self._writer.execute(f"PRAGMA wal_checkpoint({mode})").get
         self._writer.set_busy_timeout(BUSY_MS)
         self._checkpointed_bytes = math.ceil(self.file_size() / self._page_bytes) * self._page_bytes
         is_complete = bool(frames >= 0 and moved == frames)  # both are -1 if the checkpoint could not run
         if is_complete:
             self.wal.release()
         elif frames > 0:
-            self.wal.hold(frames)
+            self.wal.hold(frames, moved)
         return is_complete
 
     def sync(self) -> int:
@@ -376,6 +377,7 @@ class Database:
             self._files.fsync(self.wal.descriptor)
             self._files.fsync_dir(self.path.parent)
             self.try_empty_wal()
+            self.wal.verify_synced()
             self.check_in_place()
             return self.file_size()
 
@@ -477,7 +479,8 @@ class Database:
     def used_bytes(self) -> int:
         """Return the size of the pages that are not free. Called by the writing thread."""
         pragma = self._writer.pragma
-        return int((pragma("page_count") - pragma("freelist_count")) * pragma("page_size"))
+        with _translating("measuring the state machine", self.path), self.wal.verifying_statements(self._writer):
+            return int((pragma("page_count") - pragma("freelist_count")) * pragma("page_size"))
 
     def read_file(self, offset: int, count: int) -> bytes:
         """Return bytes of the file.

@@ -5,10 +5,13 @@ SQLite checks the frames of the write-ahead log at a start, but not when it read
 the database file, where an altered page would get a valid checksum. So every commit is moved at once. If a
 view prevents that, the frames are held back, and two kinds of CRC are kept in memory:
 
-- Each page has a CRC, with which a read of a key verifies the frames that it uses (`verifying_vfs`).
-- One CRC covers all held-back frames, which are verified before the next commit or checkpoint.
+- Each page has a CRC. With it, a read of a key (`verifying_vfs`) and a commit (`wal_read_hook`) verify the
+  frames that they use.
+- A running CRC covers all held-back frames. With it, a checkpoint verifies the frames that it may move, a sync
+  verifies those that it has made durable, and a scan verifies at its end those that it may have read.
 
-Held-back frames are also verified at the end of a scan. SQLite's own checkpoint on closing is switched off.
+So a commit reads no more frames beside a long log than beside a short one. SQLite's own checkpoint on closing is
+switched off.
 
 Source: sqlite.org/fileformat2.html, section 4; docs/internals/design.md.
 """
@@ -19,17 +22,23 @@ import os
 import threading
 import time
 from array import array
-from contextlib import suppress
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 from zlib import crc32
 
+import apsw
+
 from raft_engine.kv.connections import damaged_database
+from raft_engine.kv.wal_read_hook import can_hook_reads, hooked_reads
 from raft_engine.storage.files import Files
 
 HEADER_BYTES: Final = 32
 _FRAME_HEADER_BYTES: Final = 24
 _FRAMES_PER_READ: Final = 256
+_ALTERED: Final = "a frame of the write-ahead log is altered"
 _CLOSED: Final = -1
 """The value of `WriteAheadLog.descriptor` after `close`."""
 
@@ -39,6 +48,9 @@ class HeldBack(NamedTuple):
 
     size: int = 0
     crc: int = 0
+
+
+_NOTHING: Final = HeldBack()
 
 
 class WriteAheadLog:
@@ -55,20 +67,29 @@ class WriteAheadLog:
 
     def __init__(self, database: Path, page_bytes: int, files: Files) -> None:
         self.path = database.with_name(f"{database.name}-wal")
-        self.held_back = HeldBack()
+        self.held_back = _NOTHING
         self.held_back_since = 0.0
         self._files = files
         self._frame_bytes = _FRAME_HEADER_BYTES + page_bytes
         self._page_crcs = array("L")
         """The CRC of the page in each held-back frame, by the frame's number."""
+        self._unmoved: deque[HeldBack] = deque()
+        """The value of `held_back` after each commit that no checkpoint has moved, oldest first."""
+        self._moved = _NOTHING
+        """The beginning of `held_back` that is in the database file."""
+        self._synced = _NOTHING
+        """The beginning of `held_back` that `verify_synced` has verified."""
         self._lock = threading.Lock()
         self.descriptor = files.open(self.path, create=True)  # SQLite has no locks on the log file
 
-    def hold(self, frames: int) -> None:
+    def hold(self, frames: int, moved: int = 0) -> None:
         """Record the CRCs of the first `frames` frames, as far as they are not known yet.
 
         The held-back part always begins with the log's header. So its size is also the offset of the first new frame,
         and its CRC is continued over the new frames.
+
+        Args:
+            moved: How many of the frames are in the database file.
         """
         size, crc = self.held_back
         if not size:
@@ -81,7 +102,11 @@ class WriteAheadLog:
             self._page_crcs.extend(self._crcs_of_pages(data))
             size += len(data)
             crc = crc32(data, crc)
-        self.held_back = HeldBack(size, crc)
+        if size > self.held_back.size:
+            self.held_back = HeldBack(size, crc)
+            self._unmoved.append(self.held_back)
+        while self._unmoved and self._unmoved[0].size <= HEADER_BYTES + moved * self._frame_bytes:
+            self._moved = self._unmoved.popleft()
 
     def _crcs_of_pages(self, frames: memoryview) -> list[int]:
         """Return the CRC of the page in each of these consecutive frames."""
@@ -91,7 +116,8 @@ class WriteAheadLog:
 
     def release(self) -> None:
         """Record that every frame is in the database file."""
-        self.held_back = HeldBack()
+        self.held_back = self._moved = self._synced = _NOTHING
+        self._unmoved.clear()
         self._page_crcs = array("L")
         # After a truncation, ext4 (auto_da_alloc) writes out the whole log file when any descriptor of it
         # is next closed. So close one now, while that costs nothing. Otherwise the end of a long view
@@ -99,20 +125,69 @@ class WriteAheadLog:
         with suppress(OSError):
             os.close(os.open(self.path, os.O_RDONLY))
 
-    def verify(self, held_back: HeldBack) -> None:
-        """Check the CRC of `held_back`. The caller must ensure that no checkpoint has reset the log since
-        `held_back` was recorded.
+    @contextmanager
+    def verifying_statements(self, writer: apsw.Connection) -> Iterator[None]:
+        """Verify the held-back frames that the statements in a `with` block read.
+
+        Raises:
+            Damaged: A frame is altered, so the transaction must not be committed.
+        """
+        if self.held_back.size and can_hook_reads():
+            with hooked_reads(writer, self._require_intact):
+                yield
+        else:
+            yield
+            self.verify(self.held_back)
+
+    @contextmanager
+    def verifying_checkpoint(self, writer: apsw.Connection) -> Iterator[None]:
+        """Verify the held-back frames before the checkpoint in a `with` block moves the first of them.
+
+        Only SQLite knows whether a reader, perhaps in another process, still prevents the checkpoint. Such a
+        checkpoint reads no frame, so the verification waits for the first read.
+
+        Raises:
+            Damaged: A frame is altered, and the checkpoint has moved nothing.
+        """
+
+        def verify_unmoved(first_page: bytes, offset: int) -> None:
+            self._require_intact(first_page, offset)
+            self.verify(self.held_back, after=self._moved)
+
+        if self.held_back.size and can_hook_reads():
+            with hooked_reads(writer, verify_unmoved, once=True):
+                yield
+        else:
+            self.verify(self.held_back, after=self._moved)
+            yield
+
+    def verify_synced(self) -> None:
+        """Verify the frames that were held back since the last call. A start would drop the commit of an altered one.
+
+        Raises:
+            Damaged: One of these frames is altered.
+        """
+        self.verify(self.held_back, after=self._synced)
+        self._synced = self.held_back
+
+    def verify(self, held_back: HeldBack, after: HeldBack = _NOTHING) -> None:
+        """Check the CRC of `held_back`, without its beginning `after`. The caller must ensure that no checkpoint
+        has reset the log since they were recorded.
 
         Raises:
             Damaged: That part of the log is altered.
         """
-        crc = 0
+        crc = after.crc
         bytes_per_read = _FRAMES_PER_READ * self._frame_bytes
-        for offset in range(0, held_back.size, bytes_per_read):
+        for offset in range(after.size, held_back.size, bytes_per_read):
             crc = crc32(self._read(min(bytes_per_read, held_back.size - offset), offset), crc)
         is_closed = self.descriptor == _CLOSED  # `_read` then returns nothing, so a wrong CRC is no sign of damage
         if crc != held_back.crc and not is_closed:
-            raise damaged_database("a frame of the write-ahead log is altered", self.path)
+            raise damaged_database(_ALTERED, self.path)
+
+    def _require_intact(self, page: bytes, offset: int) -> None:
+        if not self.is_intact(page, offset):
+            raise damaged_database(_ALTERED, self.path)
 
     def is_intact(self, page: bytes, offset: int) -> bool:
         """Return whether bytes that SQLite has read are unaltered. Only the bytes of a held-back page

@@ -27,15 +27,18 @@ WITHIN_S: Final = 2.0
 """After this time, the rest is left to the sync, because a snapshot or a digest may wait for the commit."""
 
 
-def write_gradually(descriptor: int, is_urgent: Callable[[], bool]) -> None:
+def write_gradually(descriptor: int, is_urgent: Callable[[], bool], start: int = 0) -> None:
     """Write a file to the disk at the pace that clients allow, and stop as soon as `is_urgent` returns true.
+
+    The steps begin at the offset `start`, up to which earlier calls have written the file.
 
     Raises:
         SyncError: A write failed, and the system may have dropped its data.
     """
     pacer = Pacer(factor_max=PAUSE_FACTOR_MAX)
     until = time.monotonic() + WITHIN_S
-    for end in range(STEP_BYTES, os.fstat(descriptor).st_size, STEP_BYTES):
+    first_end = (start // STEP_BYTES + 1) * STEP_BYTES
+    for end in range(first_end, os.fstat(descriptor).st_size, STEP_BYTES):
         if is_urgent() or time.monotonic() > until:
             return
         try:
