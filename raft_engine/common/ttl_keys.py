@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterable, Iterator
 from typing import Annotated, Final
 
 import msgspec
@@ -60,3 +61,10 @@ def record_of(key: bytes, value: bytes) -> TtlRecord | None:
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None
     return record if record_key(record.key) == key else None
+
+
+def expiring_revisions(rows: Iterable[tuple[bytes, bytes, int]]) -> Iterator[tuple[bytes, int]]:
+    """Yield, for each record among the rows, the key that expires and its revision."""
+    for key, value, revision in rows:
+        if record := record_of(key, value):
+            yield record.key, record.key_revision(revision)

@@ -54,7 +54,7 @@ from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.fingerprints import IS_HASH_SLOW
 from raft_engine.kv.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
-from raft_engine.kv.listing import Span, changes_from, counts_after, open_span
+from raft_engine.kv.listing import Layers, Span, changes_from, counts_after, open_span
 from raft_engine.kv.open_views import OpenViews
 from raft_engine.kv.plain_puts import update_items
 from raft_engine.kv.read_cache import ITEM_BYTES, NOT_CACHED, NotCached
@@ -543,6 +543,9 @@ class DiskStore(KeyValueStore, SendsFile):
     def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
         return self._read_span(prefix, after, lambda span: span.packed_rows(limit))
 
+    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
+        return self._read_span(prefix, after, lambda span: span.rows_with_expiry(limit))
+
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         return self._read_span(prefix, after, lambda span: span.keys(limit))
 
@@ -562,11 +565,12 @@ class DiskStore(KeyValueStore, SendsFile):
             self._writer.check_open()
             changes_upto = self.last_applied  # read before the layers, so that they reach at least this entry
             contents = self._writer.now
-            changes = _waiting_changes(contents, start, prefix)
+            layers = _waiting_layers(contents)
+            changes = changes_from(layers, start, prefix)
             try:
                 with (
                     self.known_damage.recording(),
-                    open_span(contents.database, start, prefix, changes) as (stored_upto, span),
+                    open_span(contents.database, start, prefix, changes, layers) as (stored_upto, span),
                 ):
                     if stored_upto > changes_upto:
                         continue  # a commit has overtaken the collected changes
@@ -595,7 +599,7 @@ class DiskStore(KeyValueStore, SendsFile):
             change_count = sum(len(layer.items) for layer in contents.layers)
             if change_count == 0 or change_count > COUNTED_ITEMS_MAX or self._writer.is_closed:
                 return _stored_counts(contents.database)
-            changes = _waiting_changes(contents, start=b"", prefix=b"")
+            changes = changes_from(_waiting_layers(contents), start=b"", prefix=b"")
             try:
                 stored_upto, key_count, data_bytes = counts_after(contents.database, changes)
             except Closed:
@@ -740,11 +744,11 @@ def _stored_counts(database: Database) -> _Counts:
     return _Counts(database.meta.key_count, database.meta.data_bytes)
 
 
-def _waiting_changes(contents: Contents, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
-    """Return the changes in the layers to the keys from `start` on that begin with `prefix`."""
+def _waiting_layers(contents: Contents) -> Layers:
+    """Return the changes in the layers at this moment, newest first."""
     newest, *frozen = contents.layers
     # The newest layer may be changed concurrently. Copying it is atomic, as its keys are plain bytes.
-    return changes_from([newest.items.copy(), *(layer.items for layer in frozen)], start, prefix)
+    return [newest.items.copy(), *(layer.items for layer in frozen)]
 
 
 def build_first(directory: Path, chunks: Iterable[bytes], last_log_id: LogId, files: Files) -> int:

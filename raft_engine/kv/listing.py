@@ -17,11 +17,13 @@ from typing import Final, cast
 import apsw
 import msgspec
 
+from raft_engine.common.ttl_keys import RECORD_PREFIX
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
 from raft_engine.kv.database import Database, LookedUp
+from raft_engine.kv.expiring_rows import expiring_among
 from raft_engine.kv.extension import library_path
-from raft_engine.kv.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, size_of
+from raft_engine.kv.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, rows_of, size_of
 from raft_engine.kv.views import Item
 from raft_engine.types.log_id import LogId
 
@@ -35,6 +37,7 @@ _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
 
+Layers = Sequence[Mapping[bytes, Item | None]]
 _BatchSize = tuple[int, int]
 """How many keys of a batch the database has, and the bytes of those keys and their values."""
 
@@ -44,6 +47,7 @@ class Span(msgspec.Struct, frozen=True):
 
     Attributes:
         changes: The changes to these keys that the database may still lack. None means that the key was deleted.
+        layers: The changes to all keys, newest first, from which `changes` were taken.
     """
 
     connection: apsw.Connection
@@ -51,6 +55,7 @@ class Span(msgspec.Struct, frozen=True):
     start: bytes
     prefix: bytes
     changes: Mapping[bytes, Item | None]
+    layers: Layers
 
     @property
     def end(self) -> bytes:
@@ -79,6 +84,21 @@ class Span(msgspec.Struct, frozen=True):
             page.append(row)
             size += len(row[0]) + len(row[1])  # the key and the value
         return page, None
+
+    def rows_with_expiry(self, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
+        """Like `rows`, but also return the keys of the rows that have a ttl."""
+        rows, following = self.rows(limit)
+        changed_records = changes_from(self.layers, RECORD_PREFIX, RECORD_PREFIX)
+        records = msgspec.structs.replace(self, start=RECORD_PREFIX, prefix=RECORD_PREFIX, changes=changed_records)
+        return rows, following, expiring_among(rows, records.rows, records.look_up)
+
+    def look_up(self, keys: Sequence[bytes]) -> Iterator[Row]:
+        """Yield the rows of some keys of this span, in any order."""
+        for key in keys:
+            yield from _as_rows(key, self.changes.get(key))
+        unchanged = sorted(key for key in keys if key not in self.changes)
+        for at in range(0, len(unchanged), ROWS_PER_STATEMENT):
+            yield from rows_of(self.connection, self.path, unchanged[at : at + ROWS_PER_STATEMENT])
 
     def packed_rows(self, limit: int) -> tuple[object, bytes | None]:
         """Like `rows`, but for a reply in msgpack. Blocks without a change are not decoded, and the
@@ -187,7 +207,7 @@ def _growth(changes: Mapping[bytes, Item | None], stored_sizes: Sequence[_BatchS
 
 @contextlib.contextmanager
 def open_span(
-    database: Database, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None]
+    database: Database, start: bytes, prefix: bytes, changes: Mapping[bytes, Item | None], layers: Layers
 ) -> Iterator[tuple[LogId, Span]]:
     """Yield the last entry in the database and a span of its keys, both from the same moment.
 
@@ -197,7 +217,7 @@ def open_span(
         Closed: The database is closed.
     """
     with database.list_reader.transaction() as connection:
-        yield read_meta(connection, database.path).applied, Span(connection, database.path, start, prefix, changes)
+        yield read_meta(connection, database.path).applied, Span(connection, database.path, start, prefix, changes, layers)
 
 
 def counts_after(database: Database, changes: Mapping[bytes, Item | None]) -> tuple[LogId, int, int]:
@@ -230,7 +250,7 @@ def _reusable_lookup(previous: LookedUp, applied: LogId, changes: Mapping[bytes,
     return LookedUp(applied=None, keys=set(), sizes=[])
 
 
-def changes_from(layers: Sequence[Mapping[bytes, Item | None]], start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
+def changes_from(layers: Layers, start: bytes, prefix: bytes) -> dict[bytes, Item | None]:
     """Return the changes in `layers` (newest first) to the keys from `start` on that begin with `prefix`."""
     changes: dict[bytes, Item | None] = {}
     for layer in reversed(layers):

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import islice, takewhile
 
+from raft_engine.common.ttl_keys import RECORD_PREFIX
+from raft_engine.kv.expiring_rows import expiring_among
 from raft_engine.kv.sorted_keys import SortedKeys
-from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row
+from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row, cut_to_page
 from raft_engine.kv.stream import decode_state, encode_state
 from raft_engine.kv.views import Item, Overlays, Remembered, StateView
 from raft_engine.types.log_id import BEFORE_LOG, LogId
@@ -79,15 +82,25 @@ class MemoryStore(KeyValueStore):
             Tuples of key, value and revision, and the `after` of the next page, or None on the
             last.
         """
+        with self._gate:
+            return self._scan(prefix, after, limit)
+
+    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
+        with self._gate:
+            rows, following = cut_to_page(*self._scan(prefix, after, limit))
+            return rows, following, expiring_among(rows, partial(self._scan, RECORD_PREFIX, b""), self._rows_of)
+
+    def _scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         assert limit >= 1
         from_prefix = after < prefix
-        with self._gate:
-            candidates = self._keys.following(prefix if from_prefix else after, inclusive=from_prefix)
-            keys = list(islice(takewhile(lambda key: key.startswith(prefix), candidates), limit + 1))
-            page = keys[:limit]
-            rows = [(key, *item) for key in page if (item := self._items[key])]
+        candidates = self._keys.following(prefix if from_prefix else after, inclusive=from_prefix)
+        keys = list(islice(takewhile(lambda key: key.startswith(prefix), candidates), limit + 1))
+        page = keys[:limit]
         next_after = page[-1] if len(keys) > limit else None
-        return rows, next_after
+        return self._rows_of(page), next_after
+
+    def _rows_of(self, keys: Iterable[bytes]) -> list[Row]:
+        return [(key, *item) for key in keys if (item := self._items.get(key))]
 
     @property
     def key_count(self) -> int:

@@ -206,14 +206,11 @@ class KeyValueStore(ABC):
         """Like `scan`, but return about 4 MiB of rows. A subclass may return them already
         encoded, so the caller may only pass them to a msgpack encoder.
         """
-        rows, following = self.scan(prefix, after, limit)
-        sizes_so_far = list(accumulate(len(key) + len(value) for key, value, _ in rows))
-        last_of_page = bisect_left(sizes_so_far, PAGE_BYTES)  # the row with which the page reaches that size
-        page_length = last_of_page + 1
-        if page_length < len(rows):
-            last_key = rows[last_of_page][0]
-            return rows[:page_length], last_key
-        return rows, following
+        return cut_to_page(*self.scan(prefix, after, limit))
+
+    @abstractmethod
+    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
+        """Like `scan`, but return about 4 MiB of rows, and also those of their keys that have a ttl in the same state."""
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `scan`, but without values and revisions. A page may be short or empty, even if more
@@ -395,6 +392,17 @@ class KeyValueStore(ABC):
             elif operation.kind == DELETE:
                 changes[operation.key] = None
         self._change(changes)
+
+
+def cut_to_page(rows: list[Row], following: bytes | None) -> tuple[list[Row], bytes | None]:
+    """Return the result of a scan, shortened to about 4 MiB."""
+    sizes_so_far = list(accumulate(len(key) + len(value) for key, value, _ in rows))
+    last_of_page = bisect_left(sizes_so_far, PAGE_BYTES)  # the row with which the page reaches that size
+    page_length = last_of_page + 1
+    if page_length < len(rows):
+        last_key = rows[last_of_page][0]
+        return rows[:page_length], last_key
+    return rows, following
 
 
 def _repeated(known: Remembered, fingerprint: bytes) -> Result:

@@ -72,6 +72,7 @@ TABLES: Final = (
         window_to INTEGER NOT NULL, crc INTEGER NOT NULL, cluster_id TEXT NOT NULL)""",
 )
 _FIELDS_PER_ITEM: Final = 4
+_ROWS_OF_KEYS: Final = f"SELECT key, value, revision, crc FROM items WHERE key IN ({', '.join('?' * ROWS_PER_STATEMENT)})"  # noqa: S608 (placeholders only)
 _ROWS_FROM: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? ORDER BY key"
 _ROWS_BETWEEN: Final = "SELECT key, value, revision, crc FROM items WHERE key >= ? AND key < ? ORDER BY key"
 _encode_result = msgspec.msgpack.Encoder().encode
@@ -237,6 +238,13 @@ def size_of(connection: apsw.Connection, keys: Sequence[bytes]) -> tuple[int, in
     """Return how many of `keys` exist, and the size of their keys and values."""
     row: tuple[int, int] = connection.execute(_size(len(keys)), keys).get
     return row
+
+
+def rows_of(connection: apsw.Connection, path: Path, keys: Sequence[bytes]) -> list[Row]:
+    """Return the verified rows of those `keys` that exist. There may be up to `ROWS_PER_STATEMENT` keys."""
+    padding = [None] * (ROWS_PER_STATEMENT - len(keys))  # NULL matches nothing
+    found: list[Any] = connection.execute(_ROWS_OF_KEYS, [*keys, *padding]).fetchall()
+    return [(key, *checked_item(key, value, revision, crc, path)) for key, value, revision, crc in found]
 
 
 def read_meta(connection: apsw.Connection, path: Path, *, verify: bool = True) -> Meta:

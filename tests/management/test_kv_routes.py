@@ -488,3 +488,17 @@ async def test_a_packed_page_ends_at_four_mebibytes(client):
         await put(client, str(number), bytes(1024 * 1024))
     body = msgspec.msgpack.decode((await client.get("/v1/kv", params={"limit": "20000", "packed": "rows"})).content)
     assert (4, b"3") == (len(body["rows"]), body["next"])
+
+
+async def test_a_list_says_on_request_which_keys_expire(client):
+    await client.put("/v1/kv/b/1?ttl=1h")
+    await client.put("/v1/kv/b/2")
+    for query, marks in (("", [None, None]), ("&expiry=false", [None, None]), ("&expiry=true", [True, False])):
+        assert [item.get("expiring") for item in (await client.get(f"/v1/kv?prefix=b/{query}")).json()["items"]] == marks
+    body = msgspec.msgpack.decode((await client.get("/v1/kv?prefix=b/&expiry=true&packed=rows")).content)
+    assert (len(body["rows"]), body["expiring"], body["limited"]) == (2, [{"key": b"b/1"}], False)
+
+
+@pytest.mark.parametrize("query", ["expiry", "expiry=yes", "expiry=true&packed=keys"])
+async def test_a_wrong_request_for_expiry_is_refused(client, query):
+    assert (await client.get(f"/v1/kv?{query}")).status_code == 400

@@ -731,13 +731,14 @@ class DeletionReply(msgspec.Struct, frozen=True):
 
 class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
     """One key with its value. If the key is not UTF-8, `key_base64` has it, and `key` is only an
-    approximation.
+    approximation. With `expiry=true`, `expiring` says whether the key has a ttl.
     """
 
     key: str
     value_base64: bytes
     revision: int
     key_base64: bytes | None = None
+    expiring: bool | None = None
 
 
 class KeyValueList(msgspec.Struct, frozen=True):

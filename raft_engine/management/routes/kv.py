@@ -76,7 +76,7 @@ from raft_engine.management.protocol.request_response import (
 )
 from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.changes import ChangeRoutes, selection_of, wait_of
-from raft_engine.management.routes.kv_expiry import read_renewed_revision, read_ttl_ms, renewed_reply
+from raft_engine.management.routes.kv_expiry import read_renewed_revision, read_ttl_ms, read_wants_expiry, renewed_reply
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
     PACKED,
@@ -186,7 +186,7 @@ class KeyValueRoutes:
         if method == "POST":
             return await self._post_operations(scope, receive, fields)
         check_untagged(fields, method)
-        return await (self._follow(scope) if route is CHANGES else self._list(scope))
+        return await (self._follow(scope) if route is CHANGES else self._list(scope, caller))
 
     async def _audit_if_operator(self, scope: Scope, fields: Fields, caller: Caller) -> None:
         """Begin the audit of a write that names a command of raftctl, if its client is an operator.
@@ -503,7 +503,7 @@ class KeyValueRoutes:
         query = read_query(scope["query_string"], CHANGES_QUERY)
         return await self._changes.changes(scope, query, _selection(query), _timeout_s(query))
 
-    async def _list(self, scope: Scope) -> Reply:
+    async def _list(self, scope: Scope, caller: Caller) -> Reply:
         query = read_query(scope["query_string"], LIST_QUERY)
         prefix = _key_in_query(query, "prefix")
         after = _key_in_query(query, "after")
@@ -512,11 +512,15 @@ class KeyValueRoutes:
             raise malformed(f"packed={printable(packed.decode('latin-1'))} must be one of rows, revisions, keys, count")
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
+        with_expiry = read_wants_expiry(query)
         await self._until_readable(query)
         store = self._context.node.store
         check_absence_is_proved(store)
         if packed is not None:
-            return await in_thread(packed_page, store, packed, prefix, after, limit)
+            read = partial(packed_page, with_expiry=with_expiry, is_limited=caller.limit is not None)
+            return await in_thread(read, store, packed, prefix, after, limit)
+        if with_expiry:
+            return await read_off_loop(store, lambda: json_reply(page(*store.scan_with_expiry(prefix, after, limit))))
         return await read_off_loop(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
 
     async def _until_readable(self, query: dict[str, bytes], left_s: float | None = None) -> None:

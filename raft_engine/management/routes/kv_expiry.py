@@ -1,4 +1,4 @@
-"""The parameters and replies of the requests that give a key a ttl: PUT with `ttl`, and PATCH, which renews."""
+"""The parameters and replies about a ttl: PUT with `ttl`, PATCH, which renews, and a list with `expiry`."""
 
 from __future__ import annotations
 
@@ -74,3 +74,13 @@ def renewed_reply(outcome: WriteOutcome, revision: int) -> Reply:
         problem.hint = "the key has expired, or a client has changed it; stop relying on it, or write it again with PUT"
         raise problem
     return written_reply(outcome, None)
+
+
+def read_wants_expiry(query: dict[str, bytes]) -> bool:
+    """Return whether a list is to say which of its keys have a ttl."""
+    expiry = query.get("expiry", b"false")
+    if expiry not in {b"true", b"false"}:
+        raise malformed("expiry must be true or false")
+    if expiry == b"true" and query.get("packed", b"rows") != b"rows":
+        raise malformed("expiry=true needs whole rows", "use packed=rows, or leave out packed")
+    return expiry == b"true"

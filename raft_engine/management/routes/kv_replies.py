@@ -115,13 +115,17 @@ def condition_failed(result: ConditionFailed) -> ProblemError:
     )
 
 
-def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> schema.KeyValueList:
+def page(
+    found: Sequence[tuple[bytes, bytes, int]], following: bytes | None, expiring: Sequence[bytes] | None = None
+) -> schema.KeyValueList:
     """Return as much of a scan as fits into one reply.
 
     Args:
         found: The key, value and revision of each row.
         following: The key after which the next page begins, or None if the scan has reached the end.
+        expiring: The keys with a ttl, if the client has asked for them.
     """
+    with_ttl = set(expiring or ())
     items: list[schema.KeyValueItem] = []
     size = 0
     for key, value, revision in found:
@@ -130,15 +134,21 @@ def page(found: Sequence[tuple[bytes, bytes, int]], following: bytes | None) -> 
             following = found[len(items) - 1][0]  # the page ends early, with the last key that has fitted
             break
         text, exact = key_as_text(key)
-        items.append(schema.KeyValueItem(text, value, revision, exact))
+        items.append(schema.KeyValueItem(text, value, revision, exact, None if expiring is None else key in with_ttl))
     if following is None:
         return schema.KeyValueList(items, None)
     return schema.KeyValueList(items, *key_as_text(following))
 
 
-def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int) -> Reply:
+def packed_page(
+    store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int, *, with_expiry: bool, is_limited: bool
+) -> Reply:
     """Return a page in msgpack that holds only the parts named by `content`, which is one of
     `PACKED`. This function blocks.
+
+    Args:
+        with_expiry: Whether a page of `rows` also names the keys with a ttl.
+        is_limited: Whether the client is limited to prefixes.
     """
     pacer = Pacer()
     applied = store.last_applied
@@ -147,6 +157,10 @@ def packed_page(store: KeyValueStore, content: bytes, prefix: bytes, after: byte
         body["count"] = store.count_with_prefix(prefix, after)
     elif content == b"keys":
         body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
+    elif with_expiry:
+        body["rows"], body["next"], expiring = store.scan_with_expiry(prefix, after, limit)
+        body["expiring"] = [{"key": key} for key in expiring]
+        body["limited"] = is_limited
     elif content == b"rows":
         body["rows"], body["next"] = store.scan_packed(prefix, after, limit)
     else:  # b"revisions"

@@ -1,0 +1,74 @@
+"""A page says which of its rows expire: raft_engine/kv/expiring_rows.py."""
+
+from __future__ import annotations
+
+import random
+from contextlib import closing
+
+import pytest
+
+from raft_engine.common.ttl_keys import record_key
+from raft_engine.kv import listing
+from raft_engine.kv.commands import Delete
+from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
+from raft_engine.kv.memory_store import MemoryStore
+from tests.kv.entries import Log
+
+
+@pytest.fixture
+def log(kind, tmp_path):
+    with closing(MemoryStore() if kind == "memory" else DiskStore(tmp_path / "sm", write_after_s=3600)) as store:
+        yield Log(store)
+
+
+def expire(log, key):
+    log.operate(Delete(key), Delete(record_key(key)))
+
+
+@pytest.mark.parametrize("touched", [8, 150], ids=["few records", "many records"])
+def test_exactly_the_rows_with_a_ttl_are_named(log, touched):
+    chance = random.Random(1)
+    keys = [b"k%03d" % number for number in range(150)]
+    for key in keys:
+        log.put(key)
+    expected = set()
+    for step in range(2 * touched):
+        key = chance.choice(keys[:touched])
+        expected.discard(key)
+        match chance.randrange(4):
+            case 0:
+                log.put(key)
+            case 1:
+                expire(log, key)
+            case 2 if item := log.store.get(key):
+                log.append(encode_renewal(key, item[1], 5000))
+                expected.add(key)
+            case _:
+                log.append(encode_expiring_put(key, b"", 5000))
+                expected.add(key)
+        if step == touched and log.store.is_on_disk:
+            log.store.flush()
+    assert expected
+    for after, limit in ((b"", 1000), (b"k002", 5), (b"z", 1)):
+        rows, following = log.store.scan(b"k", after, limit)
+        expiring = [key for key, _, _ in rows if key in expected]
+        assert log.store.scan_with_expiry(b"k", after, limit) == (rows, following, expiring)
+
+
+@pytest.mark.parametrize("kind", ["disk"])
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_key_that_expires_during_the_read_is_still_marked(log, monkeypatch, is_stored):
+    log.append(encode_expiring_put(b"k", b"", 5000))
+    if is_stored:
+        log.store.flush()
+    read = listing.Span.rows
+
+    def read_and_expire(span, limit):
+        page = read(span, limit)
+        expire(log, b"k")
+        log.store.flush()
+        return page
+
+    monkeypatch.setattr(listing.Span, "rows", read_and_expire)
+    assert log.store.scan_with_expiry(b"k", b"", 10) == ([(b"k", b"", 1)], None, [b"k"])
