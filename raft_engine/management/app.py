@@ -27,6 +27,7 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.endpoint import Call, Endpoint, FastPathCall
 from raft_engine.management.events import EventLog
+from raft_engine.management.large_replies import LARGE_BODY, AsgiOutlet, LargeBody
 from raft_engine.management.page import PAGE
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.conditions import check_untagged
@@ -137,6 +138,8 @@ class ManagementApp:
             await self._reply_error(scope, send, error)
         finally:
             self._open_requests.discard(scope)
+            if state.large_body is not None:
+                state.large_body.release()
             arriving.close()
             # Break the reference cycle with `arriving`, which the garbage collector would have to free.
             state.arriving = None
@@ -271,7 +274,10 @@ class ManagementApp:
         visible_headers = status_headers if self.context.may_see_status(scope) else BASE_HEADERS
         if _must_close_connection(scope):
             reply = reply._replace(headers=(*reply.headers, (b"connection", b"close")))
-        await send_reply(send, reply, visible_headers)
+        if state.large_body is not None and reply.status == 200:
+            await _send_large(scope, send, reply, state.large_body, visible_headers)
+        else:
+            await send_reply(send, reply, visible_headers)
 
     def count(self, scope: Scope, reply: Reply) -> None:
         self.context.requests[scope["method"], state_of(scope).route, reply.status] += 1
@@ -407,6 +413,29 @@ class _EndpointApp:
         if self.endpoint.is_logged(call.body):
             state_of(scope).change = await call.context.node.audit.begin(scope, caller, call.body)
         return await self.endpoint.handle(call)
+
+
+async def _send_large(scope: Scope, send: Send, reply: Reply, body: LargeBody, standing: HeaderList) -> None:
+    """Send a reply whose body is in a budget.
+
+    Raises:
+        ClientGoneError: The reply stays incomplete, so the server closes the connection.
+    """
+    headers = [
+        *standing,
+        *reply.headers,
+        (b"content-type", reply.content_type),
+        (b"content-length", b"%d" % body.size_bytes),
+    ]
+    await send({"type": "http.response.start", "status": reply.status, "headers": headers})
+    is_mounted = state_of(scope).presence is None
+    if scope["method"] == "HEAD":
+        await send({"type": "http.response.body", "body": b""})
+    elif is_mounted:
+        await body.send(AsgiOutlet(send))
+        await send({"type": "http.response.body", "body": b""})
+    else:
+        await send({"type": "http.response.body", LARGE_BODY: body})
 
 
 def _route_to(app: _EndpointApp) -> Route:

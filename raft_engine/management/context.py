@@ -16,6 +16,7 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import expectation_of, metrics_of, unmet_expectation
 from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
+from raft_engine.management.large_replies import POLLS_BYTES_MAX, READS_BYTES_MAX, ReplyBudget
 from raft_engine.management.prefix_rights import Reach, qualified
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.problems import ProblemError
@@ -56,6 +57,8 @@ class Context:
         self.readiness: Final = Readiness(node)
         self.replays: Final = Replays()
         self.bodies: Final = Bodies()
+        self.poll_replies: Final = ReplyBudget(POLLS_BYTES_MAX)
+        self.read_replies: Final = ReplyBudget(READS_BYTES_MAX)
         self.backups: Final = KeptBackups()
         self.watchers: Final = Watchers(node, self.raft)
         self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)

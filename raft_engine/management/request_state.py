@@ -15,6 +15,7 @@ import msgspec
 from raft_engine.common.certificates import Certificate
 from raft_engine.management.admission import Arriving, Presence
 from raft_engine.management.authentication import Trust
+from raft_engine.management.large_replies import LargeBody
 from raft_engine.management.protocol.access import Role, Security
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import Fields, Scope
@@ -52,6 +53,7 @@ class RequestState(msgspec.Struct):
         wants_redirect: Whether a follower redirects the request to the leader.
         forwards: Whether a follower passes the request's write on to the leader.
         change: The line of the audit log that still needs its result.
+        large_body: The body of the reply, if the route has put it into a budget instead of the reply.
         stream: The content type of the reply, once the reply has begun as a stream.
         revoked: The refusal to send, if the request is a read that was cancelled because its client lost access.
         refusal_task: The task that sends the refusal, if the request is a change whose client lost access. The
@@ -75,6 +77,7 @@ class RequestState(msgspec.Struct):
     wants_redirect: bool = False
     forwards: bool = False
     change: Change | None = None
+    large_body: LargeBody | None = None
     stream: bytes | None = None
     revoked: ProblemError | None = None
     refusal_task: asyncio.Task[None] | None = None

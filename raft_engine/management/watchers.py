@@ -230,7 +230,7 @@ class Feed:
                     return
                 try:
                     if self._running_engine() is not self.raft:
-                        self._end_all(_engine_restarted())
+                        self._end_all(engine_restarted())
                     else:
                         await confirm_current(self.raft, NO_QUORUM_S)
                 except Exception as error:  # noqa: BLE001 (every poll gets it as its answer)
@@ -290,7 +290,7 @@ class Watchers:
             raise ProblemError("not_supported", detail, hint="repeat the request without wait")
         if self._feed is None or self._feed.raft is not raft:
             if self._feed is not None:
-                self._feed.close(_engine_restarted())
+                self._feed.close(engine_restarted())
             self._feed = Feed(raft, window, self._running_engine)
         return self._feed
 
@@ -323,7 +323,7 @@ def _copy_of(problem: ProblemError) -> ProblemError:
     return copy
 
 
-def _engine_restarted() -> ProblemError:
+def engine_restarted() -> ProblemError:
     return ProblemError("raft_stopped", "the Raft engine was restarted during the wait", hint="repeat the request")
 
 

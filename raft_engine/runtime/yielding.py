@@ -30,5 +30,9 @@ class Turns:
                 asyncio.get_running_loop().call_soon(self._begin_round)
             self._size += size
 
+    def add(self, size: int) -> None:
+        """Add to the size of the step that `take` has just admitted, if that size was not known before."""
+        self._size += size
+
     def _begin_round(self) -> None:
         self._size = 0

@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import sys
 from collections.abc import Callable
 from typing import Any, Final, cast
 
@@ -32,6 +33,8 @@ from raft_engine.common.certificates import Certificate, read_certificate
 
 _RECORD_BYTES_MAX: Final = 16 * 1024
 """The most data in one TLS record."""
+_SLICE_BYTES: Final = 8 * 1024
+"""How much passes through a memory buffer at once, after `keep_buffers_small`."""
 _LINGER_S: Final = 2.0
 """How long the socket of a failed handshake waits for the other side to read the reason."""
 
@@ -97,6 +100,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=host)
+        self._slice_bytes = sys.maxsize
         self._context = context
         self._make = make
         self._on_failed = failed
@@ -123,6 +127,13 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         """The verified certificate of the other side, if it has sent one."""
         der = self._ssl.getpeercert(binary_form=True)
         return None if der is None else read_certificate(der)
+
+    def keep_buffers_small(self) -> None:
+        """Pass long data through OpenSSL in slices, which is a little slower.
+
+        A memory buffer never shrinks. So each of thousands of connections would keep the memory of its longest message.
+        """
+        self._slice_bytes = _SLICE_BYTES
 
     # -- the handshake -----------------------------------------------------------------------------
 
@@ -158,7 +169,7 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         self._protocol = protocol
         protocol.connection_made(self)
         if self._incoming.pending:
-            self._receive()
+            self._receive(self._decrypt())
 
     def _drop_callbacks(self) -> None:
         """Drop the callbacks of the handshake. They form a reference cycle, and the garbage
@@ -201,15 +212,18 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
         if self._ignores_input:
             return
         self.has_received = True
-        self._incoming.write(data)
         if self._protocol is None:
+            self._incoming.write(data)
             self._on_ready(self)
+        elif len(data) > self._slice_bytes:
+            self._receive(self._decrypt_in_slices(data))
         else:
-            self._receive()
+            self._incoming.write(data)
+            self._receive(self._decrypt())
 
-    def _receive(self) -> None:
-        """Decrypt what has arrived, and pass it on as one piece."""
-        parts, has_ended = self._decrypt()
+    def _receive(self, decrypted: tuple[list[bytes], bool]) -> None:
+        """Pass the result of `_decrypt` on as one piece."""
+        parts, has_ended = decrypted
         if self._outgoing.pending:
             self._flush_outgoing()
         protocol = self._protocol
@@ -222,6 +236,17 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
             stays_open = self._report_end_of_data()
             if not stays_open:
                 self.close()
+
+    def _decrypt_in_slices(self, data: bytes) -> tuple[list[bytes], bool]:
+        parts: list[bytes] = []
+        has_ended = False
+        for at in range(0, len(data), self._slice_bytes):
+            self._incoming.write(data[at : at + self._slice_bytes])
+            more, has_ended = self._decrypt()
+            parts += more
+            if has_ended or self._decryption_error is not None:
+                break
+        return parts, has_ended
 
     def _decrypt(self) -> tuple[list[bytes], bool]:
         """Return the data of all whole records, and whether the other side's data has ended.
@@ -290,12 +315,16 @@ class TlsLayer(asyncio.Protocol, asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if not data or self._has_queued_close_notify or self._socket.is_closing():
             return
-        sent = self._ssl.write(data)
-        if sent < len(data):
-            with memoryview(data) as view:
-                while sent < len(view):
-                    sent += self._ssl.write(view[sent:])
-        self._socket.write(self._outgoing.read())
+        sent = self._ssl.write(data) if len(data) <= self._slice_bytes else 0
+        if sent == len(data):
+            self._socket.write(self._outgoing.read())
+            return
+        records: list[bytes] = []
+        with memoryview(data) as view:
+            while sent < len(view):
+                sent += self._ssl.write(view[sent:][: self._slice_bytes])
+                records.append(self._outgoing.read())
+        self._socket.write(b"".join(records))
 
     def _flush_outgoing(self) -> None:
         if self._outgoing.pending and not self._socket.is_closing():

@@ -171,6 +171,15 @@ async def test_the_client_that_is_stalled_longest_is_disconnected_at_the_limit(e
     assert endpoint.server._server._admission._unsent_bytes == 0
 
 
+async def test_a_reply_that_waits_behind_an_unread_one_is_counted(endpoint, monkeypatch):
+    monkeypatch.setattr(admission, "UNSENT_BYTES_MAX", 600_000)
+    await endpoint.talk([put(b"a", b"v" * 200_000)], ["PUT"])
+    client = Client(endpoint.server)
+    client.connection.data_received(get(b"a", b"X-Other: 1\r\n") * 2)
+    await until(lambda: client.is_closed)
+    client.connection.connection_lost(None)
+
+
 @pytest.mark.full
 async def test_a_node_under_a_cap_on_memory_withstands_input_past_every_limit(tmp_path):
     files = Files(tmp_path, bootstrap=True)

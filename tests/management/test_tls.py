@@ -310,3 +310,31 @@ async def test_a_node_that_requires_tls_sends_no_client_to_plaintext(endpoint, a
         writer.close()
         assert status == reply.status
         assert {scheme} == set(re.findall(r"(https?)://127", str(reply)))
+
+
+async def test_a_long_message_does_not_enlarge_the_buffers_of_tls(endpoint, monkeypatch):
+    reader, writer = await endpoint.connect("writer")
+    connections = endpoint.server._server.server_state.connections
+    await until(lambda: connections)
+    layer = next(iter(connections)).socket
+    pending = []
+
+    def measured(call):
+        def run(*arguments):
+            pending.append(layer._incoming.pending)
+            result = call(*arguments)
+            pending.append(layer._outgoing.pending)
+            return result
+
+        return run
+
+    for name in ("read", "write"):
+        monkeypatch.setattr(layer._ssl, name, measured(getattr(layer._ssl, name)))
+    value = bytes(range(250)) * 2000
+    with closing(writer):
+        writer.write(b"PUT /v1/kv/k HTTP/1.1\r\nhost: localhost\r\ncontent-length: 500000\r\n\r\n" + value)
+        assert (await read_reply(reader)).status == 200
+        for read in (GET, GET.replace(b"/k ", b"/k?wait=1s ")):
+            writer.write(read)
+            assert (await read_reply(reader)).body == value
+    assert max(pending) < 10_000

@@ -23,11 +23,10 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final, cast
 
-from uvicorn.protocols.http.flow_control import FlowControl
-
 from raft_engine.management.admission import Admission
 from raft_engine.management.endpoint import FastPathCall
 from raft_engine.management.http.fast_path import DEFERRED, INCOMPLETE, FastPath, Slot
+from raft_engine.management.http.flow import Flow
 from raft_engine.management.http.parser import NEVER, ParsingConnection
 from raft_engine.management.http.response_cycle import Cycle
 from raft_engine.management.protocol.problems import ProblemError, malformed
@@ -48,18 +47,6 @@ HALF_CLOSED_S: Final = 5.0
 """How long a half-closed connection stays open: the client may be gone, or be reading the reply."""
 
 
-class _Flow(FlowControl):
-    """Keeps reading paused while data is deferred, although uvicorn resumes reading for each request
-    and reply.
-    """
-
-    is_deferred = False
-
-    def resume_reading(self) -> None:
-        if not self.is_deferred:
-            super().resume_reading()
-
-
 class Connection(ParsingConnection):
     """One client connection.
 
@@ -76,7 +63,7 @@ class Connection(ParsingConnection):
     `socket` is the real transport. `transport` wraps it, and its `close` lingers while the client is still sending.
     """
 
-    flow: _Flow
+    flow: Flow
 
     # The fields that a fast request touches are slots, so they lie together in memory and not in
     # uvicorn's large dictionary.
@@ -118,7 +105,7 @@ class Connection(ParsingConnection):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        self.flow = _Flow(self.transport)
+        self.flow = Flow(self.transport, self.socket, self._count_stalled)
         self.begun = self.idle_from = self.loop.time()
         self.host = self.client[0] if self.client else ""
         try:
@@ -321,6 +308,8 @@ class Connection(ParsingConnection):
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
         if self.presence.on_leave is not None:  # a waiting poll has its own timer, and there may be thousands
             return
+        if self.flow.is_pacing:  # the client may take its time, until others need the memory
+            return
         overdue = [slot for slot in self._slots if slot.reply is None and slot.started_at < now - DEFAULT_WAIT_S]
         for slot in overdue:
             slot.time_out()
@@ -372,6 +361,7 @@ class Connection(ParsingConnection):
         super().connection_lost(exc)
         self.presence.leave()
         self.lingering.release()
+        self.flow.on_stalled = None  # breaks a reference cycle
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Handle the end of the client's data. Return whether the connection stays open for the
@@ -388,18 +378,25 @@ class Connection(ParsingConnection):
         self._closes_after_replies = True
         self._half_closed_since = self.loop.time()
         # A stream may never end by itself, so the end of the client's data counts as a disconnect.
-        is_streaming = self.is_answering and self.cycle.response_started
+        is_streaming = self.is_answering and self.cycle.response_started and not self.flow.is_pacing
         return self._owes_replies and not is_streaming
 
     def pause_writing(self) -> None:
         """Read no further requests while the client does not read its replies."""
         super().pause_writing()
+        if self.flow.is_pacing and self._deferred is None:  # the body's own budget counts all that the client holds
+            return
         self.flow.pause_reading()
         self._is_client_reading = False
-        self._admission.on_stalled(self, self.socket.get_write_buffer_size())
+        self._count_stalled(0)
+
+    def _count_stalled(self, waiting_bytes: int) -> None:
+        self._admission.on_stalled(self, self.socket.get_write_buffer_size() + waiting_bytes)
 
     def resume_writing(self) -> None:
         super().resume_writing()
+        if self.flow.is_pacing and self._is_client_reading:
+            return
         self._is_client_reading = True
         self._admission.on_drained(self)
         self.flow.resume_reading()

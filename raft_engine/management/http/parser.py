@@ -103,6 +103,8 @@ class ParsingConnection(HttpToolsProtocol):
         self.socket = transport
         tls = transport.get_extra_info("tls")
         self.certificate = tls.certificate if tls is not None else None
+        if tls is not None:
+            tls.keep_buffers_small()
         self.lingering = LingeringTransport(transport, self._is_sending, self.loop.time)
         super().connection_made(self.lingering)
 

@@ -1,8 +1,8 @@
-"""The reply to a request that went through uvicorn's parser. It differs from uvicorn's own in two ways.
+"""The reply to a request that went through uvicorn's parser. It differs from uvicorn's own in three ways.
 
 A complete reply is written at once, without checking each header, as all headers come from this
 package. A reply to HTTP/1.0 without a length ends with the connection, as such clients do not
-understand chunks.
+understand chunks. A large body is written only as fast as the client reads it.
 """
 
 from __future__ import annotations
@@ -11,6 +11,9 @@ import sys
 from typing import TYPE_CHECKING, Any, cast
 
 from uvicorn.protocols.http.httptools_impl import STATUS_LINE, RequestResponseCycle
+
+from raft_engine.management.http.flow import Flow
+from raft_engine.management.large_replies import LARGE_BODY, LargeBody
 
 if TYPE_CHECKING:
     from uvicorn._types import ASGISendEvent
@@ -24,6 +27,7 @@ class Cycle(RequestResponseCycle):
     """
 
     start: Any = None
+    flow: Flow
 
     async def send(self, message: ASGISendEvent) -> None:
         """Take the next ASGI message: first the status with the headers, then the body in one or more pieces.
@@ -36,11 +40,15 @@ class Cycle(RequestResponseCycle):
             return
         start = self.start
         self.start = None
+        if LARGE_BODY in message:
+            await self._send_large(start, cast("Any", message)[LARGE_BODY])
+            return
         is_last_piece = not message.get("more_body", False)
         if start is not None and is_last_piece:  # the whole body is in this message
+            body = cast("bytes", message.get("body", b""))
             if self.flow.write_paused and not self.disconnected:
-                await self.flow.drain()
-            self._send_whole(start, cast("bytes", message.get("body", b"")))
+                await self.flow.drain_holding(len(body))
+            self._send_whole(start, body)
             return
 
         if start is not None:  # this is the first of several pieces
@@ -57,16 +65,32 @@ class Cycle(RequestResponseCycle):
     def _send_whole(self, start: Any, body: bytes) -> None:
         if self.disconnected:
             return
+        self._begin_reply(start, b"" if self.scope["method"] == "HEAD" else body)
+        self._end_reply()
+
+    async def _send_large(self, start: Any, body: LargeBody) -> None:
+        try:
+            with self.flow.pacing():
+                self._begin_reply(start, b"")
+                await body.send(self.flow)
+        except BaseException:
+            self.disconnected = True  # no other reply may follow a part of this one
+            raise
+        self._end_reply()
+
+    def _begin_reply(self, start: Any, content: bytes) -> None:
         headers = [*self.default_headers, *start["headers"]]
         if _CLOSE in headers:
             self.keep_alive = False
         elif not self.keep_alive:
             headers.append(_CLOSE)
         lines = b"".join([b"%b: %b\r\n" % header for header in headers])
-        content = b"" if self.scope["method"] == "HEAD" else body
-        self.response_started = self.response_complete = True
+        self.response_started = True
         self.waiting_for_100_continue = False
         self.transport.write(b"%b%b\r\n%b" % (STATUS_LINE[start["status"]], lines, content))
+
+    def _end_reply(self) -> None:
+        self.response_complete = True
         self.message_event.set()
         if not self.keep_alive:
             self.transport.close()

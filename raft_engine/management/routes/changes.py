@@ -3,27 +3,37 @@
 Both begin with a linearizable read. They then begin a watch *before* they look at the window or at the store, so no
 change can fall between the look and the wait. A poll that was woken needs no second read, because it only passes on
 entries that are committed.
+
+Thousands of polls may be in progress. So none keeps changes or a value across an `await`, except in a budget
+(`large_replies.py`), and except for the one search that is collecting.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import nullcontext
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
+
+import msgspec
 
 from raft_engine.common.ttl_keys import is_ttl_bookkeeping
 from raft_engine.kv.commands import PUT, REVISION_MAX, WireOperation
 from raft_engine.kv.recent import RECORD_OVERHEAD_BYTES, ChangeWindow, OutsideWindowError, changes_in
+from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.views import Item
 from raft_engine.management.admission import Presence
 from raft_engine.management.context import Context
+from raft_engine.management.large_replies import SMALL_BYTES_MAX
 from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.conditions import Preconditions
 from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import Reply, Scope, json_reply, parse_count, parse_duration
 from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, key_as_text
-from raft_engine.management.watchers import Feed, Selection, confirm_current
+from raft_engine.management.watchers import Feed, Selection, confirm_current, engine_restarted
 from raft_engine.runtime.yielding import Turns
 from raft_engine.store_access.store_reads import check_absence_is_proved, prefetch
 
@@ -60,6 +70,8 @@ class ChangeRoutes:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._turns = Turns(ROUND_BYTES)
+        self._collecting = asyncio.Semaphore(1)
+        """Held by the search that keeps changes from one turn to the next. Unlike a lock, it tells if one would wait."""
 
     async def changes(self, scope: Scope, query: dict[str, bytes], selection: Selection, timeout_s: float) -> Reply:
         """Return the changes after the query's revision, and wait for one if there is none.
@@ -84,7 +96,12 @@ class ChangeRoutes:
             else:
                 found = await self._search(feed.window, selection, after)
         self._check_may_reply(scope)
-        return json_reply(found)
+        if sum(len(change.value_base64 or b"") for change in found.changes) <= SMALL_BYTES_MAX:
+            reply = json_reply(found)
+            if len(reply.body) <= SMALL_BYTES_MAX:
+                return reply
+        state_of(scope).large_body = self._context.poll_replies.hold(_parts_of(found))
+        return Reply(200)
 
     async def _wait_for_changes(
         self, feed: Feed, selection: Selection, after: int, deadline: float, presence: Presence | None
@@ -103,31 +120,21 @@ class ChangeRoutes:
 
     async def _search(self, window: ChangeWindow, selection: Selection, after: int) -> schema.ChangeList:
         """Return the changes from `after` to the present end of the window, or as many as fit into a reply."""
-        goal = window.upto
-        changes: list[schema.Change] = []
-        size_bytes = 0
-        revision = after
-        while True:
-            try:
-                records, read_bytes = window.read(revision, goal)
-            except OutsideWindowError:
-                if changes:  # the next request reports the gap
-                    break
-                raise _unavailable(revision, window) from None
-            if not records:
-                break
-            await self._turns.take(read_bytes + RECORD_OVERHEAD_BYTES * len(records))
-            for record in records:
-                revision += 1
-                if not record or selection.start not in record:  # saves decoding most records of other keys
-                    continue
-                for operation in changes_in(record):
-                    if selection.has(operation.key) and not is_ttl_bookkeeping(operation.key):
-                        changes.append(_change(operation, revision))
-                        size_bytes += len(operation.key) + len(operation.value)
-                if len(changes) >= CHANGES_MAX or size_bytes >= CHANGES_BYTES_MAX:
-                    return schema.ChangeList(changes, revision)
-        return schema.ChangeList(changes, revision)
+        search = _Search(window, selection, after)
+        while not search.is_done and not search.changes:
+            after = search.revision
+            await self._take_step(search)
+        if not search.is_done:
+            if self._collecting.locked():
+                search.go_back_to(after)  # it must keep nothing while it waits
+            async with self._collecting:
+                while not search.is_done:
+                    await self._take_step(search)
+        return schema.ChangeList(search.changes, search.revision)
+
+    async def _take_step(self, search: _Search) -> None:
+        await self._turns.take(RECORD_OVERHEAD_BYTES)
+        self._turns.add(search.step())
 
     async def key_when_changed(
         self, scope: Scope, query: dict[str, bytes], key: bytes, wanted: Preconditions | None, timeout_s: float
@@ -146,20 +153,36 @@ class ChangeRoutes:
             feed = watchers.feed()
             store = self._context.node.store
             await confirm_current(feed.raft, timeout_s)
-            is_last = False
+            is_last = has_waited = False
             while True:
                 with feed.watch(Selection(key, is_prefix=False)) as watch:
                     await prefetch(store, key)
-                    item = store.get(key)
-                    if item is None:
-                        check_absence_is_proved(store)
+                    item = _item_of(store, key)
                     if is_last or _is_news(item, wanted):
                         break
                     item = None  # thousands of waiting polls must not each keep a large value
                     await feed.wait(watch, deadline, presence)
                 is_last = watch.is_last
+                has_waited = True
         self._check_may_reply(scope)
-        return found_reply(item, wanted)
+        if item is None or len(item[0]) <= SMALL_BYTES_MAX:
+            return found_reply(item, wanted)
+        state = state_of(scope)
+        if has_waited:
+            reply, state.large_body = self._context.poll_replies.hold_body_of(found_reply(item, wanted))
+        else:  # the value need not be among the latest changes, so any number of such values may differ
+            del item
+            read = partial(self._read_again, scope, feed, key, wanted)
+            reply, state.large_body = await self._context.read_replies.hold_in_turn(read)
+        return reply
+
+    async def _read_again(self, scope: Scope, feed: Feed, key: bytes, wanted: Preconditions | None) -> Reply:
+        if self._context.raft() is not feed.raft:
+            raise engine_restarted()
+        store = self._context.node.store
+        await prefetch(store, key)
+        self._check_may_reply(scope)
+        return found_reply(_item_of(store, key), wanted)
 
     def _check_may_reply(self, scope: Scope) -> None:
         """Check again what may have changed during a wait: the client's access, and the soundness of the node's data."""
@@ -167,6 +190,74 @@ class ChangeRoutes:
         if problem is not None:
             raise problem
         check_has_data(self._context.node)
+
+
+class _Search:
+    """A search of the window up to its present end. `changes` are all that it has found up to `revision`."""
+
+    __slots__ = ("_goal", "_selection", "_size_bytes", "_window", "changes", "is_done", "revision")
+
+    def __init__(self, window: ChangeWindow, selection: Selection, after: int) -> None:
+        self._window = window
+        self._selection = selection
+        self._goal = window.upto
+        self._size_bytes = 0
+        self.changes: list[schema.Change] = []
+        self.revision = after
+        self.is_done = after == self._goal
+
+    def go_back_to(self, revision: int) -> None:
+        """Forget the changes, all of which came after `revision`."""
+        self._size_bytes = 0
+        self.changes = []
+        self.revision = revision
+
+    def step(self) -> int:
+        """Search the next records, and return their memory.
+
+        Raises:
+            ProblemError: The window does not have them, and nothing was found before.
+        """
+        try:
+            records, read_bytes = self._window.read(self.revision, self._goal)
+        except OutsideWindowError:
+            if not self.changes:
+                raise _unavailable(self.revision, self._window) from None
+            self.is_done = True  # the next request reports the gap
+            return 0
+        selection = self._selection
+        revision = self.revision
+        for record in records:
+            revision += 1
+            if not record or selection.start not in record:  # saves decoding most records of other keys
+                continue
+            for operation in changes_in(record):
+                if selection.has(operation.key) and not is_ttl_bookkeeping(operation.key):
+                    self.changes.append(_change(operation, revision))
+                    self._size_bytes += len(operation.key) + len(operation.value)
+            if len(self.changes) >= CHANGES_MAX or self._size_bytes >= CHANGES_BYTES_MAX:
+                self._goal = revision
+                break
+        self.revision = revision
+        self.is_done = revision == self._goal
+        return read_bytes + RECORD_OVERHEAD_BYTES * len(records)
+
+
+def _parts_of(found: schema.ChangeList) -> list[bytes]:
+    """Return the JSON of a list with changes. Each revision is a part, which replies share wherever they begin and end."""
+    opening, _, closing = msgspec.json.encode(schema.ChangeList([], found.upto_revision)).partition(b"[]")
+    parts = [opening + b"["]
+    for _, changes in groupby(found.changes, attrgetter("revision")):
+        parts += (b",".join(map(msgspec.json.encode, changes)), b",")
+    parts[-1] = b"]" + closing
+    return parts
+
+
+def _item_of(store: KeyValueStore, key: bytes) -> Item | None:
+    item = store.get(key)
+    if item is None:
+        check_absence_is_proved(store)
+    return item
 
 
 def _is_news(item: Item | None, wanted: Preconditions | None) -> bool:

@@ -1,0 +1,87 @@
+"""The flow control of a client's connection: when it reads requests, and how it writes a large body.
+
+Source: uvicorn `flow_control.py`; `tcp_notsent_lowat` in Linux's ip-sysctl.rst.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from uvicorn.protocols.http.flow_control import FlowControl
+
+from raft_engine.management.protocol.request_response import ClientGoneError
+
+KERNEL_UNSENT_BYTES: Final = 64 * 1024
+"""How much of a large body may wait in the kernel. By default, it would copy megabytes for each client that does not
+read, and they count against a container's memory. The bytes in flight are not limited.
+"""
+_KERNEL_DEFAULT: Final = 0
+
+
+class Flow(FlowControl):
+    """uvicorn's flow control, which is also the `Outlet` of large bodies.
+
+    Args:
+        on_stalled: Counts the given bytes, and the unsent ones, as the memory of a client that does not read.
+
+    Attributes:
+        is_deferred: Keeps reading paused, although uvicorn resumes reading for each request and reply.
+        is_pacing: Whether a large body is being written.
+    """
+
+    is_deferred = False
+    is_pacing = False
+
+    def __init__(self, lingering: asyncio.Transport, real: asyncio.Transport, on_stalled: Callable[[int], None]) -> None:
+        super().__init__(lingering)
+        self._real = real
+        self.on_stalled: Callable[[int], None] | None = on_stalled
+        self.copies = isinstance(real, asyncio.Transport)  # true for TLS and asyncio, and false for uvloop
+
+    def resume_reading(self) -> None:
+        if not self.is_deferred:
+            super().resume_reading()
+
+    async def drain_holding(self, reply_bytes: int) -> None:
+        """Wait until the client has read the earlier replies, and count the next one meanwhile."""
+        if self.on_stalled is not None:
+            self.on_stalled(reply_bytes)
+        await self.drain()
+
+    @contextmanager
+    def pacing(self) -> Iterator[None]:
+        """Pause writing as soon as anything is unsent. An error closes the connection, because its reply is incomplete.
+
+        Raises:
+            ClientGoneError: The connection is closed.
+        """
+        self._check_is_open()
+        self.is_pacing = True
+        try:
+            self._limit_buffers(0, KERNEL_UNSENT_BYTES)
+            yield
+            self._check_is_open()
+            self._limit_buffers(None, _KERNEL_DEFAULT)
+        except BaseException:
+            self._real.abort()
+            raise
+        finally:
+            self.is_pacing = False
+
+    def write(self, piece: bytes | memoryview) -> bool:
+        self._check_is_open()
+        self._real.write(piece)
+        return not self.write_paused
+
+    def _check_is_open(self) -> None:
+        if self._transport.is_closing():
+            raise ClientGoneError
+
+    def _limit_buffers(self, own_bytes: int | None, kernel_bytes: int) -> None:
+        self._real.set_write_buffer_limits(own_bytes)
+        with suppress(OSError):  # some sandboxes lack the option
+            self._real.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, kernel_bytes)

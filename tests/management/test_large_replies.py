@@ -1,0 +1,204 @@
+"""Large replies share a budget of memory, however many clients ask and however they read."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+import random
+import socket
+import tracemalloc
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from raft_engine.kv.commands import Put, encode_operations, encode_put
+from raft_engine.management import admission, large_replies
+from raft_engine.management.http import connection, server
+from raft_engine.management.large_replies import AsgiOutlet, ReplyBudget
+from tests.management.wire import read_reply, request, until
+
+VALUE = random.Random(1).randbytes(400_000)
+CHANGES = "/v1/changes?after_revision=12"
+READS = ["/v1/kv/{}?wait=1m"]
+
+
+def get(path: str) -> bytes:
+    return f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode()
+
+
+def values_in(body: bytes) -> list[bytes]:
+    return [base64.b64decode(change["value_base64"]) for change in json.loads(body)["changes"]]
+
+
+@pytest.fixture
+def context(endpoint):
+    for key in (b"a", b"b", b"c"):
+        endpoint.node.raft.apply(encode_put(key, key + VALUE))
+    return endpoint.server.app.context
+
+
+class Stalled:
+    """A client that has sent requests, and reads nothing until `rest`."""
+
+    def __init__(self, port: int, data: bytes) -> None:
+        self.socket = socket.socket()
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32 * 1024)
+        self.socket.connect(("127.0.0.1", port))
+        self.socket.sendall(data)
+        self.socket.setblocking(False)
+
+    async def rest(self) -> asyncio.StreamReader:
+        """Read until the server closes the connection."""
+        reader = asyncio.StreamReader()
+        with suppress(ConnectionResetError):
+            while data := await asyncio.get_running_loop().sock_recv(self.socket, 2**20):
+                reader.feed_data(data)
+        reader.feed_eof()
+        return reader
+
+    async def reply(self):
+        return await read_reply(await self.rest())
+
+
+@pytest.fixture
+def stall(endpoint):
+    clients = []
+
+    def start(path: str, before: bytes = b"") -> Stalled:
+        clients.append(Stalled(endpoint.port, before + request("GET", path)))
+        return clients[-1]
+
+    yield start
+    for client in clients:
+        client.socket.close()
+
+
+@pytest.fixture
+def peak_bytes():
+    tracemalloc.start()
+    yield lambda: tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["/v1/changes?after_revision={after}", *(path.format("a") for path in READS)])
+async def test_a_crowd_that_does_not_read_shares_one_copy(context, stall, http, peak_bytes, monkeypatch, path):
+    monkeypatch.setattr(admission, "UNSENT_BYTES_MAX", 2**20)
+    crowd = [stall(path.format(after=12 + number % 3)) for number in range(60)]
+    await until(lambda: len(context.poll_replies.blocked) + len(context.read_replies.blocked) == len(crowd))
+    assert peak_bytes() < len(crowd) * len(VALUE) * 0.6
+    assert (await http.get(path.format(after=12))).content == (await crowd[0].reply()).body
+    for client in crowd:
+        client.socket.close()
+    await until(lambda: context.poll_replies.held_bytes + context.read_replies.held_bytes == 0)
+
+
+@pytest.mark.parametrize("path", ["/v1/changes?key={}&after_revision=15&wait=1m", "/v1/kv/{}?wait=1m"])
+async def test_a_woken_poll_displaces_the_client_that_is_blocked_longest(context, stall, node, monkeypatch, path):
+    monkeypatch.setattr(large_replies, "STALLED_S", 3600)
+    context.poll_replies.bytes_max = 1_100_000
+    clients = {key: stall(path.format(key)) for key in "xyz"}
+    await until(lambda: len(context.watchers.feed()._by_key) == 3)
+    for key in clients:
+        before = set(context.poll_replies.blocked)
+        node.raft.apply(encode_put(key.encode(), key.encode() + VALUE))
+        await until(lambda before=before: context.poll_replies.blocked.keys() - before)
+    assert [(await clients[key].reply()).status for key in "yz"] == [200, 200]
+    with pytest.raises(asyncio.IncompleteReadError):
+        await clients["x"].reply()
+
+
+async def test_a_batch_that_exceeds_the_budget_arrives_whole(context, http, node):
+    context.poll_replies.bytes_max = 1000
+    node.raft.apply(encode_operations([Put(b"x", VALUE), Put(b"y", b""), Put(b"z", VALUE)]))
+    assert values_in((await http.get("/v1/changes?after_revision=15")).content) == [VALUE, b"", VALUE]
+
+
+@pytest.mark.parametrize("path", READS)
+class TestReadsThatDiffer:
+    @pytest.fixture
+    async def first(self, context, stall, monkeypatch, path):
+        """A client whose reply fills the budget."""
+        monkeypatch.setattr(large_replies, "STALLED_S", 3600)
+        context.read_replies.bytes_max = 600_000
+        client = stall(path.format("a"))
+        await until(lambda: context.read_replies.blocked)
+        return client
+
+    async def test_they_wait_for_a_client_that_reads(self, context, stall, first, path):
+        second = stall(path.format("b"))
+        await until(context.read_replies._queue.locked)
+        assert [(await client.reply()).status for client in (first, second)] == [200, 200]
+
+    async def test_they_displace_a_client_that_has_stalled(self, http, first, monkeypatch, path):
+        monkeypatch.setattr(large_replies, "STALLED_S", 0.01)
+        assert (await http.get(path.format("b"))).status_code == 200
+        with pytest.raises(asyncio.IncompleteReadError):
+            await first.reply()
+
+    @pytest.mark.usefixtures("first")
+    async def test_only_they_are_refused_without_room(self, http, node, monkeypatch, path):
+        monkeypatch.setattr(large_replies, "ROOM_WITHIN_S", 0.01)
+        assert (await http.get(path.format("b"))).json()["code"] == "overloaded"
+        node.raft.apply(encode_put(b"small", b"v"))
+        for other in (path.format("a"), path.format("small"), CHANGES):
+            assert (await http.get(other)).status_code == 200
+
+
+async def test_a_half_closed_client_gets_its_whole_reply_however_late(context, stall, endpoint):
+    client = stall(CHANGES)
+    await until(lambda: context.poll_replies.blocked)
+    client.socket.shutdown(socket.SHUT_WR)
+    (served,) = endpoint.server._server.server_state.connections
+    await until(lambda: served.has_ended)
+    served.check_timeouts(served.loop.time() + 2 * connection.HALF_CLOSED_S)
+    assert len(values_in((await client.reply()).body)) == 3
+
+
+async def test_pipelined_replies_keep_their_order(context, stall):
+    earlier = get(CHANGES) + get("/v1/kv/a") + get(CHANGES).replace(b"GET", b"HEAD") + get("/livez") * 200
+    reader = await stall(CHANGES, earlier).rest()
+    first, value, head, *_, last = [await read_reply(reader, method) for method in ["GET", "GET", "HEAD", *["GET"] * 201]]
+    assert (first.body, value.body, int(head.headers["content-length"])) == (last.body, b"a" + VALUE, len(last.body))
+    assert context.poll_replies.held_bytes == 0
+
+
+@pytest.mark.slow
+async def test_a_stop_puts_no_error_into_a_begun_reply(context, stall, endpoint, monkeypatch):
+    monkeypatch.setattr(server, "GRACE_S", 0)
+    client = stall(CHANGES)
+    await until(lambda: context.poll_replies.blocked)
+    await endpoint.server.stop()
+    assert (await (await client.rest()).read()).count(b"HTTP/1.1 ") == 1
+    assert context.poll_replies.held_bytes == 0
+
+
+@pytest.mark.usefixtures("context")
+async def test_a_mounted_endpoint_sends_the_same_body(client, http):
+    body = (await client.get(CHANGES)).content
+    assert body == (await http.get(CHANGES)).content
+    assert values_in(body) == [b"a" + VALUE, b"b" + VALUE, b"c" + VALUE]
+
+
+async def test_similar_parts_are_never_confused_however_they_are_cut(monkeypatch):
+    async def collect(pieces, message):
+        pieces.append(message["body"])
+
+    chance = random.Random(1)
+    similar = [b",", *(bytes(200) + bytes([middle]) + bytes(200) for middle in range(4))]
+    budget = ReplyBudget(2**20)
+    held = []
+    for turn in range(105):
+        if turn < 100:
+            parts = chance.choices(similar, k=chance.randint(1, 3))
+            held.append((b"".join(parts), budget.hold(parts)))
+        if turn >= 5:
+            monkeypatch.setattr(large_replies, "PIECE_BYTES", chance.randint(100, 900))
+            expected, body = held.pop(chance.randrange(len(held)))
+            pieces = []
+            await body.send(AsgiOutlet(partial(collect, pieces)))
+            body.release()
+            assert b"".join(pieces) == expected
+    assert budget.held_bytes == 0
