@@ -68,6 +68,13 @@ def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
     return function
 
 
+def drop_cache(descriptor: int) -> None:
+    """Drop the synced parts of a file from the kernel's cache, where the system supports that."""
+    if hasattr(os, "posix_fadvise"):
+        with suppress(OSError):
+            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def sync_directory(path: Path) -> None:
     """Wait until new, renamed and removed names in the directory are on the disk.
 

@@ -67,6 +67,7 @@ from raft_engine.core.events import (
     PeerRolledBack,
     PurgeLogRequested,
     ReadsRequested,
+    ReservationChanged,
     RuntimeFlagsChanged,
     ShutdownRequested,
     SnapshotBuilt,
@@ -246,6 +247,8 @@ class Engine:
             committing.serve_reads(state, out)
         elif isinstance(event, SnapshotOpened):
             snapshot_sending.on_opened(state, event, now, out)
+        elif isinstance(event, ReservationChanged):
+            state.reserved_at = event.index
         elif isinstance(event, SnapshotSendFailed):
             snapshot_sending.on_send_failed(state, event, now, out)
         elif isinstance(event, Excluded):

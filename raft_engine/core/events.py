@@ -143,6 +143,12 @@ class SnapshotOpened(msgspec.Struct, frozen=True):
     meta: SnapshotMeta
 
 
+class ReservationChanged(msgspec.Struct, frozen=True):
+    """The state after the entry `index` is kept for a node that will be rebuilt. With 0, no state is kept."""
+
+    index: int
+
+
 class SnapshotSendFailed(msgspec.Struct, frozen=True):
     """The snapshot for `target` could not be read (it was replaced or removed)."""
 
@@ -349,6 +355,7 @@ LocalEvent = (
     | SnapshotChunkStored
     | SnapshotInstalled
     | SnapshotOpened
+    | ReservationChanged
     | SnapshotSendFailed
     | DamageChanged
     | DiskWaited

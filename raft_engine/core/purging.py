@@ -14,6 +14,7 @@ Rules:
 3. `max_in_snapshot_log_to_keep` and `purge_batch_size` limit the policy, not an operator's request.
 4. The policy keeps the entries that follow a snapshot in transfer, and those with which a target is
    catching up, within the limit in bytes. Otherwise that target would need one snapshot after another.
+   The same holds for the entries after a state that is reserved for a rebuild.
 Source: openraft `engine/engine_impl.rs` (`trigger_purge_log`), `engine/handler/log_handler/`,
 `replication_handler/`.
 """
@@ -94,6 +95,8 @@ def _unneeded_upto(state: RaftState, wanted: int, now: Millis) -> int:
     if state.leader is None:
         return wanted
     upto = wanted
+    if state.reserved_at and state.reserved_at >= state.purge_upto.index:  # a purge beyond that state makes it useless
+        upto = min(upto, state.reserved_at)
     for progress in state.leader.progress.values():
         if progress.snapshot is not None and progress.connected:
             upto = min(upto, progress.snapshot.last_log_id.index)

@@ -67,8 +67,8 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
     """Send a target the applied state, which the runtime has opened as a snapshot.
 
     The newest snapshot may be a point, which has no data to send (`snapshotting`). The applied state
-    is then sent in its place. Nothing is sent if the snapshot chosen for the target is not a point, or if
-    the opened state is older than that point.
+    is then sent in its place. Nothing is sent if the snapshot chosen for the target is not a point.
+    A state that is older than the point, as one reserved for a rebuild, is sent only if the log continues it.
     """
     leader = state.leader
     if leader is None:
@@ -76,7 +76,8 @@ def on_opened(state: RaftState, event: SnapshotOpened, now: Millis, out: Outbox)
     progress = leader.progress.get(event.target)
     if progress is None or progress.snapshot is None:
         return
-    if progress.snapshot.is_point and progress.snapshot.last_log_id <= event.meta.last_log_id:
+    oldest_usable = min(progress.snapshot.last_log_id.index, state.purge_upto.index)
+    if progress.snapshot.is_point and event.meta.last_log_id.index >= oldest_usable:
         progress.begin_snapshot(state.next_session(), event.meta)
         send_chunk(state, leader, progress, now, out)
 

@@ -381,6 +381,12 @@ class Database:
             self.check_in_place()
             return self.file_size()
 
+    def drop_cache(self) -> None:
+        """Do the same as `sync`, and then drop the database and its write-ahead log from the kernel's cache."""
+        self.sync()
+        self._files.drop_cache(self._descriptor)
+        self._files.drop_cache(self.wal.descriptor)
+
     def check_in_place(self) -> None:
         """Check that the next start would find the files that are being written.
 

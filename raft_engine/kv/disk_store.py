@@ -364,6 +364,15 @@ class DiskStore(KeyValueStore, SendsFile):
         self._reserved_file.is_for_early_copy = for_early_copy
         self._reserved_file.is_wanted = True
 
+    @property
+    def reserved_at(self) -> int:
+        """The last entry of the reserved file, or 0."""
+        return self._reserved_file.index
+
+    def renew_reserved_file(self, index: int) -> str | None:
+        """Keep the file of an early copy for longer, and return the result of `ReservedFile.renew`."""
+        return None if self.damage else self._reserved_file.renew(self._writer.now.database, index)
+
     def take_reserved_file(self, at_least: LogId) -> HeldDatabase | None:
         """Return the reserved file for a transfer, if it is verified and includes the entry `at_least`."""
         return None if self.damage else self._reserved_file.take(self._writer.now.database, at_least)
@@ -424,6 +433,13 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _view_for_digest(self, last_applied: LogId) -> DiskView:
         return self._view(last_applied, checks_structure=True)
+
+    def drop_cache(self) -> None:
+        """Make everything applied so far durable, and let the next digest read it from the disk. Blocks."""
+        with self._gate:
+            dropped = self._writer.after_commit(Database.drop_cache)
+            self._freeze_and_wake(self.last_applied)
+        dropped.result()
 
     def check_stored(self) -> Digest:
         """Start a digest of the whole database, and return it without waiting for its result.

@@ -220,6 +220,11 @@ class HeldDatabase:
         return has_succeeded and self.for_digest.checks_structure
 
     @property
+    def has_failed_check(self) -> bool:
+        """Whether the background pass has ended without verifying the file."""
+        return self._digest is not None and self._digest.value.done() and not self.is_checked
+
+    @property
     def checked_digest(self) -> str:
         """The digest of the file's state if `is_checked` holds, and otherwise ""."""
         return self._digest.value.result() if self._digest is not None and self.is_checked else ""

@@ -30,7 +30,7 @@ from raft_engine.types.log_id import LogId
 from raft_engine.types.messages import FileProof
 
 UNUSED_S: Final = 60.0
-"""How long the file waits for a transfer after it was read. Meanwhile, commits stay in the write-ahead log."""
+"""How long the file waits for a transfer after it was read or renewed. Meanwhile, commits stay in the write-ahead log."""
 
 
 class _FileHash:
@@ -80,11 +80,14 @@ class ReservedFile:
     Attributes:
         is_wanted: Whether the file should be reserved at the next mark.
         is_for_early_copy: Whether that file should also be hashed.
+        index: The last entry of the file, or 0. The log keeps the later entries. The value stays for `UNUSED_S` after a
+            transfer has taken the file, because the core learns of that transfer only later.
     """
 
     def __init__(self) -> None:
         self.is_wanted = False
         self.is_for_early_copy = False
+        self.index = 0
         self._lock = threading.RLock()
         self._held: HeldDatabase | None = None
         self._hash: _FileHash | None = None
@@ -99,6 +102,7 @@ class ReservedFile:
             self.release()
             self.is_wanted = False
             self._held = held
+            self.index = held.view.last_applied.index
             self._unused_since = time.monotonic()
             self._borrowers = 0
             self._hash = _FileHash(held.database, held.is_in_file) if self.is_for_early_copy else None
@@ -130,6 +134,21 @@ class ReservedFile:
         if is_needless:
             held.close()
 
+    def renew(self, database: Database, index: int) -> str | None:
+        """Keep the file of an early copy for another `UNUSED_S`.
+
+        Returns:
+            The hash that `offer` would give, "" while the file is being read, or None if it will not be offered.
+        """
+        with self._lock:
+            held = self._held
+            if held is None or self._hash is None or held.database is not database or self.index != index:
+                return None
+            self._unused_since = time.monotonic()
+            if held.checked_digest:
+                return self._hash.value or None
+            return None if held.has_failed_check else ""
+
     def offer(self, database: Database, at_least: LogId, copy_at: int) -> OfferedFile | None:
         """Do the same as `take`, for a target that has an early copy of the state after the entry `copy_at`."""
         with self._lock:
@@ -138,7 +157,7 @@ class ReservedFile:
                 return None
             if self._hash is None or not self._hash.value or not held.checked_digest:
                 return None
-            self._held = None
+            self._hand_over()
             return OfferedFile(held, self._hash.size_bytes, FileProof(self._hash.value, held.checked_digest))
 
     def _suitable(self, database: Database, at_least: LogId) -> HeldDatabase | None:
@@ -154,8 +173,12 @@ class ReservedFile:
             is_ready = held.is_checked and held.view.is_open and held.is_in_file.result()
             if not is_ready:
                 return None
-            self._held = None
+            self._hand_over()
             return held
+
+    def _hand_over(self) -> None:
+        self._held = None
+        self._unused_since = time.monotonic()
 
     def expire(self) -> None:
         """Release a file that has waited too long. Call this regularly."""
@@ -176,6 +199,7 @@ class ReservedFile:
     def release(self) -> None:
         """End the reservation. The digest of its mark is not affected."""
         with self._lock:
+            self.index = 0
             if self._held is not None:
                 self._held.close()
                 self._held = None

@@ -60,6 +60,7 @@ class CopyProgress(msgspec.Struct, frozen=True):
     stored_bytes: int
     size_bytes: int
     error: str
+    file_hash: str = ""
 
 
 class EarlyCopy:
@@ -82,7 +83,7 @@ class EarlyCopy:
         is_gone = self._progress.state == "ready" and not self._file.stored_bytes
         if self._keeping is None or is_gone:
             return None
-        return replace(self._progress, stored_bytes=self._file.stored_bytes)
+        return replace(self._progress, stored_bytes=self._file.stored_bytes, file_hash=self._file.known_hash)
 
     async def open(self) -> None:
         """Take over the copy of an earlier process, because a driver may end the process for the wipe."""

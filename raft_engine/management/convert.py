@@ -147,7 +147,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
 
 
 def early_copy_body(copy: CopyProgress) -> schema.EarlyCopyBody:
-    return schema.EarlyCopyBody(copy.index, copy.state, copy.stored_bytes, copy.size_bytes, copy.error)
+    return schema.EarlyCopyBody(copy.index, copy.state, copy.stored_bytes, copy.size_bytes, copy.error, copy.file_hash)
 
 
 def _median_sync_ms(node: NodeControl) -> float | UnsetType:

@@ -35,7 +35,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from raft_engine.core.commands import Apply, BuildSnapshot, InstallSnapshot, StoreSnapshotChunk
-from raft_engine.core.events import Applied, Event, SnapshotBuilt, SnapshotChunkStored, SnapshotInstalled
+from raft_engine.core.events import Applied, Event, ReservationChanged, SnapshotBuilt, SnapshotChunkStored, SnapshotInstalled
 from raft_engine.errors import Panicked, RaftError, SnapshotDeferred, Stopped, is_unreadable
 from raft_engine.runtime.durable_points import Points
 from raft_engine.runtime.entry_cache import EntryCache
@@ -119,6 +119,7 @@ class ApplyWorker:
         """Whether to warn if the state machine occupies the event loop for long."""
         self._snapshots = snapshots
         self.points = Points(state_machine, snapshots)
+        self._reported_reservation = 0
         self._log = log
         self._cache = cache
         self._threads = threads
@@ -404,9 +405,17 @@ class ApplyWorker:
         except RaftError as error:
             return _deferral_or_raise(error)
 
+    def report_reservation(self) -> None:
+        """Tell the core if the store has reserved or released a file for a rebuild."""
+        index = self.points.reserved_at
+        if index != self._reported_reservation:
+            self._reported_reservation = index
+            self._post(ReservationChanged(index))
+
     def _end_build(self, outcome: SnapshotMeta | SnapshotDeferred) -> None:
         """End a build. A failure (`SnapshotFailed`) is reported with its reason; any other deferral is not."""
         self._is_building = False
+        self.report_reservation()  # a purge follows the build, perhaps before the next tick
         if isinstance(outcome, SnapshotFailed):  # tested first, because it is a subclass of `SnapshotDeferred`
             self.snapshot_failure = str(outcome)
             self._post(SnapshotBuilt(None, self.snapshot_failure))

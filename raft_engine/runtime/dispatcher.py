@@ -190,6 +190,7 @@ class Dispatcher:
                 self._log_commands.append(command)
             case PurgeLog():
                 self._cache.purge(command.upto)
+                self._apply_worker.points.purged = command.upto
                 self._log_commands.append(command)
             case ResetLog():
                 self._restart_senders()
@@ -253,6 +254,7 @@ class Dispatcher:
             if self._readers:
                 self._renew_readers()
             self.shipments.expire()
+            self._apply_worker.report_reservation()
         elif type(event) is TransferLeaderRequested:
             self._release_entries()
 

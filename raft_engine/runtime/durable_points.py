@@ -41,7 +41,7 @@ from raft_engine.storage.consistency_check import older_than_point
 from raft_engine.storage.interface import DurableStateMachine, HeldState, SendsFile, SnapshotStorage, StateMachine
 from raft_engine.storage.snapshot_files import Rejection, SnapshotFiles
 from raft_engine.types.hints import Hint, run
-from raft_engine.types.log_id import LogId
+from raft_engine.types.log_id import BEFORE_LOG, LogId
 from raft_engine.types.membership import StoredMembership
 from raft_engine.types.messages import FileProof, SnapshotChunk, SnapshotChunkResponse
 from raft_engine.types.metrics import Alarm
@@ -55,16 +55,24 @@ class Points:
         are_kept: Whether both the state machine and the store support points. Otherwise every
             snapshot is a full snapshot.
         file_format: The format of the files that the state machine takes from a leader, or "".
+        purged: The end of the last purge since the engine has started. The dispatcher sets it.
     """
 
     def __init__(self, state_machine: StateMachine, snapshots: SnapshotStorage) -> None:
         self._state_machine = state_machine
         self._snapshots = snapshots
+        self.purged = BEFORE_LOG
         self._pages = ArrivingPages()
         """Verifies the pages of a leader's database file as they arrive."""
         store_keeps_points = isinstance(snapshots, SnapshotFiles) and snapshots.keeps_points
         self.are_kept = store_keeps_points and isinstance(state_machine, DurableStateMachine)
         self.file_format = state_machine.file_format if store_keeps_points and isinstance(state_machine, SendsFile) else ""
+
+    @property
+    def reserved_at(self) -> int:
+        """The last entry of the file that the store has reserved for a rebuild, or 0. This does not block."""
+        machine = self._state_machine
+        return machine.reserved_at if isinstance(machine, DiskStore) else 0
 
     def is_enough_for(self, membership: StoredMembership) -> bool:
         """Return whether a snapshot may be a point. A node that cannot be rejoined keeps a second
@@ -89,16 +97,15 @@ class Points:
         Normally that is the present file. But before another node is rebuilt, the store may have reserved a
         verified file with an earlier state. That file is preferred if it includes both of these entries:
 
-        - The last entry of the newest snapshot. The target continues with the log, which may be purged up to there.
+        - The last purged entry, because the target continues with the log.
         - The entry of `membership`, because the file is sent together with that membership.
 
         If the target has an early copy of that file, whose last entry is `copy_at`, the result is an `OfferedFile`.
         """
         machine = self._state_machine
-        newest = self._snapshots.newest()
         assert isinstance(machine, SendsFile), "it has a file format"
-        if isinstance(machine, DiskStore) and newest is not None:
-            oldest_usable = max(newest.last_log_id, membership.log_id)
+        if isinstance(machine, DiskStore):
+            oldest_usable = max(self.purged, membership.log_id)
             offered = machine.offer_reserved_file(oldest_usable, copy_at)
             if offered is not None:
                 return offered.held.view.last_applied, offered

@@ -5,8 +5,8 @@ The file lies directly in the data directory, where a wipe leaves it and no stor
     early-copy.tmp        while it arrives
     early-copy-INDEX.tmp  once it is complete and durable; it holds the state after the entry INDEX
 
-The node reads the complete file back, and remembers its hash. That read is repeated before the file is used if the
-process has restarted since, or if the file system reports a change. The file may be deleted at any time.
+The node reads the complete file back from the disk, and remembers its hash. That read is repeated before the file is used
+if the process has restarted since, or if the file system reports a change. The file may be deleted at any time.
 """
 
 from __future__ import annotations
@@ -20,16 +20,14 @@ from typing import Final, NamedTuple
 
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
 from raft_engine.common.file_stamp import Stamp, stamp_of
+from raft_engine.common.limits import EARLY_COPY_RESERVE_BYTES
 from raft_engine.common.quantities import human_bytes
 from raft_engine.errors import StorageError
 from raft_engine.storage.file_hash import file_hash
 from raft_engine.storage.files import Files, open_file
 from raft_engine.storage.gradual_delete import free, unname
 
-RESERVE_BYTES = 256 * 1024 * 1024
-"""The space that the copy leaves free. It exceeds the reserve of other bulk work, because the node goes on storing
-writes beside the copy.
-"""
+RESERVE_BYTES = EARLY_COPY_RESERVE_BYTES
 _ARRIVING_NAME: Final = "early-copy.tmp"
 _COMPLETE_PATTERN: Final = re.compile(r"early-copy-(\d+)\.tmp")
 
@@ -61,6 +59,12 @@ class EarlyCopyFile:
         self._is_wanted = False
         self._unflushed_bytes = 0
         self._reading: _Reading | None = None
+
+    @property
+    def known_hash(self) -> str:
+        """The hash that this process has last read from the file, or "". This does not block."""
+        reading = self._reading
+        return "" if reading is None else reading.file_hash
 
     def find(self) -> None:
         """Take over a complete copy from an earlier process, and delete any other."""
@@ -188,6 +192,7 @@ class EarlyCopyFile:
         stamp = stamp_of(path)
         if self._reading is None or self._reading.stamp != stamp:
             with open_file(self._files, path, write=False) as descriptor:
+                self._files.drop_cache(descriptor)
 
                 def read(offset: int, count: int) -> bytes:
                     self._wanted_path()

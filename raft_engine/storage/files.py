@@ -19,7 +19,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-from raft_engine.common.durable import write_behind
+from raft_engine.common.durable import drop_cache, write_behind
 from raft_engine.common.forks import close_in_children
 from raft_engine.errors import StorageFailed
 from raft_engine.storage.creation_time import created_at
@@ -156,6 +156,14 @@ class Files:
     def fsync(self, descriptor: int) -> None:
         """Make the content and the metadata of the file open as `descriptor` durable."""
         _sync(os.fsync, descriptor)
+
+    def drop_cache(self, descriptor: int) -> None:
+        """Let the next read of the synced file open as `descriptor` reach the disk.
+
+        In a subclass, this method does nothing, because its descriptors need not be real file descriptors.
+        """
+        if type(self) is Files:
+            drop_cache(descriptor)
 
     def fsync_dir(self, path: Path) -> None:
         """Make creations, renames and removals in `path` durable."""

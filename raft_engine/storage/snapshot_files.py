@@ -342,6 +342,9 @@ class SnapshotFiles:
                 self._append(receiving, offset, data, on_data)
                 is_complete = done and receiving.received_bytes == meta.size_bytes
                 if is_complete and not receiving.is_verified:
+                    if meta.is_point:  # the digest of this file proves a rebuild, so it must come from the disk
+                        self._files.fsync(receiving.descriptor)
+                        self._files.drop_cache(receiving.descriptor)
                     self._verify_or_rewind(receiving, check_file)
             except SnapshotDeferred as error:  # `require_space` has found too little space
                 self._record_rejection(meta, str(error), lacks_space=True)

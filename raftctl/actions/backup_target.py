@@ -20,7 +20,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from raft_engine.common.durable import WRITE_BEHIND_BYTES, sync, sync_directory, write_behind
+from raft_engine.common.durable import WRITE_BEHIND_BYTES, drop_cache, sync, sync_directory, write_behind
 from raft_engine.common.paths import is_pipe
 from raft_engine.errors import StorageError
 from raft_engine.storage.backup_format import BACKUP_SUFFIX, BackupDescription, BackupReader, file_name, file_stem
@@ -163,19 +163,10 @@ class Target:
                 backup = BackupReader(file.read, str(path))
                 for _ in backup.chunks():
                     pass
-                _forget_cached(file.fileno())
+                drop_cache(file.fileno())  # a file that is read only once must not evict the data of nodes
         except (StorageError, OSError):
             return False
         return backup.description.left_out is None
-
-
-def _forget_cached(descriptor: int) -> None:
-    """Drop a file that is read only once from the page cache, so that it does not evict the data of
-    nodes.
-    """
-    if hasattr(os, "posix_fadvise"):
-        with contextlib.suppress(OSError):
-            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _named(directory: Path, cluster: str, suffix: str) -> Iterator[Path]:
@@ -303,13 +294,13 @@ class UnfinishedFile:
                 if self._unflushed_bytes == WRITE_BEHIND_BYTES:
                     self._unflushed_bytes = 0
                     write_behind(self._descriptor)
-                    _forget_cached(self._descriptor)
+                    drop_cache(self._descriptor)
 
     def sync(self) -> None:
         """Make the file durable, and make later reads go to the disk."""
         with self._handling_write_errors():
             sync(self._descriptor)
-        _forget_cached(self._descriptor)
+        drop_cache(self._descriptor)
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the contents of the file.
@@ -341,7 +332,7 @@ class UnfinishedFile:
             self.path.unlink()
 
     def close(self) -> None:
-        _forget_cached(self._descriptor)
+        drop_cache(self._descriptor)
         os.close(self._descriptor)
 
     @contextlib.contextmanager

@@ -6,8 +6,18 @@ import msgspec
 import pytest
 
 from raft_engine.core.commands import BuildSnapshot, SendSnapshotChunk
-from raft_engine.core.events import PeerConnected, PeerLost, SnapshotBuilt, SnapshotOpened
+from raft_engine.core.events import (
+    PeerConnected,
+    PeerLost,
+    PurgeLogRequested,
+    ReservationChanged,
+    SnapshotBuilt,
+    SnapshotOpened,
+    Ticked,
+)
+from raft_engine.core.log_sizes import LogSizes
 from raft_engine.core.snapshotting import GROWTH_WAIT_MS, PAUSE_PER_BUILD, POINT_BYTES_PER_MS
+from raft_engine.types.outcomes import Expectation
 from raft_engine.types.snapshot import SnapshotMeta
 from tests.core.builder import Node, leader, members, peer
 
@@ -63,6 +73,46 @@ def test_the_entries_after_a_transfer_are_kept_while_its_target_is_connected():
     node.do(SnapshotBuilt(point(node, write(node))))
     assert node.state.purge_upto == in_transfer
     node.do(PeerLost(peer(3), "reset"))
+    node.do(SnapshotBuilt(point(node, write(node))))
+    assert node.state.purge_upto == node.state.applied
+
+
+def reserving() -> tuple[Node, SnapshotMeta]:
+    """A leader that has reserved a state, and has taken a point since."""
+    node = leader(config=EAGER | {"max_in_snapshot_log_bytes_to_keep": 1000})
+    node.do(PeerLost(peer(3), "reset"))
+    reserved = point(node, write(node))
+    node.do(ReservationChanged(reserved.last_log_id.index))
+    node.do(SnapshotBuilt(point(node, write(node))))
+    return node, reserved
+
+
+def test_a_reserved_state_is_sent_although_a_point_is_newer():
+    node, reserved = reserving()
+    node.do(PeerConnected(peer(3)))
+    assert sent(node.do(SnapshotOpened(peer(3), reserved))) == [reserved]
+
+
+def test_the_entries_after_a_reserved_state_are_kept_until_it_is_released():
+    node, reserved = reserving()
+    node.do(Ticked())
+    assert node.state.purge_upto == reserved.last_log_id
+    node.do(ReservationChanged(0))
+    node.do(Ticked())
+    assert node.state.purge_upto == node.state.applied
+
+
+def test_a_reservation_gives_way_to_the_limit_in_bytes():
+    node, reserved = reserving()
+    later = [write(node) for _ in range(4)]
+    node.state.log.sizes = LogSizes((index, 1000) for index in later)
+    node.do(SnapshotBuilt(point(node, later[-1], 1)))
+    assert node.state.purge_upto > reserved.last_log_id
+
+
+def test_a_reservation_keeps_nothing_once_an_operator_has_purged_beyond_it():
+    node, _ = reserving()
+    node.do(PurgeLogRequested(node.ticket(), node.state.applied.index, strict=False, wait_ms=0.0, expect=Expectation()))
     node.do(SnapshotBuilt(point(node, write(node))))
     assert node.state.purge_upto == node.state.applied
 

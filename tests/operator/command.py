@@ -17,7 +17,13 @@ from tests.operator.terminal import TREE, Terminal
 from tests.operator.world import CLUSTER
 
 _SAME_AS = {"member list": "nodes"}
-_PREPARING = ("/v1/digest/prepare", "/v1/node/early-copy", "/v1/node/discard-early-copy")
+_PREPARING = (
+    "/v1/digest/prepare",
+    "/v1/node/early-copy",
+    "/v1/node/discard-early-copy",
+    "/v1/node/early-copy-source",
+    "/v1/node/drop-cache",
+)
 _HARMLESS = ("/v1/barrier", "/v1/backup", "/v1/trigger/heartbeat", "/v1/kv/raftctl/", *_PREPARING)
 """Requests that leave nothing but raftctl's own records."""
 

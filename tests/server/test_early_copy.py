@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +16,7 @@ from raft_engine.lifecycle import early_copy
 from raft_engine.runtime.snapshot_pacing import Pace
 from raft_engine.storage import early_copy_file
 from raft_engine.storage.early_copy_file import EarlyCopyFile
+from raft_engine.storage.files import Files
 from raft_engine.transport.codec import WIRE_VERSION
 from raft_engine.transport.copy_stream import CopyStream
 from raft_engine.transport.handshake import CopyHello
@@ -142,7 +145,7 @@ async def test_a_new_process_reads_the_copy_again(rebuild, monkeypatch, is_damag
     assert await rebuild.finish() != is_damaged
 
 
-@pytest.mark.parametrize("mishap", ["altered", "deleted", "a snapshot", "another leader", "another mark", "expired"])
+@pytest.mark.parametrize("mishap", ["altered", "deleted", "a purge", "another leader", "another mark", "expired"])
 async def test_a_copy_that_does_not_fit_is_replaced_by_a_transfer(rebuild, monkeypatch, mishap):
     await rebuild.copy()
     leader = rebuild.cluster.nodes[rebuild.leader]
@@ -151,8 +154,9 @@ async def test_a_copy_that_does_not_fit_is_replaced_by_a_transfer(rebuild, monke
         flip_a_bit(*rebuild.files)
     elif mishap == "deleted":
         rebuild.files[0].unlink()
-    elif mishap == "a snapshot":
+    elif mishap == "a purge":
         await leader.raft.trigger.snapshot()
+        await leader.raft.trigger.purge_log(leader.raft.metrics().snapshot.index)
     elif mishap == "another leader":
         (rebuild.leader,) = rebuild.cluster.nodes.keys() - {rebuild.leader, rebuild.target}
         await leader.raft.trigger.transfer_leader(rebuild.leader)
@@ -173,6 +177,64 @@ async def test_a_copy_that_the_disk_has_stored_wrongly_is_not_installed(rebuild,
     await rebuild.copy()
     await rebuild.wipe()
     assert not await rebuild.finish()
+
+
+@pytest.mark.parametrize("rebuild", [{"max_in_snapshot_log_to_keep": 0}], indirect=True)
+async def test_a_snapshot_of_the_leader_does_not_spoil_the_copy(rebuild, monkeypatch):
+    await rebuild.copy()
+    await rebuild.cluster.put("later", b"1")
+    raft = rebuild.cluster.nodes[rebuild.leader].raft
+    await raft.trigger.snapshot()
+    await rebuild.wipe()
+    assert await rebuild.finish()
+    assert rebuild.node.store.get(b"later")[0] == b"1"
+    monkeypatch.setattr(reserved_file, "UNUSED_S", 0.0)
+    await until(lambda: raft.metrics().purged.index > rebuild.mark)
+
+
+async def test_the_leader_tells_whether_it_keeps_the_file_of_a_copy(rebuild):
+    copy = await rebuild.copy()
+    source = await rebuild.post(rebuild.leader, "/v1/node/early-copy-source", index=copy["index"])
+    assert source["kept"]
+    assert source["file_hash"] == copy["file_hash"] != ""
+    await rebuild.compare()
+    assert not (await rebuild.post(rebuild.leader, "/v1/node/early-copy-source", index=copy["index"]))["kept"]
+
+
+@pytest.fixture
+def bad_disk(monkeypatch):
+    """The first file that leaves the kernel's cache turns out to have a wrong bit in `VALUE`."""
+    dropped = []
+
+    def drop_cache(_files, descriptor):
+        if not dropped:
+            dropped.append(descriptor)
+            with Path(f"/proc/self/fd/{descriptor}").open("r+b") as file:
+                os.pwrite(file.fileno(), b"\1", file.read().index(VALUE[:256]))
+
+    monkeypatch.setattr(Files, "drop_cache", drop_cache)
+
+
+@pytest.mark.usefixtures("bad_disk")
+async def test_the_copy_is_hashed_from_the_disk(rebuild):
+    await rebuild.copy()
+    await rebuild.wipe()
+    assert not await rebuild.finish()
+
+
+@pytest.mark.usefixtures("bad_disk")
+async def test_a_transferred_file_is_read_from_the_disk(rebuild):
+    await rebuild.compare()
+    await rebuild.wipe()
+    await rebuild.node.start_raft()
+    await until(lambda: rebuild.node.store.damage)
+
+
+@pytest.mark.usefixtures("bad_disk")
+async def test_a_digest_reads_the_disk_on_request(rebuild):
+    await rebuild.post(rebuild.target, "/v1/node/drop-cache")
+    await rebuild.post(rebuild.leader, "/v1/barrier", digest=True)
+    await until(lambda: rebuild.node.store.damage)
 
 
 @pytest.mark.parametrize("when", ["during the copy", "after the copy"])

@@ -9,7 +9,7 @@ from raft_engine.kv.database import Pinned
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize(("since", "fits"), [("a write", True), ("a snapshot", False), ("other members", False)])
+@pytest.mark.parametrize(("since", "fits"), [("a write", True), ("a snapshot", True), ("other members", False)])
 async def test_the_state_at_the_mark_is_sent_without_another_read_if_it_fits(behind, monkeypatch, since, fits):
     async def digest_of(node, index):
         return (await cluster.ask("GET", node, f"/v1/digest?at={index}")).json()["digest"]

@@ -315,7 +315,7 @@ class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
 
 
 class EarlyCopyRequest(Mutation, frozen=True, kw_only=True):
-    """A request to copy the database file that the leader has kept at the barrier `index`."""
+    """A request about a copy of the database file that the leader has kept at the barrier `index`."""
 
     index: FirstIndex
 
@@ -327,6 +327,7 @@ class EarlyCopyBody(msgspec.Struct, frozen=True):
         index: The last entry that the copy includes.
         size_bytes: The size of the whole copy, or 0 until the leader has answered.
         error: Why the copy has failed, or an empty string.
+        file_hash: The hash of the copy, once the node has read it back from the disk.
     """
 
     index: int
@@ -334,6 +335,14 @@ class EarlyCopyBody(msgspec.Struct, frozen=True):
     stored_bytes: int
     size_bytes: int
     error: str
+    file_hash: str = ""
+
+
+class CopySourceReply(msgspec.Struct, frozen=True):
+    """Whether the leader still keeps the file of an early copy. `file_hash` is empty until it has verified that file."""
+
+    kept: bool
+    file_hash: str
 
 
 class EngineRunBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

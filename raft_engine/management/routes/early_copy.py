@@ -1,9 +1,11 @@
-"""Routes with which a rebuild has this node copy the leader's data before it is stopped (`lifecycle/early_copy.py`)."""
+"""Routes with which a rebuild copies data before the wipe (`lifecycle/early_copy.py`), and has it read from the disk."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from raft_engine.common.threads import in_thread
+from raft_engine.kv.disk_store import DiskStore
 from raft_engine.management.convert import early_copy_body
 from raft_engine.management.endpoint import Call, Routes, acted
 from raft_engine.management.protocol import schema
@@ -43,3 +45,35 @@ async def discard_early_copy(call: Call) -> Reply:
     await copy.discard()
     detail = "the early copy is deleted" if had_copy else "there is no early copy"
     return acted(call, "discard_early_copy", {}, TriggerOutcome(changed=had_copy, observed=True, detail=detail))
+
+
+@routes.add(
+    "POST /v1/node/early-copy-source",
+    Role.ADMIN,
+    "Have the leader keep the file of an early copy, and the log entries after it, for another minute.",
+    replies={200: schema.CopySourceReply},
+    codes=("precondition_failed", "raft_stopped"),
+)
+async def early_copy_source(call: Call, body: schema.EarlyCopyRequest) -> Reply:
+    call.context.raft()  # raises if the engine is stopped
+    call.context.check_expectation(body.expect)
+    store = call.context.node.store
+    file_hash = await in_thread(store.renew_reserved_file, body.index) if isinstance(store, DiskStore) else None
+    return json_reply(schema.CopySourceReply(kept=file_hash is not None, file_hash=file_hash or ""))
+
+
+@routes.add(
+    "POST /v1/node/drop-cache",
+    Role.ADMIN,
+    "Drop the node's database from the kernel's cache, so that the next digest reads the disk.",
+    replies={200: schema.ActionReply},
+    codes=("precondition_failed", "raft_stopped"),
+)
+async def drop_cache(call: Call) -> Reply:
+    call.context.raft()  # raises if the engine is stopped
+    call.context.check_expectation(call.body.expect)
+    store = call.context.node.store
+    if not isinstance(store, DiskStore):
+        return acted(call, "drop_cache", {}, TriggerOutcome(changed=False, observed=True, detail="there is no database"))
+    await in_thread(store.drop_cache)
+    return acted(call, "drop_cache", {}, TriggerOutcome(changed=True, observed=True, detail="the cache is dropped"))
