@@ -1,117 +1,139 @@
-"""Tells which keys of a listing have a ttl, so that no copy of them comes back as a permanent key.
+"""Lists keys together with whether they have a ttl.
 
-A key expires if its record names the key's revision (`raft_engine/common/ttl_keys.py`). Keys and records cannot be
-read at one moment, so the records are listed first. That settles every key that was written before. For a newer key,
-the record is looked up after its page was read.
+A node says so in the page itself. For a node before 0.8, raftctl compares the page with the records
+(`raft_engine/common/ttl_keys.py`), which takes further reads. A row that those reads cannot settle is *undecided*. No row
+is ever left out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+import time
+from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final
+from http import HTTPStatus
+from typing import Final, NamedTuple
 
-import msgspec
+from msgspec.structs import replace
 
-from raft_engine.common.ttl_keys import RECORD_PREFIX, record_key, record_of
+from raft_engine.common.ttl_keys import RECORD_PREFIX, TTL_MIN_S, expiring_revisions
 from raftctl.actions.key_changes import OWN_PREFIX
-from raftctl.actions.key_requests import pages, until_decided
-from raftctl.client.interface import find_key
-from raftctl.cluster.models import KeyPage
+from raftctl.actions.key_requests import allowed_prefixes, page_by_page, pages, until_decided
+from raftctl.cluster.models import ExpiringKey, KeyPage
+from raftctl.errors import CtlError
 from raftctl.session import Session
 
-_RECORDS_PER_LOOK_UP: Final = 200
-"""Listing this many records takes about as long as reading a single one."""
+_READS_OF_PAGE: Final = 3
+"""How often a page of an earlier node is read before its undecided rows are accepted."""
 
 
-def expiring_revisions(rows: Iterable[tuple[bytes, bytes, int]]) -> Iterator[tuple[bytes, int]]:
-    """Yield, for each record among the rows, the key that expires and its revision."""
-    for key, value, revision in rows:
-        if record := record_of(key, value):
-            yield record.key, record.key_revision(revision)
+class _Records(NamedTuple):
+    """One listing of the records.
 
+    Attributes:
+        revisions: The revision that expires, by key.
+        upto: The listing reflects every write up to this log index.
+        begun_at: The monotonic time before the first request.
+    """
 
-def mark_as_unknown(page: KeyPage) -> KeyPage:
-    """Stand in for `ExpiringKeys.mark` if the credential may not read the records."""
-    return msgspec.structs.replace(page, is_expiry_unknown=True)
+    revisions: dict[bytes, int]
+    upto: int
+    begun_at: float
 
 
 class ExpiringKeys:
-    """The expiring keys with a prefix. Creating this object lists the records, which must precede the listing of keys.
+    """Reads pages of rows that have the fields `expiring` and `undecided`.
 
     Args:
-        committed: An index that is known to be committed, for nodes whose pages do not say what they reflect.
+        common_prefix: What all keys that will be listed begin with.
 
-    Raises:
-        CtlError: The records cannot be read. The code is `forbidden` if the credential is limited to prefixes.
+    Attributes:
+        refusal: Why the records of an earlier node cannot be read, if so. Every row is then undecided.
     """
 
-    def __init__(self, session: Session, prefix: bytes, *, committed: int = 0, consistency: str = "linearizable") -> None:
+    def __init__(self, session: Session, common_prefix: bytes = b"", consistency: str = "linearizable") -> None:
         self._session = session
-        self._prefix = prefix
+        self._common_prefix = common_prefix
         self._consistency = consistency
-        self._record_count = 0
-        self._listed, applied = self._list_records()
-        self._listed_upto = max(committed, applied)
+        self._has_met_earlier_node = False
+        self._records: _Records | None = None
+        self.refusal: CtlError | None = None
 
-    def mark(self, page: KeyPage) -> KeyPage:
-        """Return a page of rows with its field `expiring`.
+    def pages(
+        self,
+        prefix: bytes,
+        *,
+        after: bytes | None = None,
+        limit: int | None = None,
+        page_keys: int | None = None,
+        ahead: bool = False,
+    ) -> Iterator[KeyPage]:
+        """Yield the rows with a prefix. The options are those of `key_requests.pages`."""
+        return page_by_page(partial(self._read, prefix), after=after, limit=limit, page_keys=page_keys, ahead=ahead)
 
-        A new key that has been deleted since the page was read is left out, because it may have expired.
-        """
-        expiring = {key for key, _, revision in page.rows if self._listed.get(key) == revision} if self._listed else set()
-        newer = {
-            key: revision
-            for key, _, revision in page.rows
-            if revision > self._listed_upto and key not in expiring and not key.startswith(OWN_PREFIX)
-        }
-        rows = page.rows
-        if newer:
-            expiring |= self._look_up(newer)
-            # A missing record may have expired together with its key. So the key must prove that it is still there.
-            unproved = {key: revision for key, revision in newer.items() if key not in expiring}
-            present = self._present_revisions(unproved)
-            expiring |= self._look_up({key: revision for key, revision in present.items() if revision != unproved[key]})
-            rows = [row for row in rows if row[0] in present or row[0] not in unproved]
-        return msgspec.structs.replace(page, rows=rows, expiring=frozenset(expiring))
+    def _read(self, prefix: bytes, after: bytes | None, size: int) -> KeyPage:
+        session = self._session
+        consistency = self._consistency
+        if not self._has_met_earlier_node:
+            session.deadline.restart()
+            ask = partial(session.engine.kv_list_with_expiry, prefix, after=after, limit=size, consistency=consistency)
+            if (page := until_decided(session, ask)) is not None:
+                return page
+            self._has_met_earlier_node = True
+        return self._read_from_earlier_node(
+            lambda: next(pages(session, prefix, "rows", after=after, page_keys=size, consistency=consistency))
+        )
 
-    def _list_records(self) -> tuple[dict[bytes, int], int]:
-        """Return the revision of each expiring key, and the index up to which no record is missing."""
+    def _read_from_earlier_node(self, read_page: Callable[[], KeyPage]) -> KeyPage:
+        if self._records is None and self.refusal is None:
+            try:
+                self._records = self._list_records()
+            except CtlError as error:
+                if error.status != HTTPStatus.FORBIDDEN:
+                    raise
+                self.refusal = error
+        if self.refusal is not None:
+            page = read_page()
+            all_keys = frozenset(key for key, _, _ in page.rows)
+            return replace(page, undecided=all_keys, limited=bool(allowed_prefixes(self.refusal)))
+        for _ in range(_READS_OF_PAGE):
+            page = self._compare_with_records(read_page())
+            if not page.undecided:
+                break
+        return page
+
+    def _compare_with_records(self, page: KeyPage) -> KeyPage:
+        """Mark a page by the records from before it was read, and its newer rows by the records from afterwards."""
+        before = self._records
+        assert before is not None, "the records are listed before the page"
+        expiring: list[ExpiringKey] = []
+        newer: dict[bytes, int] = {}
+        for key, _, revision in page.rows:
+            if before.revisions.get(key) == revision:
+                expiring.append(ExpiringKey(key))
+            elif revision > before.upto and not key.startswith(OWN_PREFIX):
+                newer[key] = revision
+        if not newer:
+            return replace(page, expiring=expiring)
+
+        afterwards = self._records = self._list_records(seen_upto=max(newer.values()))
+        # A record that the first listing missed was written after that listing began, and lives for `TTL_MIN_S` at least.
+        may_have_expired = self._consistency == "stale" or time.monotonic() - before.begun_at >= TTL_MIN_S
+        undecided: set[bytes] = set()
+        for key, revision in newer.items():
+            recorded = afterwards.revisions.get(key, 0)
+            if recorded == revision:
+                expiring.append(ExpiringKey(key))
+            elif recorded > revision or may_have_expired:  # a later record may have replaced that of the row
+                undecided.add(key)
+        return replace(page, expiring=expiring, undecided=frozenset(undecided))
+
+    def _list_records(self, seen_upto: int = 0) -> _Records:
+        """List the records. `seen_upto` is a revision that an earlier read has seen."""
+        begun_at = time.monotonic()
         revisions: dict[bytes, int] = {}
         applied: list[int] = []
-        self._record_count = 0
         for page in pages(self._session, RECORD_PREFIX, "rows", consistency=self._consistency):
             applied.append(page.applied)
-            self._record_count += len(page.rows)
-            revisions |= {key: revision for key, revision in expiring_revisions(page.rows) if key.startswith(self._prefix)}
-        return revisions, applied[0]
-
-    def _look_up(self, revisions: Mapping[bytes, int]) -> set[bytes]:
-        """Return the keys that have a ttl at the given revision, or at a later one."""
-        if not revisions:
-            return set()
-        if len(revisions) * _RECORDS_PER_LOOK_UP < self._record_count:
-            found = dict(expiring_revisions(self._read_records(revisions)))
-        else:
-            found, _ = self._list_records()
-        return {key for key, revision in revisions.items() if found.get(key, 0) >= revision}
-
-    def _read_records(self, keys: Iterable[bytes]) -> Iterator[tuple[bytes, bytes, int]]:
-        session = self._session
-        for name in map(record_key, keys):
-            session.deadline.restart()
-            if (found := until_decided(session, partial(find_key, session.client, name, self._consistency))) is not None:
-                yield name, found.value, found.revision
-
-    def _present_revisions(self, keys: Collection[bytes]) -> dict[bytes, int]:
-        """Return the revisions of those keys that still exist."""
-        present: dict[bytes, int] = {}
-        if not keys:
-            return present
-        before_first = min(keys)[:-1]
-        last = max(keys)
-        for page in pages(self._session, self._prefix, "revisions", after=before_first, consistency=self._consistency):
-            present |= {key: revision for key, _, revision in page.rows if key in keys}
-            if page.next is not None and page.next >= last:
-                break
-        return present
+            found = expiring_revisions(page.rows)
+            revisions |= {key: revision for key, revision in found if key.startswith(self._common_prefix)}
+        return _Records(revisions, min(applied) or seen_upto, begun_at)

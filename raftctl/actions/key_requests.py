@@ -100,7 +100,6 @@ def pages(
     page_keys: int | None = None,
     consistency: str = "linearizable",
     ahead: bool = False,
-    mark: Callable[[KeyPage], KeyPage] | None = None,
 ) -> Iterator[KeyPage]:
     """Yield the keys with a prefix in order. Each page is a separate read, with a `--timeout` of its
     own.
@@ -111,15 +110,28 @@ def pages(
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.
         ahead: Prefetch the next page. The caller must not use the client while it handles a page.
-        mark: Gets each page as soon as it is read, and may use the client. Its result is yielded instead.
     """
 
-    def read_page(after_key: bytes | None, keys_left: int | None) -> KeyPage:
+    def read(after_key: bytes | None, size: int) -> KeyPage:
         session.deadline.restart()
-        size = min(page_keys or PAGE_KEYS, PAGE_KEYS if keys_left is None else keys_left)
         ask = partial(session.engine.kv_list, prefix, after=after_key, limit=size, consistency=consistency, content=content)
-        page = until_decided(session, ask)
-        return page if mark is None else mark(page)
+        return until_decided(session, ask)
+
+    return page_by_page(read, after=after, limit=limit, page_keys=page_keys, ahead=ahead)
+
+
+def page_by_page(
+    read: Callable[[bytes | None, int], KeyPage],
+    *,
+    after: bytes | None,
+    limit: int | None,
+    page_keys: int | None,
+    ahead: bool,
+) -> Iterator[KeyPage]:
+    """Yield the pages of `read`, which takes the key after which to begin and a size. The options are those of `pages`."""
+
+    def read_page(after_key: bytes | None, keys_left: int | None) -> KeyPage:
+        return read(after_key, min(page_keys or PAGE_KEYS, PAGE_KEYS if keys_left is None else keys_left))
 
     if limit == 0:
         return

@@ -42,11 +42,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raft_engine.common.ttl_keys import RECORD_PREFIX, record_key
+from raft_engine.common.ttl_keys import RECORD_PREFIX, expiring_revisions, record_key
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
-from raftctl.actions.expiring_keys import expiring_revisions
 from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys
 from raftctl.actions.key_requests import pages, read_key
 from raftctl.advice import FILE, Advice, Command, Hint, see

@@ -426,14 +426,24 @@ class HttpClusterClient:
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
         """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys` or `count`."""
-        path = f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
+        path = _list_path(prefix, after, consistency)
         if self._asks_for_packed:
             reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed={content}")
-            is_format_unknown = reply.status == 400 and code_of(reply) == "unknown_parameter"
-            if not is_format_unknown:
+            if not _is_parameter_unknown(reply):
                 return key_page(reply)
             self._asks_for_packed = False
         return key_page(self._send_with_one_retry("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
+
+    def kv_list_with_expiry(
+        self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str
+    ) -> models.KeyPage | None:
+        """Return a page of rows with its field `expiring`, or None if the node is too old for that."""
+        path = f"{_list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry=true"
+        reply = self._send_with_one_retry("GET", path)
+        if _is_parameter_unknown(reply):
+            return None
+        page = key_page(reply)
+        return None if page.expiring is None else page  # a proxy may have dropped the parameter
 
     def kv_changes(self, url: str, start: bytes, *, is_prefix: bool, after: int | None, wait_s: float) -> models.ChangeList:
         """Return the changes of a key or a prefix from the node at `url`. Without `after`, return only the revision."""
@@ -721,3 +731,11 @@ def _escaped(key: bytes) -> str:
 
 def _duration(seconds: float) -> str:
     return f"{round(seconds * 1000)}ms"
+
+
+def _list_path(prefix: bytes, after: bytes | None, consistency: str) -> str:
+    return f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
+
+
+def _is_parameter_unknown(reply: Reply) -> bool:
+    return reply.status == 400 and code_of(reply) == "unknown_parameter"

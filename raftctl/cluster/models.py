@@ -703,12 +703,20 @@ class ChangeList(msgspec.Struct, frozen=True):
     upto_revision: int
 
 
+class ExpiringKey(msgspec.Struct, frozen=True, gc=False):
+    """A key of a page that has a ttl."""
+
+    key: bytes
+
+
 class KeyPage(msgspec.Struct, frozen=True):
     """One page of a list. The page has `rows` (key, value, revision), `keys` or a `count`, as requested.
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
-    least the entries up to `applied`, which is 0 if the node does not report it. `expiring` has the keys with a ttl,
-    once `ExpiringKeys` has marked the page. `is_expiry_unknown` says that any key of the page may have one.
+    least the entries up to `applied`, which is 0 if the node does not report it.
+
+    The pages of `ExpiringKeys` also say which keys have a ttl (`expiring`), which may have one (`undecided`), and whether
+    the credential is `limited` to prefixes.
     """
 
     rows: list[tuple[bytes, bytes, int]] = []
@@ -716,8 +724,13 @@ class KeyPage(msgspec.Struct, frozen=True):
     count: int = 0
     next: bytes | None = None
     applied: int = 0
-    expiring: frozenset[bytes] = frozenset()
-    is_expiry_unknown: bool = False
+    expiring: list[ExpiringKey] | None = None
+    undecided: frozenset[bytes] = frozenset()
+    limited: bool = False
+
+    def ttl_marks(self) -> dict[bytes, bool | None]:
+        """Return True for each key with a ttl, and None for each undecided key. Permanent keys are left out."""
+        return {**dict.fromkeys(self.undecided), **{one.key: True for one in self.expiring or ()}}
 
 
 class Deletion(msgspec.Struct, frozen=True, rename={"kept": "kept_base64", "next": "next_base64"}):

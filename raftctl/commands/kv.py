@@ -8,16 +8,17 @@ import uuid
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import Annotated
 
+from msgspec.structs import replace
+
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raftctl.actions.coordination_support import requiring_coordination
-from raftctl.actions.expiring_keys import ExpiringKeys, mark_as_unknown
+from raftctl.actions.expiring_keys import ExpiringKeys
 from raftctl.actions.key_changes import OWN_PREFIX
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
-from raftctl.actions.key_requests import allowed_prefixes, count_keys, pages, read_key, until_decided
+from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.cluster.models import KeyPage, WriteReply
@@ -142,8 +143,8 @@ def list_keys(
     """List keys and values, in byte order.
 
     With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
-    moment. In JSON, a key with a ttl has "expiring": true. A credential that is limited to prefixes
-    cannot tell, so its keys have "expiring": null.
+    moment. In JSON, a key with a ttl has "expiring": true. The field is null if a node before 0.8
+    leaves that open.
     """
     _check_consistency(consistency)
     if count and limit is not None:
@@ -163,20 +164,7 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
     def pages_to_show() -> Iterator[Page]:
         nonlocal is_complete
         key_count = 0
-        content = "keys" if wants_only_names else "rows"
-        page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
-        is_json = not wants_only_names and not session.output.for_people
-        mark = _marker_of_expiring_keys(session, prefix, consistency) if is_json else None
-        for page in pages(
-            session,
-            typed_bytes(prefix),
-            content,
-            limit=limit,
-            page_keys=page_keys,
-            consistency=consistency,
-            ahead=True,
-            mark=mark,
-        ):
+        for page in _read_pages(session, typed_bytes(prefix), limit, consistency):
             key_count += len(page.rows or page.keys)
             if key_count == limit and page.next is not None:
                 is_complete = False
@@ -193,17 +181,21 @@ def _show_keys(session: Session, prefix: str, limit: int | None, consistency: st
     session.output.show_pages("kv-list", columns, pages_to_show(), fields_after_last_page)
 
 
-def _marker_of_expiring_keys(session: Session, prefix: str, consistency: str) -> Callable[[KeyPage], KeyPage] | None:
-    """Return what marks the expiring keys of a page, which `kv import` skips, or None if a proxy hides the records."""
-    try:
-        return ExpiringKeys(session, typed_bytes(prefix), consistency=consistency).mark
-    except CtlError as error:
-        if error.status != HTTPStatus.FORBIDDEN:
-            raise
-        if allowed_prefixes(error):
-            return mark_as_unknown
-    session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are listed as permanent keys")
-    return None
+def _read_pages(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
+    """Yield pages with what the output format shows. Only JSON shows which keys expire."""
+    page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
+    if session.output.for_people or session.settings.output is OutputFormat.NAME:
+        content = "rows" if session.output.for_people else "keys"
+        yield from pages(session, prefix, content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True)
+        return
+    reader = ExpiringKeys(session, prefix, consistency)
+    has_warned = False
+    for page in reader.pages(prefix, limit=limit, page_keys=page_keys, ahead=True):
+        is_hidden_by_proxy = reader.refusal is not None and not page.limited
+        if is_hidden_by_proxy and not has_warned:
+            session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are listed as permanent keys")
+            has_warned = True
+        yield replace(page, undecided=frozenset()) if is_hidden_by_proxy else page
 
 
 def _page(page: KeyPage, *, for_people: bool) -> Page:
@@ -213,18 +205,19 @@ def _page(page: KeyPage, *, for_people: bool) -> Page:
         values = _escaped_texts([value for _key, value, _revision in rows])
         revisions = [str(revision) for _key, _value, revision in rows]
         return Page(rows=list(zip(keys, revisions, values, strict=True)))
-    if page.is_expiry_unknown:
-        return Page([item_data(*row, is_expiring=None) for row in rows])
-    return Page([item_data(*row, is_expiring=row[0] in page.expiring) for row in rows])
+    marks = page.ttl_marks()
+    items = [item_data(*row) for row in rows]
+    for (key, _value, _revision), item in zip(rows, items, strict=True):
+        if key in marks or page.limited:  # programs with a limited credential rely on the field in every row
+            item["expiring"] = marks.get(key, False)
+    return Page(items)
 
 
-def item_data(key: bytes, value: bytes, revision: int, *, is_expiring: bool | None = False) -> dict[str, object]:
-    """Return a key with its value and revision, as JSON output has it. `is_expiring` is None if it is unknown."""
+def item_data(key: bytes, value: bytes, revision: int) -> dict[str, object]:
+    """Return a key with its value and revision, as JSON output has it."""
     item = _data(key.decode("utf-8", "replace"), value, revision)
     if _text_if_utf8(key) is None:
         item["key_base64"] = _base64(key)
-    if is_expiring is not False:
-        item["expiring"] = is_expiring
     return item
 
 

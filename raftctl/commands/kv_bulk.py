@@ -12,7 +12,6 @@ import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
-from http import HTTPStatus
 from itertools import chain, islice
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, NamedTuple
@@ -230,14 +229,18 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     """Pass the lines of an export to `write`, until the last key or until nobody reads the output any more."""
     committed_before = _poll_commit_index(session)
     total = count_keys(session, prefix)
-    mark = _marker_of_expiring_keys(session, prefix, committed_before or 0)
+    reader = ExpiringKeys(session, prefix)
+    undecided = Keys()
     expiring = Keys()
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
         page_count = 0
-        for page in pages(session, prefix, "rows", ahead=True, mark=mark):
+        for page in reader.pages(prefix, ahead=True):
             page_count += 1
-            skipped = page.expiring
+            if page.limited and page.undecided:
+                _enforce_ttl_known(session)
+            undecided.add(*sorted(page.undecided))
+            skipped = {one.key for one in page.expiring or ()}
             expiring.add(*sorted(skipped))
             writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX) and key not in skipped)
             bar.update(writer.count, max(total, writer.count), "keys")
@@ -245,6 +248,11 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
                 return _Exported(writer.count, expiring, is_consistent=None)
         writer.finish()
         bar.finish()
+    if reader.refusal is not None:
+        session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are exported as permanent keys")
+    elif undecided.count:
+        what = "exported as permanent (a node before 0.8 cannot rule out a ttl)"
+        session.output.warn(undecided.line(what), always=True)
     # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
     is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
     if not is_consistent:
@@ -252,24 +260,12 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     return _Exported(writer.count, expiring, is_consistent)
 
 
-def _marker_of_expiring_keys(session: Session, prefix: bytes, committed: int) -> Callable[[KeyPage], KeyPage] | None:
-    """Return what marks the expiring keys of a page, or None if the export may go on without knowing them.
-
-    Raises:
-        CtlError: `refused` if the credential is limited to prefixes, and the rule is not overridden.
-    """
-    try:
-        return ExpiringKeys(session, prefix, committed=committed).mark
-    except CtlError as error:
-        if error.status != HTTPStatus.FORBIDDEN:
-            raise
-        if allowed_prefixes(error):  # a proxy that hides raftctl/ gets only the warning
-            why = "a credential that is limited to prefixes cannot tell which keys expire"
-            hint = "use a credential for all keys; if no exported key has a ttl, add --override ttl-known"
-            rule = unknown("ttl-known", why, "access to raftctl/ttl/", hint=hint, overridable=True)
-            enforce(with_overrides([rule], session.flags.override), "export keys")
-    session.output.warn("raftctl/ttl/ cannot be read, so any keys with a ttl are exported as permanent keys")
-    return None
+def _enforce_ttl_known(session: Session) -> None:
+    """Refuse the export of a limited credential from an earlier node, unless the rule is overridden."""
+    why = "a node before 0.8 does not tell a credential that is limited to prefixes which keys expire"
+    hint = "use a credential for all keys; if no exported key has a ttl, add --override ttl-known"
+    rule = unknown("ttl-known", why, "access to raftctl/ttl/", hint=hint, overridable=True)
+    enforce(with_overrides([rule], session.flags.override), "export keys")
 
 
 def _poll_commit_index(session: Session) -> int | None:
@@ -309,7 +305,7 @@ def import_keys(
             cluster=cluster,
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
-            findings=[_whole_export(completeness), *_ttl_known(completeness)],
+            findings=[_whole_export(completeness), _ttl_known(completeness)],
             steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
             details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
         )
@@ -377,13 +373,14 @@ def _whole_export(completeness: Completeness) -> Finding:
     return finding("whole-export", not completeness.is_cut, measured, "a complete export", hint=hint, overridable=True)
 
 
-def _ttl_known(completeness: Completeness) -> list[Finding]:
-    """Return the rule that no key of the file may have had a ttl, if the file leaves that open."""
+def _ttl_known(completeness: Completeness) -> Finding:
+    """Return the rule that the file does not leave open whether a key had a ttl."""
+    required = "a listing that marks expiring keys"
     if not completeness.unknown_ttl:
-        return []
-    why = f"the credential that listed {counted(completeness.unknown_ttl, 'key')} could not tell which of them expire"
-    hint = "list the keys with a credential for all keys; to import them as permanent keys, add --override ttl-known"
-    return [unknown("ttl-known", why, "a listing that marks expiring keys", hint=hint, overridable=True)]
+        return finding("ttl-known", True, 'no key has "expiring": null', required, overridable=True)
+    why = f"the listing could not tell whether {counted(completeness.unknown_ttl, 'key')} had a ttl"
+    hint = "list the keys again, from nodes of 0.8 or later; to import them as permanent keys, add --override ttl-known"
+    return unknown("ttl-known", why, required, hint=hint, overridable=True)
 
 
 class _ClusterKeys:

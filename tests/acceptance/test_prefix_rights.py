@@ -86,9 +86,12 @@ def test_a_limited_token_renews_an_expiring_key_and_sees_it_go(make_cluster: Clu
     cluster = make_cluster()
     begin(cluster)
     follower = cluster.followers()[0]
+    cluster.raftctl("kv", "put", "jobs/plain", "v")
     path = "/v1/kv/jobs/owner?forward=proxy&ttl="
     revision = follower.client.put(f"{follower.url}{path}1h", content=b"me", headers=SHOP).json()["revision"]
     assert follower.client.get(f"{follower.url}/v1/kv?prefix=raftctl/ttl/", headers=SHOP).status_code == 403
+    assert [item["expiring"] for item in cluster.raftctl("kv", "list", "jobs/", "-o", "json").data["items"]] == [True, False]
+    assert "jobs/owner" not in cluster.raftctl("kv", "export", "jobs/").stdout
     renewal = follower.client.patch(f"{follower.url}{path}1s", headers=SHOP | {"if-match": f'"{revision}"'})
     assert renewal.json()["revision"] == revision
     watch = "kv", "watch", "--after", str(revision), "--count", "1", "-o", "jsonl"

@@ -24,6 +24,7 @@ import msgspec
 import respx
 
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
+from raft_engine.common.ttl_keys import expiring_revisions
 from raft_engine.management.protocol import schema
 from raftctl import __version__
 from raftctl.actions import survey
@@ -443,6 +444,8 @@ class FakeCluster:
             query = {
                 name: value.encode("latin-1") for name, value in parse_qsl(request.url.query.decode(), encoding="latin-1")
             }
+            if "expiry" in query:
+                return self._page_with_expiry(query)
             items = [
                 {
                     "key": name.decode("utf-8", "replace"),
@@ -469,6 +472,18 @@ class FakeCluster:
         else:
             self.keys[key] = (request.content, 100 + len(self.requests))
         return httpx.Response(200, json={"log_id": log_id(101), "revision": 100 + len(self.requests)})
+
+    def _page_with_expiry(self, query: dict[str, bytes]) -> httpx.Response:
+        stored = [(key, *item) for key, item in sorted(self.keys.items())]
+        rows = [row for row in stored if row[0].startswith(query.get("prefix", b"")) and row[0] > query.get("after", b"")]
+        page = rows[: int(query["limit"])]
+        revisions = dict(expiring_revisions(stored))
+        body = {
+            "rows": page,
+            "next": page[-1][0] if len(page) < len(rows) else None,
+            "expiring": [{"key": key} for key, _, revision in page if revisions.get(key) == revision],
+        }
+        return httpx.Response(200, content=msgspec.msgpack.encode(body), headers={"content-type": "application/vnd.msgpack"})
 
     def _write_all(self, operations: list[Json]) -> httpx.Response:
         named = [(base64.b64decode(operation["key_base64"]), operation) for operation in operations]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 
 import pytest
 
@@ -34,6 +35,18 @@ def keys(cluster, monkeypatch):
     return cluster.keys
 
 
+@pytest.fixture
+def earlier(cluster, monkeypatch):
+    """The nodes do not say which rows expire."""
+    monkeypatch.setattr(cluster, "_page_with_expiry", lambda _query: problem(400, "unknown_parameter"))
+
+
+@pytest.fixture(params=["present", "earlier"])
+def any_release(request):
+    if request.param == "earlier":
+        request.getfixturevalue("earlier")
+
+
 def exported(raftctl, prefix=""):
     return [json.loads(line)["key"] for line in raftctl(f"kv export {prefix}").out.splitlines()]
 
@@ -59,48 +72,78 @@ def test_put_refuses_a_ttl_beside_an_older_node(cluster, raftctl, dry_run):
     assert not cluster.keys
 
 
-def test_an_export_skips_and_counts_expiring_keys(keys, raftctl, tmp_path):
+def test_an_export_skips_and_counts_expiring_keys(keys, any_release, raftctl, tmp_path):
     assert exported(raftctl) == ["a/overwritten", "a/plain"]
     data = raftctl(f"kv export --to {tmp_path / 'file'} -o json").data
     assert (data["keys"], data["expiring"]) == (2, 2)
 
 
-@pytest.mark.parametrize("singly", [False, True])
+def test_a_page_is_one_read(cluster, keys, raftctl):
+    paths = []
+    cluster.hooks.append(lambda request: paths.append(request.url.path))
+    items = raftctl("kv list a/ --limit 2 -o json").data["items"]
+    assert (["expiring" in item for item in items], paths.count("/v1/kv")) == ([False, False], 1)
+
+
+def around_each_read(cluster, first, then):
+    """Change the keys before and after each read of the prefix `b`. Both functions get a new revision."""
+    answer = cluster._key_value
+
+    def write_and_answer(request):
+        if request.url.params.get("prefix") != "b" or "expiry" in request.url.params:
+            return answer(request)
+        revision = NEW + 2 * len(cluster.requests)
+        cluster.keys |= first(revision)
+        reply = answer(request)
+        cluster.keys = {key: item for key, item in (cluster.keys | then(revision + 1)).items() if item}
+        return reply
+
+    cluster._key_value = write_and_answer
+
+
+WRITES = {
+    "nothing": lambda _revision: {},
+    "put": lambda revision: {b"b": (b"v", revision)},
+    "put once": lambda _revision: {b"b": (b"v", NEW)},
+    "put with ttl": lambda revision: with_ttl(b"b", revision),
+    "remove": lambda _revision: {b"b": None, record_key(b"b"): None},
+}
+
+
 @pytest.mark.parametrize(
-    ("first", "then", "is_exported"),
+    ("first", "then", "is_quick", "mark"),
     [
-        (with_ttl(b"b", NEW), {}, False),
-        (with_ttl(b"b", NEW), with_ttl(b"b", NEW + 1), False),
-        (with_ttl(b"b", NEW), {b"b": None, record_key(b"b"): None}, False),
-        ({b"b": (b"v", NEW)}, {}, True),
-        ({b"b": (b"v", NEW)}, {b"b": (b"w", NEW + 1)}, True),
-        (with_ttl(b"b", NEW) | {b"b": (b"v", NEW + 1)}, {}, True),
+        ("put with ttl", "nothing", False, True),
+        ("put with ttl", "put with ttl", True, None),
+        ("put with ttl", "remove", False, None),
+        ("put once", "nothing", False, False),
+        ("put", "put", True, False),
+        ("put", "remove", True, False),
+        ("put", "remove", False, None),
     ],
-    ids=["expiring", "written again", "expired", "permanent", "permanent and busy", "made permanent"],
 )
-def test_a_key_that_is_written_during_an_export(cluster, keys, raftctl, monkeypatch, singly, first, then, is_exported):
-    """`first` happens after the records were listed, and `then` after the key was read."""
-    monkeypatch.setattr(expiring_keys, "_RECORDS_PER_LOOK_UP", 1 if singly else 1000)
-    mark = expiring_keys.ExpiringKeys.mark
-    start = expiring_keys.ExpiringKeys.__init__
+def test_no_row_of_an_earlier_node_is_dropped(cluster, earlier, raftctl, monkeypatch, first, then, is_quick, mark):
+    monkeypatch.setattr(expiring_keys, "TTL_MIN_S", math.inf if is_quick else 0)
+    around_each_read(cluster, WRITES[first], WRITES[then])
+    assert [item.get("expiring", False) for item in raftctl("kv list b -o json").data["items"]] == [mark]
 
-    def start_and_write(self, *arguments, **options):
-        start(self, *arguments, **options)
-        keys.update(first)
 
-    def write_and_mark(self, page):
-        for key, item in then.items():
-            keys.pop(key) if item is None else keys.update({key: item})
-        return mark(self, page)
+@pytest.mark.parametrize("option", ["", "--quiet", "-o jsonl"])
+def test_an_export_keeps_and_names_an_undecided_key(cluster, earlier, raftctl, monkeypatch, option):
+    monkeypatch.setattr(expiring_keys, "TTL_MIN_S", 0)
+    around_each_read(cluster, WRITES["put"], WRITES["remove"])
+    ran = raftctl(f"kv export b {option}")
+    assert (json.loads(ran.out)["key"], "ttl): b" in ran.err) == ("b", True)
 
-    monkeypatch.setattr(expiring_keys.ExpiringKeys, "__init__", start_and_write)
-    monkeypatch.setattr(expiring_keys.ExpiringKeys, "mark", write_and_mark)
-    assert exported(raftctl, "b") == ["b"] * is_exported
+
+def test_a_needless_override_is_accepted(keys, raftctl, tmp_path):
+    raftctl(f"kv export --to {tmp_path / 'file'} --override ttl-known")
+    raftctl(f"kv import {tmp_path / 'file'} --override ttl-known")
 
 
 @pytest.fixture
-def limited(cluster, monkeypatch):
-    """The credential may read only the keys below `a/`."""
+def limited(cluster, earlier, monkeypatch):
+    """The credential may read only the keys below `a/`, on earlier nodes."""
     answer = cluster._key_value
 
     def refuse_records(request):
