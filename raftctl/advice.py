@@ -85,11 +85,19 @@ class Command:
 
     def on_cluster(self, options: Mapping[str, object]) -> Self:
         """Return the command with the options that choose a cluster. The command's own options take precedence."""
-        present_options = {**self.options, **self.cluster_options}
-        already_set = {name for name, value in present_options.items() if value}
-        if "c" in already_set:  # the command names its own context with -c, and must not get the credentials of another
+        if self._has_option("c"):  # the command names its own context, and must not get the credentials of another
             return self
-        added = {name: value for name, value in options.items() if name not in already_set}
+        return self._with_missing(options)
+
+    def with_config(self, file: object) -> Self:
+        """Return the command with the configuration file in which its context is found. None adds nothing."""
+        return self._with_missing({"config": file})
+
+    def _has_option(self, name: str) -> bool:
+        return bool(self.options.get(name) or self.cluster_options.get(name))
+
+    def _with_missing(self, options: Mapping[str, object]) -> Self:
+        added = {name: value for name, value in options.items() if not self._has_option(name)}
         return self._copy_with(cluster_options={**self.cluster_options, **added})
 
     @property
@@ -137,9 +145,9 @@ class TypedCommand(Command):
         kept = {name: value for name, value in self.options.items() if name not in options}
         return self._copy_with(options=kept | options)
 
-    def on_cluster(self, options: Mapping[str, object]) -> Self:  # noqa: ARG002
-        """Return the command itself, which already chooses its cluster."""
-        return self
+    def on_cluster(self, options: Mapping[str, object]) -> Self:
+        """Return the command with the options that were not typed. They belong to its own context."""
+        return self._with_missing(options)
 
 
 class EngineCommand(Command):

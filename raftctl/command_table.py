@@ -553,6 +553,11 @@ def reaches_cluster(path: str) -> bool:
     return path in COMMANDS and not (COMMANDS[path].is_local or _group_of(path).is_local)
 
 
+def works_on_directory(path: str) -> bool:
+    """Return whether a command finds its cluster through the cluster's directory."""
+    return path.partition(" ")[0] in {"cluster", "cert", "token"}
+
+
 def repeated_options(path: str, typed: Mapping[str, object]) -> Mapping[str, object]:
     """Return the options that advice must repeat when it recommends the command at `path`.
 

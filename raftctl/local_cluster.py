@@ -100,6 +100,10 @@ def sandbox_path(directory: Path | None) -> Path:
         return path_of(str(directory), "--dir", code="usage").absolute()
     if variable("DEV_DIR"):
         return variable_path("DEV_DIR").absolute()
+    return _default_sandbox_path()
+
+
+def _default_sandbox_path() -> Path:
     entry = read_config().contexts.get(CONTEXT)
     return sandbox_of(entry) or state_path() / "dev"
 
@@ -121,6 +125,12 @@ class Sandbox:
     def __init__(self, directory: Path, state: State) -> None:
         self.directory = directory
         self.state = state
+
+    @property
+    def dir_option(self) -> Path | None:
+        """The `--dir` of an advised command, or None if this cluster is the default with and without RAFTCTL_DEV_DIR."""
+        is_default = self.directory == sandbox_path(None) == _default_sandbox_path()
+        return None if is_default else self.directory
 
     # -- create and load ---------------------------------------------------------------------------
 
@@ -360,8 +370,7 @@ class Sandbox:
 
     def hung(self, number: int) -> HungProcessError:
         """Return the error for a node whose process was already running, but does not answer."""
-        is_default_directory = self.directory == sandbox_path(None)
-        stop = Command("dev stop", number, dir=None if is_default_directory else self.directory)
+        stop = Command("dev stop", number, dir=self.dir_option)
         hint = Advice("stop it", stop, "then repeat this command", f"its log is {self.log_path(number)}")
         message = f"the process of node {number} is already running, but does not answer"
         return HungProcessError("not_observed", message, hint=hint)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import atexit
 import fcntl
 import gc
+import os
 import signal
 import socket
 import sys
+import tempfile
 from contextlib import suppress
 from types import SimpleNamespace
 
@@ -25,6 +28,11 @@ pytest_plugins = ["tests.jitter", "tests.leaders", "tests.skips", "tests.tiers"]
 # A shell's background job, and so a CI that is one, is begun with Ctrl-C ignored, and its children
 # inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Hints name RAFTCTL_CONFIG if a default configuration exists, so the developer's own must stay out of sight.
+_CONFIG_HOME = tempfile.TemporaryDirectory(prefix="config-")
+os.environ["XDG_CONFIG_HOME"] = _CONFIG_HOME.name
+atexit.register(_CONFIG_HOME.cleanup)
 
 # No deadline, as a busy machine is no failure.
 settings.register_profile(

@@ -117,7 +117,7 @@ def _check_fits_options(
 ) -> None:
     """Refuse options that an existing local cluster does not have. `directory` is the value of `--dir`."""
     cluster = f"the local cluster in {sandbox.directory}"
-    remove = Advice("to remove it", Command("dev down", purge=True, dir=directory))
+    remove = Advice("to remove it", Command("dev down", purge=True, dir=directory or sandbox.dir_option))
     is_port_given = base_port != BASE_PORT  # the default counts as not given
     if is_port_given and base_port != sandbox.base_port:
         message = f"the ports of {cluster} start at {sandbox.base_port}, not at {base_port}"
@@ -162,7 +162,7 @@ def _wait_until_healthy(session: Session, sandbox: Sandbox) -> Observation:
             health = health_of(observed)
             if health.condition is Condition.OK and all(map(sandbox.is_listening, sandbox.state.nodes)):
                 return observed
-            _check_no_data_lost(observed)
+            _check_no_data_lost(sandbox, observed)
             if damaged := [status.node_id for status in observed.statuses if status.cannot_start]:
                 message = f"the nodes are running, but {node_list(damaged, 'has', 'have')} damaged files"
                 raise CtlError("not_observed", message, hint=_TO_REPAIR)
@@ -181,7 +181,7 @@ def _better_poll(previous: Observation, latest: Observation) -> Observation:
     return previous if was_cut_short else latest
 
 
-def _check_no_data_lost(observed: Observation) -> None:
+def _check_no_data_lost(sandbox: Sandbox, observed: Observation) -> None:
     """Fail if waiting cannot help: a node's log has reverted, or too few nodes have their data to elect a leader."""
     if observed.leader is not None:
         reverted = [node for node, one in observed.targets.items() if one.state == Flow.REVERTED and not one.revert_armed]
@@ -191,7 +191,7 @@ def _check_no_data_lost(observed: Observation) -> None:
     emptied = [status.node_id for status in observed.statuses if observed.is_new_incarnation(status)]
     majority_has_data = 2 * len(emptied) < len(observed.membership.voters)
     if emptied and not majority_has_data:
-        start_over = Advice("to start over", Command("dev down", purge=True), "then", Command("dev up"))
+        start_over = _down_and_up(sandbox, purge=True).under("to start over")
         raise _data_lost(emptied, Advice("to keep the data that is left", Command("doctor", c=CONTEXT), start_over))
 
 
@@ -206,7 +206,12 @@ def _restart_hint(sandbox: Sandbox, observed: Observation) -> Advice:
     if not logs:
         doctor = Command("doctor", c=CONTEXT)
         return Advice("to find the cause", doctor, f"the logs are in {sandbox.directory}")
-    return Advice(f"see the log: {logs}", "to restart all nodes", Command("dev down"), "then", Command("dev up"))
+    return Advice(f"see the log: {logs}", _down_and_up(sandbox, purge=False).under("to restart all nodes"))
+
+
+def _down_and_up(sandbox: Sandbox, *, purge: bool) -> Advice:
+    directory = sandbox.dir_option
+    return Advice(Command("dev down", purge=purge, dir=directory), "then", Command("dev up", dir=directory))
 
 
 def _write_context(sandbox: Sandbox, *, dry_run: bool) -> bool:

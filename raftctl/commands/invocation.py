@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
 from raftctl import signals
 from raftctl.advice import Advice, Command
 from raftctl.command_table import COMMANDS, FOR_KEYS, Needs, Works, unsupported_options
+from raftctl.config.environment import variable_set
 from raftctl.config.settings import Engine, Flags
 from raftctl.config.warning import warnings_to
 from raftctl.deadline import timeout_meaning_of
@@ -42,6 +43,7 @@ class Invocation:
         self._dispatch = dispatch
         self._flags = flags or Flags()
         self._session: Session | None = None
+        self._variables = ExitStack()
 
     @property
     def session(self) -> Session:
@@ -55,10 +57,13 @@ class Invocation:
         """Add parsed options, which take precedence. A session of the earlier options is dropped."""
         self._flags = flags.over(self._flags)
         self._session = None
+        if flags.config is not None:  # as a variable, it also reaches a raftctl that a runbook starts
+            self._variables.enter_context(variable_set("CONFIG", str(flags.config)))
 
     def close(self) -> None:
         if self._session is not None:
             self._session.close()
+        self._variables.close()
 
     def run_nested(self, command: Command, flags: Flags) -> tuple[Session, CtlError | None]:
         """Run another command as if it had been typed after `flags`. Return that command's session and error."""

@@ -111,6 +111,7 @@ _COMMON_DECLARATIONS: Final = (
     option("--engine ENGINE", "The cluster's engine: raft or etcd.", case_sensitive=False),
     option("--user NAME", "etcd user name, or NAME:PASSWORD."),
     option("--password-file FILE", "File with the user's password (or RAFTCTL_PASSWORD)."),
+    option("--config FILE", "File with the contexts (or RAFTCTL_CONFIG)."),
     option("--color WHEN", "auto, always or never; NO_COLOR is respected.", case_sensitive=False),
     option("--quiet -q", "Print no notes on stderr."),
     option("--verbose -v", "Print every request, and every rule of a plan, on stderr."),

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -118,6 +118,9 @@ def show(session: Session, run: RunArgument) -> None:
         "next": journal.next_commands,
         "records": list(journal.records),
     }
+    if journal.next_commands:
+        with suppress(CtlError):  # a journal can be read without a valid configuration
+            session.output.settings_for_advice = _session_of_run(session, journal).settings
     view = _journal_view(journal, receipt)
     session.output.show("run", data, view, items=list(journal.records), names=[journal.run_id])
 
@@ -215,6 +218,7 @@ def _resume_or_abort(session: Session, run: str, *, undo: bool) -> None:
     with reporting(session):
         journal = _find_or_import_journal(session, run)
     run_session = _session_of_run(session, journal)
+    session.output.settings_for_advice = run_session.settings
     # Only a session that was opened for this run is closed here.
     with nullcontext() if run_session is session else closing(run_session):
         if session.flags.dry_run:

@@ -25,7 +25,8 @@ from raftctl.config.durations import parse_duration
 from raftctl.config.node_number import parse_number
 from raftctl.config.settings import Engine
 from raftctl.errors import CtlError, usage
-from raftctl.output.prompt import is_interactive
+from raftctl.output import second_try
+from raftctl.output.prompt import Tier, is_interactive, missing_options
 from raftctl.session import Session
 
 
@@ -259,20 +260,31 @@ def _word_as_node(session: Session, word: str, *, node_of_option: int | None) ->
 
 
 def _word_as_upto(session: Session, word: str | None, example: Command) -> str:
-    """Return the bare argument of `purge-log` as a value of `--upto`. `example` is the command for the error's hint.
+    """Return the bare argument of `purge-log` as a value of `--upto`. `example` is the command for an invalid word.
 
     Raises:
         CtlError: `usage` if the word is missing or no limit; `not_supported` on etcd, where no limit would help.
     """
     if session.settings.engine is Engine.ETCD:
         raise CtlError("not_supported", "purge-log does not work on etcd", hint=instead_on_etcd("purge-log"))
-    hint = Advice("give the index of the last entry to delete", "or", _with_dry_run(session, example))
+    give_index = "give the index of the last entry to delete"
     if word is None:
-        raise usage("missing option --upto", hint)
+        raise usage("missing option --upto", Advice(give_index, _to_purge_whole_log(session)))
     try:
         return _upto(word)
     except ValueError as error:
-        raise usage(f"invalid index: {error}", hint) from error
+        raise usage(f"invalid index: {error}", Advice(give_index, "or", _with_dry_run(session, example))) from error
+
+
+def _to_purge_whole_log(session: Session) -> Advice:
+    """Return the second try of a `purge-log` without a limit. A script also gets what a person would be asked for."""
+    assert session.typed is not None, "a fix of doctor names its limit"
+    options: dict[str, object] = {"upto": "snapshot"}
+    if not is_interactive(session.settings):
+        options["snapshot"] = True
+        if not session.flags.dry_run:
+            options |= missing_options(session.settings, Tier.MODERATE, cluster="")
+    return second_try.completed(session.typed, "or", options)
 
 
 def _note_kept_space(session: Session, observed: Observation, purges: Sequence[Action], *, is_default_node: bool) -> None:

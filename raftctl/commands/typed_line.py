@@ -13,12 +13,12 @@ from raftctl.advice import Command, Placeholder, TypedCommand
 from raftctl.command_table import PREFERRED
 from raftctl.config.settings import Flags
 from raftctl.errors import without_passwords
+from raftctl.output.cluster_options import ACCESS
 from raftctl.text import quoted
 
 _RUNBOOK_VALUES: Final = "set"
 """The option with the values of a runbook's parameters, which may be secret."""
 _STANDARD_INPUT: Final = frozenset({"-", "/dev/stdin"})
-_BEFORE_COMMAND: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
 _NOT_OPTIONS: Final = ("is_fix", "rebuild_interval_s")
 _SHORT_NAMES: Final = {"context": "c", "endpoint": "e", "output": "o"}
 
@@ -46,7 +46,7 @@ def command_to_repeat(ctx: typer.Context, path: str, values: Mapping[str, Any], 
     common |= {"e": [*flags.endpoint], "override": [*flags.override], "user": flags.user_without_password}
     if _RUNBOOK_VALUES in options:
         options[_RUNBOOK_VALUES] = [Placeholder("NAME=VALUE") for _ in options[_RUNBOOK_VALUES]]
-    before = {name: _masked(common.pop(name)) for name in ("c", "e", *_BEFORE_COMMAND)}
+    before = {name: _masked(common.pop(name)) for name in ("config", "c", "e", *ACCESS)}
     after = {name: _masked(value) for name, value in (options | common).items() if value is not None and value is not False}
 
     command = TypedCommand(PREFERRED.get(path, path), *_masked([*arguments, *ctx.args]), **after)

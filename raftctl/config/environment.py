@@ -5,11 +5,12 @@ table.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Final
 
 VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
-    "CONFIG": ("~/.config/raftctl/config.toml", "The configuration file."),
+    "CONFIG": ("~/.config/raftctl/config.toml", "The configuration file. `--config` takes precedence."),
     "STATE": ("~/.local/state/raftctl", "Directory of journals, receipts and local clusters."),
     "CONTEXT": ("current-context", "As `--context`."),
     "ENDPOINT": ("of the context", "As `--endpoint`; several are separated by commas or spaces."),
@@ -42,6 +43,21 @@ def variable(name: str) -> str | None:
     """Return the value of RAFTCTL_`name` without surrounding white space, or None if the variable is unset or empty."""
     assert name in VARIABLES, name
     return unquoted(os.environ.get(f"RAFTCTL_{name}", "")) or None
+
+
+@contextmanager
+def variable_set(name: str, value: str) -> Iterator[None]:
+    """Set RAFTCTL_`name` within a block, for this process and for the programs that it starts."""
+    full_name = f"RAFTCTL_{name}"
+    before = os.environ.get(full_name)
+    os.environ[full_name] = value
+    try:
+        yield
+    finally:
+        if before is None:
+            del os.environ[full_name]
+        else:
+            os.environ[full_name] = before
 
 
 def etcdctl_variable(name: str) -> str | None:

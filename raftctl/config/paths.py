@@ -42,7 +42,11 @@ def variable_path(name: str) -> Path:
 
 def config_path() -> Path:
     """Return the path of the configuration file, whether or not the file exists."""
-    return variable_path("CONFIG") if variable("CONFIG") else _of_user(platformdirs.user_config_path) / "config.toml"
+    return variable_path("CONFIG") if variable("CONFIG") else default_config_path()
+
+
+def default_config_path() -> Path:
+    return _of_user(platformdirs.user_config_path) / "config.toml"
 
 
 def state_path() -> Path:

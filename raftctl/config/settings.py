@@ -35,7 +35,7 @@ from raftctl.errors import CtlError, usage
 Choice = TypeVar("Choice", bound=enum.StrEnum)
 
 REQUEST_TIMEOUT_S: Final = 5.0
-_TLS_FILES: Final = ("cacert", "cert", "key")
+TLS_FILES: Final = ("cacert", "cert", "key")
 POLL_TIMEOUT_S: Final = 1.0
 """Timeout for a status poll of several nodes: several round trips to another continent."""
 _DEFAULT_OF_ETCDCTL: Final = "etcdctl's default"
@@ -94,6 +94,7 @@ class Flags(NamedTuple):
     engine: Engine | None = None
     user: str | None = None
     password_file: Path | None = None
+    config: Path | None = None
 
     @property
     def user_without_password(self) -> str | None:
@@ -288,7 +289,7 @@ class Settings:
         from_env = variable(name.upper())
         if from_env is not None:
             return Written(from_env, f"RAFTCTL_{name.upper()}")
-        if name in _TLS_FILES and (of_etcdctl := self._written_for_etcdctl(name)) is not None:
+        if name in TLS_FILES and (of_etcdctl := self._written_for_etcdctl(name)) is not None:
             return of_etcdctl
         entry: str | None = getattr(self.context, name, None) if self.context else None
         return None if entry is None else Written(entry, self._where_in_file(name))
@@ -333,6 +334,11 @@ class Settings:
         if self.always_tls:
             return tuple(_with_scheme(url, "https") for url in urls)
         return tuple(urls)
+
+    @property
+    def where_endpoints(self) -> str:
+        """The option, variable or key that holds the endpoints."""
+        return self._written_endpoints().where
 
     @property
     def has_default_endpoint(self) -> bool:
@@ -406,16 +412,16 @@ class Settings:
     @property
     def _has_certificates_in_option_or_context(self) -> bool:
         sources = [source for source in (self.flags, self.context) if source is not None]
-        return any(getattr(source, name) is not None for source in sources for name in _TLS_FILES)
+        return any(getattr(source, name) is not None for source in sources for name in TLS_FILES)
 
     @property
     def _has_certificates_in_any_source(self) -> bool:
-        return any(self._written(name) is not None for name in _TLS_FILES)
+        return any(self._written(name) is not None for name in TLS_FILES)
 
     @property
     def may_mean_plaintext(self) -> bool:
         """Whether the settings contradict each other: certificates force TLS, but every endpoint says `http://`."""
-        has_certificates_in_option = any(getattr(self.flags, name) for name in _TLS_FILES)
+        has_certificates_in_option = any(getattr(self.flags, name) for name in TLS_FILES)
         if self.endpoints_are_of_context and has_certificates_in_option:
             return False  # an option takes precedence over the context, so TLS is meant
         written = self._written_endpoints().texts

@@ -15,10 +15,10 @@ from raft_engine.common.progress import ProgressBar
 from raftctl import signals
 from raftctl.advice import Advice, Command, Hint, Labelled, TypedCommand
 from raftctl.cluster.sites import Site
-from raftctl.command_table import repeated_options
 from raftctl.config.settings import ColorChoice, OutputFormat, Settings
 from raftctl.errors import CtlError, with_reasons
 from raftctl.output import document, streams
+from raftctl.output.cluster_options import aimed
 from raftctl.output.folding import folded, folded_step
 from raftctl.output.status_line import StatusLine
 from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
@@ -46,8 +46,6 @@ class _Frame(NamedTuple):
 
 _QUOTED: Final = ("| ", "$ ")
 """The prefixes of a line that a runbook's command printed, and of a line that shows such a command."""
-_ACCESS: Final = ("engine", "token_file", "cacert", "cert", "key", "user", "password_file")
-"""The options that give access to a cluster. Recommended commands repeat them."""
 _UNKNOWN_CONFIG_PATH: Final = "node.toml"
 """The `--config` of a recommended `raft-engine` command whose node is down, or too old to report its real paths."""
 _STAND_IN_ITEM: Final = "the items"
@@ -67,6 +65,8 @@ class Output:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
+        self.settings_for_advice = settings
+        """The settings of the cluster that advice is about. A run may belong to another context than the command."""
         self.warnings: list[str] = []
         self.acted = False
         """Whether a change was sent. If so, the exit code must report the change's outcome, whatever happens
@@ -245,17 +245,7 @@ class Output:
         is_raftctl = command.program == Command.program  # subclasses of `Command` name other programs
         if not is_raftctl or "help" in command.options:
             return command
-        return command.on_cluster(repeated_options(command.path, self._typed_options()))
-
-    def _typed_options(self) -> dict[str, object]:
-        """Return the options of the command line that choose the cluster, and give access to it."""
-        flags = self._settings.flags
-        try:
-            endpoints = ",".join(self._settings.endpoints) if flags.endpoint else None
-        except CtlError:  # an invalid URL may hold a password
-            return {}
-        flags = flags.but(user=flags.user_without_password)
-        return {"c": flags.context, "e": endpoints} | {name: getattr(flags, name) for name in _ACCESS}
+        return aimed(command, self.settings_for_advice)
 
     def _drawn_advice(self, label: str, hint: Hint, stream: TextIO, tone: Tone = Tone.PLAIN) -> str:
         """Return advice with one step on each line, aligned after the label."""

@@ -41,13 +41,14 @@ CLUSTER = Pods
 def advice(raftctl, cluster, monkeypatch):
     """Run a command in a pod, and return its output on one line, which must have no advice for machines."""
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
-    monkeypatch.setenv("RAFTCTL_ENDPOINT", ",".join(Pods.address(node)["management"] for node in cluster.nodes))
+    endpoints = ",".join(Pods.address(node)["management"] for node in cluster.nodes)
+    monkeypatch.setenv("RAFTCTL_ENDPOINT", endpoints)
 
     def run(line="doctor"):
         result = raftctl(line, code=None)
         text = " ".join((result.out + result.err).split())
         assert not FOR_MACHINES.search(text), text
-        return text
+        return text.replace(f" -e {endpoints}", "")
 
     return run
 

@@ -53,7 +53,7 @@ def test_a_frozen_node_must_be_stopped_first(cluster, raftctl, running, tmp_path
     cluster.down[3] = REFUSED
     error = raftctl(f"{line} --timeout 1s -o json", code=code).error
     assert "already running" in error["message"]
-    assert error["hint_commands"] == [["raftctl", "dev", "stop", "3"]]
+    assert error["hint_commands"] == [["raftctl", "dev", "stop", "3", "--dir", str(raftctl.config.with_name("dev"))]]
 
 
 @pytest.mark.parametrize("line", ["dev up", "dev start 3"])

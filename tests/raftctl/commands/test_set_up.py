@@ -279,6 +279,7 @@ def test_dev_up_does_not_wait_for_a_failed_node_and_says_how_to_start_it_anew(cl
     cluster.nodes[2].update(state="shutdown", fatal="no space left")
     monkeypatch.setattr(Deadline, "again", lambda *_, **__: pytest.fail("it waits"))
     sandbox = SimpleNamespace(
+        dir_option=None,
         endpoints=[url(node) for node in (1, 2, 3)],
         check_alive=lambda: None,
         state=SimpleNamespace(nodes={1: 0, 2: 0, 3: 0}),
