@@ -66,6 +66,11 @@ class Deadline:
         if self.is_default:
             self._ends_at += seconds
 
+    def restart_if_default(self) -> None:
+        """Restart the clock after the command has made progress, unless the operator chose the deadline."""
+        if self.is_default:
+            self.restart()
+
     def lift(self) -> None:
         """Remove the limit. `seconds` keeps its value, which still bounds `within`."""
         self._has_limit = False

@@ -223,6 +223,11 @@ class CtlError(Exception):
         return self.code in UNKNOWN_OUTCOMES
 
     @property
+    def is_still_reading(self) -> bool:
+        """Whether a node's wait has ended while its read of the data made progress. A node before 0.8 never says so."""
+        return self.code == "timed_out" and self.measured.get("reading") is True
+
+    @property
     def is_transient(self) -> bool:
         """Whether the same request may succeed in a moment. A change must be repeated with the same request id."""
         return self.code in _TRANSIENT

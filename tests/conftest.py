@@ -88,6 +88,12 @@ def tmp_path(tmp_path):
     return through_link(tmp_path)
 
 
+@pytest.fixture(autouse=True)
+def _no_earlier_read():
+    """A long read of one test must not show in the status of the next test's nodes."""
+    pacer.ReadPacer.progressed_at = float("-inf")
+
+
 @pytest.fixture
 def pauses(monkeypatch):
     """The pacers that ended a step, once for each. None of them pauses."""

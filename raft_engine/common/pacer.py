@@ -12,14 +12,18 @@ so the pacer does not see them.
 If there has been no report for 50 ms, the work does not pause. Otherwise each step is followed by a
 pause of 0.25 to 9 times the step's duration. Each report of a late timer or sync doubles that
 factor, and each report without such a delay reduces the factor by a tenth.
+
+A read of the whole state pauses for no longer than it works (`ReadPacer`). Such a read also shows that it makes
+progress (`is_reading`), so that a client can tell a large state from a node that hangs.
 """
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from typing import Final, TypeVar
+from typing import ClassVar, Final, TypeVar
 
 T = TypeVar("T")
 
@@ -33,6 +37,12 @@ PAUSE_MAX_S: Final = 0.05
 FACTOR_MIN: Final = 0.25
 FACTOR_MAX: Final = 9.0
 """The pause in multiples of the step's duration: the work gets at least a tenth of the time."""
+READ_FACTOR_MAX: Final = 1.0
+"""The same for a read of the whole state, which gets at least half of the time."""
+LONG_READ_S: Final = 5.0
+"""A shorter read is not reported, so the frequent scrubs of a small state do not hide that a node is stuck."""
+READ_STEP_MAX_S: Final = 15.0
+"""A long read counts as making progress for this time after each step."""
 _RECOVERY: Final = 0.9
 """A reported delay doubles the pause factor. A report without a delay multiplies the factor by this
 number.
@@ -100,9 +110,39 @@ class Pacer:
             self.begin_step()
 
 
-def paced(steps: Iterable[T]) -> Iterator[T]:
-    """Yield `steps`, with a `Pacer` between them. A step includes the work of the consumer."""
-    pacer = Pacer()
+class ReadPacer(Pacer):
+    """Paces a read of the whole state, for a digest, a backup, a snapshot or a transfer.
+
+    An operator or a follower usually waits for such a read. Longer pauses would not even help the clients, because
+    their changes pile up behind the read's view, and have to be written when it ends.
+    """
+
+    progressed_at: ClassVar[float] = -math.inf
+    """When any long read of this process last ended a step."""
+
+    def __init__(self, hurry: threading.Event | None = None) -> None:
+        super().__init__(hurry, READ_FACTOR_MAX)
+        self._is_long_from = time.monotonic() + LONG_READ_S
+
+    def note_progress(self) -> None:
+        """Record a step for `is_reading`, without a pause."""
+        now = time.monotonic()
+        if now >= self._is_long_from:
+            ReadPacer.progressed_at = now
+
+    def pause(self) -> None:
+        self.note_progress()
+        super().pause()
+
+
+def is_reading() -> bool:
+    """Return whether a long read is making progress in this process. Any read counts, because reads wait for each other."""
+    return time.monotonic() - ReadPacer.progressed_at < READ_STEP_MAX_S
+
+
+def paced(steps: Iterable[T], pacer: Pacer | None = None) -> Iterator[T]:
+    """Yield `steps`, with a pacer between them, by default a `ReadPacer`. A step includes the work of the consumer."""
+    pacer = pacer or ReadPacer()
     for step in steps:
         yield step
         pacer.pause()

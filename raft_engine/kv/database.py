@@ -35,7 +35,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 import apsw
 
 from raft_engine.common.cleanup import on_error
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.pacer import ReadPacer
 from raft_engine.errors import RaftError, SnapshotDeferred, Stopped, StorageError
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, Block
 from raft_engine.kv.connections import (
@@ -632,9 +632,11 @@ class Pinned:
             copy.pragma("synchronous", "OFF")
             if self.meta.format != UNCHECKED_FORMAT:
                 add_checksums(copy)
+            pacer = ReadPacer()
             with copy.backup("main", self.connection, "main") as backup:
                 while True:
                     is_done = backup.step(_PAGES_PER_STEP)
+                    pacer.note_progress()
                     if is_done or self._why_closed:  # for a closed view, `_reading` raises the error
                         break
             self._verify_frames()
@@ -651,7 +653,7 @@ class Pinned:
         """
         has_checksums = self.meta.format != UNCHECKED_FORMAT
         checks = ["quick_check(1)", "integrity_check(remembered)"] if has_checksums else ["integrity_check(1)"]
-        pacer = Pacer()
+        pacer = ReadPacer()
 
         def pause_or_abort() -> bool:
             """Pause for clients. SQLite aborts its check if the result is true."""

@@ -39,7 +39,7 @@ import apsw
 
 from raft_engine.common.cleanup import on_error
 from raft_engine.common.durable import WRITE_BEHIND_BYTES
-from raft_engine.common.pacer import DEMAND, paced
+from raft_engine.common.pacer import paced
 from raft_engine.errors import Damaged, RaftError, SnapshotDeferred, StorageError
 from raft_engine.kv.connections import has_checksums, uri_of
 from raft_engine.kv.database import Database, Pinned
@@ -258,11 +258,7 @@ class HeldDatabase:
             return False
         if self._digest.is_over:
             return True
-        if self.for_digest.share_read < _WORTH_WAITING_SHARE:
-            return False
-        # At most half of the work is left. So the sender wins unless its pauses for clients double the time.
-        pause_s_per_working_s = DEMAND.factor
-        return pause_s_per_working_s < 1
+        return self.for_digest.share_read >= _WORTH_WAITING_SHARE  # pauses for clients at most double the time of the rest
 
     # --- sending a copy ---------------------------------------------------------------------------
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.errors import RaftError
+from raft_engine.kv.digests import Digest
 from raft_engine.management.admission import Bodies
 from raft_engine.management.authentication import NOBODY, Authentication, Caller, check_again
 from raft_engine.management.control import NodeControl
@@ -60,6 +61,8 @@ class Context:
         self.poll_replies: Final = ReplyBudget(POLLS_BYTES_MAX)
         self.read_replies: Final = ReplyBudget(READS_BYTES_MAX)
         self.backups: Final = KeptBackups()
+        self.awaited_digests: Final[dict[int, Digest]] = {}
+        """The latest digests of a current state whose requests have timed out, by their log index."""
         self.watchers: Final = Watchers(node, self.raft)
         self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)
         """The number of replies by method, route (never the path itself) and status."""

@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.deployment import here
+from raft_engine.common.pacer import is_reading
 from raft_engine.lifecycle.early_copy import CopyProgress
 from raft_engine.management.control import NodeControl
 from raft_engine.management.protocol import schema
@@ -121,6 +122,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         building_snapshot=metrics.building_snapshot,
         restoring=_restoring_body(metrics),
         early_copy=UNSET if early_copy is None else early_copy_body(early_copy),
+        reading=is_reading() or UNSET,
         transfer_to=metrics.transfer_to,
         last_quorum_acked_ms_ago=_rounded(metrics.last_quorum_acked_ms_ago),
         election_timeout_max_ms=node.election_timeout_max_ms,

@@ -71,6 +71,8 @@ from raft_engine.types.unreadable import UNREADABLE
 
 PAUSE_PER_READ: Final = 1000
 """The pause between two rounds, in multiples of the duration of a read."""
+USUAL_READ_BYTES_PER_S: Final = 100e6
+"""The speed from which the duration of a read is estimated, if the node has not measured it."""
 PAUSE_PER_FAILED_READ: Final = 4
 """The additional pause after an examination has failed, in multiples of its duration."""
 PAUSE_MIN_S: Final = 60.0
@@ -182,7 +184,7 @@ class Scrub:
         """The file that records when the last clean read ended, and how long it took."""
         age_s, read_s = _read_stamp(self._stamp)
         self._read_took_s = read_s
-        """How long the last clean read took, or 0 if that is not known."""
+        """How long the last clean read took or would have taken, or 0 if that is not known."""
         first_pause_s = self._first_pause_s(age_s)
         due_in_s = 0 if self._has_finding else first_pause_s
         self._step = asyncio.create_task(self._begin_after(due_in_s), name="raft-scrub")
@@ -355,6 +357,9 @@ class Scrub:
         directory also waits for a leader, because only a comparison with other nodes can verify it.
         """
         metrics = self._raft.metrics()
+        awaits_first_data = metrics.leader is not None and metrics.applied.index == 0
+        if awaits_first_data and not self._has_finding:
+            return False  # a new member would make the voters read their states while it receives its snapshot
         awaits_leader = self._is_unverified_copy and metrics.leader is None
         return not (self.damage.is_halted or awaits_leader or metrics.recovery or metrics.restoring)
 
@@ -430,15 +435,28 @@ class Scrub:
         """Check the log, wait for the read, and compare its result. Return the voters' answers, if the read has succeeded."""
         await self._check_log()
         await _until_over(digest)
+        await self._record_duration(digest)
         if digest.value.cancelled():
             return {}
         if (error := digest.value.exception()) is not None:
             self._record_read_error(error)
             return {}
-        if digest.took_s:
-            self._read_took_s = digest.took_s
         await in_thread(_write_stamp, self._stamp, self._read_took_s)
         return await self._poll_and_compare(digest)
+
+    async def _record_duration(self, digest: Digest) -> None:
+        """Record how long a read of the whole state takes, which decides when the next round begins.
+
+        The duration is estimated if the digest came with an installed file, or if its read was cancelled. After the
+        shortest pause, this node would make all voters read again, and its mark would interrupt their unfinished reads.
+        """
+        is_complete = not digest.value.cancelled() and digest.value.exception() is None
+        if is_complete and digest.took_s:
+            self._read_took_s = digest.took_s
+        elif is_complete or not self._has_finding:  # an estimate must not delay the round that may clear a finding
+            with suppress(OSError):
+                file_bytes = await in_thread(lambda: self._store.file_bytes)
+                self._read_took_s = max(self._read_took_s, file_bytes / USUAL_READ_BYTES_PER_S)
 
     async def _check_log(self) -> None:
         """Stop the engine if a log segment was removed or cut short, as a read of that segment would."""

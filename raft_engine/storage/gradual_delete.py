@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raft_engine.common.cleanup import on_error
-from raft_engine.common.pacer import paced
+from raft_engine.common.pacer import Pacer, paced
 from raft_engine.storage.files import Files
 
 STEP_BYTES: Final = 8 * 1024 * 1024
@@ -40,7 +40,7 @@ def free(files: Files, descriptor: int) -> None:
     try:
         if files.has_name(descriptor):
             return
-        for size in paced(reversed(range(STEP_BYTES, files.size(descriptor), STEP_BYTES))):
+        for size in paced(reversed(range(STEP_BYTES, files.size(descriptor), STEP_BYTES)), Pacer()):
             files.cut(descriptor, size)
     finally:
         files.close(descriptor)

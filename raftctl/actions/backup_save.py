@@ -32,7 +32,7 @@ from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError, ExitCode, ignoring
+from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
@@ -567,8 +567,13 @@ class Saver:
     def _first_part(self, node: int, backup_id: str) -> BackupPart | None:
         """Return the beginning of a backup, or None if the node is still making the backup."""
         wait_s = self._session.deadline.server_wait_s(_FIRST_PART_POLL_S, is_needed=True)
-        with ignoring("timed_out"):
+        try:
             return self._session.engine.backup_part(node, backup_id, 0, FIRST_BYTES, wait_s=wait_s)
+        except CtlError as error:
+            if error.code != "timed_out":
+                raise
+            if error.is_still_reading:
+                self._session.deadline.restart_if_default()
         return None
 
     def _fetch_and_verify(
@@ -632,6 +637,8 @@ class Saver:
             failures_in_a_row = 0
             latest_report = part
             yield part
+            if part.data:
+                self._session.deadline.restart_if_default()
             offset += len(part.data)
             if time.monotonic() - asked_at < _FAST_PART_S:
                 part_bytes = min(2 * part_bytes, PART_BYTES_MAX)

@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raft_engine.common.programs import ENCODING_CAUSE, SUPPLY_DIGEST, differing_parts, hashes_own_snapshot, in_parts
+from raftctl.actions.digest_wait import await_digests
 from raftctl.advice import Advice, Command, EngineCommand, Hint, Labelled
 from raftctl.checks.advice import workable
 from raftctl.cluster.models import DigestReply, index_of
@@ -285,7 +286,7 @@ def _why_skipped(observed: Observation, node: int) -> str:
 
 
 def _digests_at(session: Session, nodes: Sequence[int], index: int | None) -> Answers:
-    return session.client.digests(nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))
+    return await_digests(session, nodes, index, wait_s=session.deadline.server_wait_s(WAIT_S_MAX, is_needed=True))
 
 
 def _are_at_same_entry(observed: Observation, nodes: Sequence[int]) -> bool:

@@ -117,6 +117,11 @@ class HttpClusterClient:
         where = "" if at is None else f"at={at}&"
         return self._get_each(nodes, f"/v1/digest?{where}wait={_duration(wait_s)}", models.DigestReply, wait_s=wait_s)
 
+    def resume_digest(self, node: int, index: int, *, wait_s: float) -> models.DigestReply | CtlError:
+        """Go on waiting for the digest of a node's current state, whose request has timed out and named this index."""
+        path = f"/v1/digest?resume={index}&wait={_duration(wait_s)}"
+        return self._get_each([node], path, models.DigestReply, wait_s=wait_s)[node]
+
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, models.NodeSettings | CtlError]:
         if tokens_tag:
             return self._get_each(nodes, "/v1/settings/compare", models.NodeSettings, {"if-match": f'"{tokens_tag}"'})

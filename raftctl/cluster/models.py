@@ -294,6 +294,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     fatal_code: str | None = None
     free_bytes: int | None = None
     early_copy: EarlyCopyStatus | None = None
+    reading: bool = False
     log_bytes: int | None = None
     kv: KeyValueCounts | None = None
     snapshot_is_point: bool = False

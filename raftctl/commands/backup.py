@@ -86,7 +86,7 @@ _KINDS: Final = {
 }
 
 
-@timeout_means(_SAVE_WITHIN_S)
+@timeout_means(_SAVE_WITHIN_S, is_extended=True)
 def save(
     session: Session,
     target: Annotated[str, argument("FILE|DIR|-", "A file, a directory for dated files, or - for stdout.")],

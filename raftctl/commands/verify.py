@@ -15,7 +15,7 @@ keys, and minutes for ten million.
 """
 
 
-@timeout_means(_TIMEOUT_S)
+@timeout_means(_TIMEOUT_S, is_extended=True)
 def digest(
     session: Session,
     at: Annotated[

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from raft_engine.common.run_record import RunProgress
+from raftctl.actions.digest_wait import await_digests
 from raftctl.advice import Advice, Command, EngineCommand
 from raftctl.checks.findings import Finding, LockHolder
 from raftctl.checks.recovery_advice import for_needed_voter, has_lost_vote
@@ -223,7 +224,7 @@ def _doubt_about_data(session: Session, node: int) -> str:
     Raises:
         CtlError: The node could not be checked.
     """
-    reply = session.client.digests([node], None, wait_s=_READ_S)[node]
+    reply = await_digests(session, [node], None, wait_s=_READ_S)[node]
     if isinstance(reply, CtlError):
         fault = _reported_fault(node, reply)
         return f"its data fails a check: {fault}"

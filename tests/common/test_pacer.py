@@ -66,6 +66,24 @@ def test_work_may_have_a_lower_limit_for_its_pauses(machine):
     assert machine.pause_after(0.002) == 0.006
 
 
+def test_a_read_gets_half_of_the_time_however_late_the_event_loop_is(machine, monkeypatch):
+    monkeypatch.setattr(pacer, "threading", SimpleNamespace(Event=lambda: SimpleNamespace(wait=machine.paused.append)))
+    machine.ticks(10, applied=1, late_ms=8)
+    for step_s in pacer.paced([0.002, 0.004]):
+        machine.now += step_s
+    assert machine.paused == pytest.approx([0.002, 0.004])
+
+
+def test_a_read_shows_progress_once_it_is_long_and_until_it_hangs(machine):
+    machine.pacer = pacer.ReadPacer()
+    machine.pause_after(pacer.LONG_READ_S / 2)
+    assert not pacer.is_reading()
+    machine.pause_after(pacer.LONG_READ_S)
+    assert pacer.is_reading()
+    machine.now += pacer.READ_STEP_MAX_S
+    assert not pacer.is_reading()
+
+
 def test_a_late_event_loop_lengthens_pauses_until_it_recovers(machine):
     machine.ticks(10, applied=1, late_ms=8)
     assert machine.pause_after(0.002) == 0.002 * FACTOR_MAX

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.common.pacer import Demand
 from raft_engine.errors import Damaged, StorageError, StorageFailed
 from raft_engine.kv import disk_store, file_transfer, layer_writer, open_views, reserved_file
 from raft_engine.kv.commands import BadCommand, Put
@@ -341,7 +340,6 @@ def test_the_end_of_a_file_waits_for_a_check_that_is_nearly_done(stores, monkeyp
     begun, may_end, log = threading.Event(), threading.Event(), stores("sm")
     monkeypatch.setattr(file_transfer, "LARGE_FILE_BYTES", 1)
     monkeypatch.setattr(file_transfer, "CHECKED_FROM_BYTES", 1)
-    monkeypatch.setattr(file_transfer, "DEMAND", Demand())
     monkeypatch.setattr(Pinned, "check_structure", check_structure)
     fill(log, b"a")
     with closing(log.store.hold_file()) as held:

@@ -480,6 +480,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         sync_ms: The median time in which the log has written and synced its last 15 batches. The field is
             omitted until the engine has synced five.
         early_copy: The copy of the leader's database that a rebuild has asked for. Otherwise the field is omitted.
+        reading: Whether a long read of the node's data, as for a digest, is making progress. If not, the field is omitted.
         leader_priority: The node's `raft.leader_priority`.
         stalled_recently: Whether, within the last 20 times `stall_timeout_ms`, the node has waited for its disk
             long enough for a leader to hand over.
@@ -535,6 +536,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     early_copy: EarlyCopyBody | UnsetType = UNSET
     leader_priority: int = 0
     stalled_recently: bool = False
+    reading: bool | UnsetType = UNSET
 
 
 class ClientBody(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ from typing import Final
 
 from raft_engine.api.backup import Backup
 from raft_engine.api.backup_stream import BackupStream, PartGoneError
+from raft_engine.common.pacer import is_reading
 from raft_engine.lifecycle.uploaded_backup import Part
 from raft_engine.management.convert import log_id_body
 from raft_engine.management.endpoint import Call, Routes, acted
@@ -147,7 +148,9 @@ async def fetch(call: Call) -> Reply:
     backup = await kept.ready(call.wait_s)
     if backup is None:
         hint = "repeat the request with a longer wait"
-        raise ProblemError(RefusalCode.TIMED_OUT.value, "the backup is still being created", hint=hint)
+        raise ProblemError(
+            RefusalCode.TIMED_OUT.value, "the backup is still being created", hint=hint, measured={"reading": is_reading()}
+        )
     if isinstance(backup, BackupStream):
         return await _fetch_stream(call, kept, backup)
     return _fetch_whole(call, kept, backup)

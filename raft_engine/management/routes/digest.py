@@ -11,8 +11,9 @@ from typing import Final
 
 from msgspec import UNSET
 
+from raft_engine.common.pacer import is_reading
 from raft_engine.common.threads import in_thread
-from raft_engine.kv.digests import MARK_DATA, Digest
+from raft_engine.kv.digests import MARK_DATA, MARKS_MAX, Digest
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.convert import barrier_reply
@@ -57,7 +58,7 @@ async def barrier(call: Call, body: schema.BarrierRequest) -> Reply:
     "GET /v1/digest",
     Role.READ,
     "Return the SHA-256 of the current state. With `at`, use the state at that barrier instead.",
-    query=("at", "wait"),
+    query=("at", "resume", "wait"),
     replies={200: schema.DigestReply},
     codes=("digest_not_available", "timed_out"),
 )
@@ -67,7 +68,7 @@ async def digest(call: Call) -> Reply:
     deadline = asyncio.get_running_loop().time() + call.wait_s
     is_of_current_state = "at" not in call.query
     if is_of_current_state:
-        state_digest = await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+        state_digest = await _digest_of_current_state(call, store)
     else:
         state_digest = await _digest_of_mark(call, store)
     # Another thread computes the value, and other requests share its future. With a plain `await`, a cancelled
@@ -75,7 +76,11 @@ async def digest(call: Call) -> Reply:
     value = asyncio.wrap_future(state_digest.value)
     await asyncio.wait((value,), timeout=max(0.0, deadline - asyncio.get_running_loop().time()))
     if not value.done():
-        raise ProblemError(RefusalCode.TIMED_OUT.value, "the digest is still being computed", hint="repeat the request")
+        if is_of_current_state:
+            _keep_for_resume(context.awaited_digests, state_digest)
+        measured = {"index": state_digest.log_id.index, "reading": is_reading()}
+        detail = "the digest is still being computed"
+        raise ProblemError(RefusalCode.TIMED_OUT.value, detail, hint="repeat the request", measured=measured)
     if value.cancelled():
         why = "newer requests replaced this digest before it was computed, or the engine was stopped"
         raise _no_digest(state_digest.log_id.index, why)
@@ -91,6 +96,23 @@ async def digest(call: Call) -> Reply:
         by_file_hash=state_digest.is_by_file_hash or UNSET,
     )
     return json_reply(reply)
+
+
+async def _digest_of_current_state(call: Call, store: KeyValueStore) -> Digest:
+    """Begin a digest, or return the one that `?resume=` names. Beside a writer, a plain repetition would start over."""
+    if "resume" not in call.query:
+        return await in_thread(store.digest_view) if store.views_in_thread else store.digest_view()
+    index = parse_count(call.query["resume"], "resume", 0, _INDEX_MAX)
+    awaited = call.context.awaited_digests.get(index)
+    if awaited is None:
+        raise _no_digest(index, "no recent request for it has timed out")
+    return awaited
+
+
+def _keep_for_resume(awaited: dict[int, Digest], unfinished: Digest) -> None:
+    awaited[unfinished.log_id.index] = unfinished
+    if len(awaited) > MARKS_MAX:
+        del awaited[next(iter(awaited))]
 
 
 async def _digest_of_mark(call: Call, store: KeyValueStore) -> Digest:

@@ -45,6 +45,7 @@ _PARAMETERS: Final[dict[str, str]] = {
     "forward": "With `redirect`, a node that does not lead replies 307 with the leader's address. "
     "With `proxy`, it passes a write of keys on to the leader.",
     "expect": 'The same as `expect` in the body, as JSON, for clients that send no body: {"term":7}.',
+    "resume": "The `measured.index` of a request without `at` that has timed out. The node goes on waiting for that digest.",
     "at": "The log index of a barrier that was created with `digest` set to true.",
     "consistency": "linearizable (default), lease or stale.",
     "timeout": "How long the answer may take: 500ms, 5s. Default 5s.",

@@ -36,7 +36,7 @@ from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
-from raft_engine.common.pacer import Pacer
+from raft_engine.common.pacer import ReadPacer
 from raft_engine.recipes.values.exact import frame_of
 from raft_engine.recipes.values.kinds import (
     KINDS,
@@ -80,7 +80,7 @@ class Frozen:
         self._contents = _copy_reachable(self._root)
         """The contents of each object, by its address. They keep all objects alive."""
         self._hashes: dict[int, bytes] = {}
-        self._pacer = Pacer()
+        self._pacer = ReadPacer()
 
     def digest(self) -> str:
         """Return the SHA-256 in hexadecimal, with pauses for clients. Call this once, in any thread."""

@@ -61,7 +61,7 @@ class Watch:
 
     The wait ends in three cases:
 
-    - The node has made no progress at all for `STALL_S`.
+    - The node has made no progress at all for `STALL_S`. A long read on the node or its leader counts as progress.
     - The operator gave `--timeout`, and that time has passed since the start.
     - The node has come no closer to the leader for `timeout_s`, for example because its transfer keeps starting over.
 
@@ -83,7 +83,7 @@ class Watch:
         if (replication := observed.replication(node)) is not None:
             self.snapshot_bytes = max(self.snapshot_bytes, replication.snapshot_size_bytes)
         progress = (*observed.progress(node), *more)
-        if progress != self.progress:
+        if progress != self.progress or is_snapshot_being_read(observed, node):
             self.progress = progress
             self._last_activity_at = time.monotonic()
         if self._headway.note(observed, node):
@@ -113,6 +113,14 @@ class Watch:
         if time.monotonic() - self._came_closer_at >= limit_s:
             return f"it receives data, but has come no closer to the leader for {human_seconds(limit_s)}"
         return ""
+
+
+def is_snapshot_being_read(observed: Observation, node: int) -> bool:
+    """Return whether the leader may be preparing a snapshot, or the node may be verifying it. No position moves meanwhile."""
+    status = observed.status(node)
+    if status is None or status.stopped:
+        return False
+    return status.reading or (observed.leader is not None and observed.leader.reading)
 
 
 def watch_catch_up(run: Run, target: int, incarnation: str, until: LogId, limit: Limit) -> CatchUp:

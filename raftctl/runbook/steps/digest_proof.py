@@ -32,7 +32,7 @@ from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
 DIGEST_WAIT_S: Final = 45.0
 """How long to wait for a digest before asking again. The time is shorter than the lifetime of the lock."""
 PROOF_S: Final = 1800.0
-"""The time limit for the digests at one marker entry.
+"""The time limit for the digests at one marker entry. It begins anew while a node reports progress.
 
 A node computes each digest once, while writes continue. That takes 8 s for a million keys, and minutes for
 ten million.
@@ -219,6 +219,8 @@ def digests_at(
         _check_will_reach(run, replies.timeouts, index)
         first_timeout = next(iter(replies.timeouts.values()))
         run.note(f"{first_timeout.message}; still waiting")
+        if any(timeout.is_still_reading for timeout in replies.timeouts.values()):
+            again = run.poll(PROOF_S, every_s=0.2)
         if not again():
             raise first_timeout
 

@@ -19,14 +19,14 @@ from raftctl.cluster.observation import Observation
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
-from raftctl.runbook.steps.catch_up import STALL_S, Limit
+from raftctl.runbook.steps.catch_up import STALL_S, Limit, is_snapshot_being_read
 from raftctl.text import human_bytes, human_seconds
 
 RENEW_EVERY_S: Final = 20.0
 """How often the run asks for the copy again. The node keeps the copy for two minutes after each request."""
 _POLL_EVERY_S: Final = 0.1
 _READ_BYTES_PER_S: Final = 20 * 1024 * 1024
-"""The lowest speed at which a node is expected to read its copy back. The node reports no progress meanwhile."""
+"""The lowest speed at which a node is expected to read its copy back. A node before 0.8 reports no progress meanwhile."""
 
 
 def can_copy_early(observed: Observation, target: int) -> bool:
@@ -116,7 +116,9 @@ class EarlyCopy:
                     stall = Deadline(STALL_S + is_reading_back * stored_bytes / _READ_BYTES_PER_S)
                     bar.update(stored_bytes, copy.size_bytes, "bytes copied")
                 if stall.is_over:
-                    return "it makes no progress"
+                    if not is_snapshot_being_read(self._run.client.observe(full_timeout_for=[self._target]), self._target):
+                        return "it makes no progress"
+                    stall = Deadline(STALL_S)
                 if not again():
                     return f"it is not done after the {human_seconds(limit_s)} that --timeout allows"
                 self.renew()

@@ -429,6 +429,30 @@ def test_only_a_download_to_a_file_is_said_to_resume_after_a_timeout(cluster, ra
     assert "resume" in of_file["hint"]
 
 
+@pytest.mark.parametrize(
+    ("option", "reading", "code"), [("", True, 0), ("", False, 7), ("--timeout 1h", True, 7), ("--timeout 3h", True, 7)]
+)
+def test_only_an_explicit_timeout_ends_a_backup_that_makes_progress(
+    cluster, raftctl, clock, monkeypatch, option, reading, code
+):
+    data, written, made_at = backup_of(KEYS), [], clock.now + 7200
+
+    def slow_part(client, _node, _backup_id, begin, _count, **_options):
+        clock.sleep(1000)
+        if clock.now < made_at:
+            raise CtlError("timed_out", "the backup is still being created", measured={"reading": reading})
+        if client._http.deadline.is_over:
+            raise CtlError("out_of_time", "no time is left")
+        return BackupPart(data[begin : begin + 10] if begin else data[:-100], len(data), hashlib.sha256(data).hexdigest())
+
+    monkeypatch.setattr("raftctl.output.streams.write_bytes", written.append)
+    monkeypatch.setattr(HttpClusterClient, "begin_backup", lambda *_arguments, **_options: BackupReply("7"))
+    monkeypatch.setattr(HttpClusterClient, "backup_part", slow_part)
+    monkeypatch.setattr(HttpClusterClient, "drop_backup", lambda *_arguments: None)
+    raftctl(f"backup save - {option}", code=code)
+    assert (b"".join(written) == data) == (code == 0)
+
+
 RECORD = BackupRecord(
     taken_at="2026-01-01T00:00:00Z",
     last_log_id=RecordedLogId(1, 1, 9),

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from raftctl.output import render
-from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem
+from tests.raftctl.fake_cluster import DIGEST, REFUSED, log_id, problem, timeout_of
 
 
 def at(index, digest=DIGEST, **more):
@@ -187,6 +187,29 @@ def test_a_digest_of_a_restored_cluster_stays_beside_its_node_in_80_columns(clus
     lines = raftctl("verify digest --color never", code=10).out.splitlines()
     assert lines[1:4] == [f"   1  {DIGEST}", f"   2  {DIGEST}", "   3  -"]
     assert "node 3: the digest is still being computed" in lines
+
+
+@pytest.mark.parametrize(
+    ("options", "reading", "code"),
+    [
+        ("", True, 0),
+        ("--at 101", True, 0),
+        ("--timeout 2h", True, 0),
+        ("--timeout 15m", True, 10),
+        ("--timeout 0", True, 10),
+        ("", False, 10),
+    ],
+)
+def test_only_an_explicit_timeout_ends_a_digest_that_makes_progress(cluster, raftctl, clock, options, reading, code):
+    def late(request):
+        asked.append(request.url.params.get("at" if "--at" in options else "resume"))
+        clock.now += timeout_of(request) - 5
+        return problem(504, "timed_out", measured={"index": 101, "reading": reading})
+
+    asked = []
+    cluster.answers("/v1/digest", *[late] * 5, method="GET", node=3)
+    raftctl(f"verify digest {options}", code=code)
+    assert set(asked[1:]) <= {"101"}
 
 
 def test_an_entry_can_be_named(cluster, raftctl):

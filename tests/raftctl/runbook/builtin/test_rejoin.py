@@ -330,6 +330,37 @@ def test_a_digest_that_takes_its_time_is_waited_for_at_the_same_mark(cluster, ra
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("reading", [True, False])
+def test_a_comparison_outlasts_its_limit_only_while_the_node_reads(cluster, raftctl, clock, reading):
+    def late(_request):
+        clock.now += 45
+        return problem(504, "timed_out", measured={"reading": reading})
+
+    cluster.answers("/v1/digest", *[late] * 50, method="GET", node=1)
+    assert (raftctl(LINE, code=None).code == 0, cluster.wipes) == (reading, int(reading))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("reader", "option", "code"), [(1, "", 0), (3, "", 0), (2, "", 8), (3, "--timeout 1m", 8)])
+def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader, option, code):
+    cluster.restores_for[3] = 60
+    moves = cluster._time_goes_by
+
+    def reads_for_six_minutes() -> None:
+        if cluster.restores:  # the rollback has ended the transfer
+            cluster.restores_for[3] = 0
+        left = cluster.restores_for[3]
+        moves()
+        if cluster.restores_for[3] < left:
+            clock.now += 6.0
+            cluster.nodes[3]["restoring"]["restored_bytes"] = 0
+            cluster.nodes[reader]["reading"] = True
+
+    cluster._time_goes_by = reads_for_six_minutes
+    raftctl(f"{LINE} {option}", code=code)
+
+
+@pytest.mark.slow
 def test_unequal_digests_are_14_and_the_node_is_named(cluster, raftctl):
     other = {"index": 101, "digest": "cd" * 32, "algorithm": "sha256"}
     cluster.answers_later("/v1/digest", httpx.Response(200, json=other), method="GET", node=3)
