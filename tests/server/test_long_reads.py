@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import threading
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from raft_engine.common import pacer
 from raft_engine.kv.database import Pinned
 from raft_engine.server import scrub
+from raft_engine.types.log_id import LogId
 from tests.polling import until
 from tests.server.node_cluster import Cluster
 
@@ -74,3 +77,13 @@ async def test_a_read_that_was_cancelled_is_not_repeated_after_the_shortest_paus
     (await cluster.ask("POST", cluster.leader(), "/v1/barrier", json={"digest": True})).raise_for_status()
     await until(lambda: len(planned) == 3)
     assert min(planned.values()) > 100 * scrub.PAUSE_MIN_S
+
+
+async def test_a_member_that_awaits_its_first_data_begins_no_round(cluster, monkeypatch):
+    node = cluster.nodes[cluster.leader()]
+    its_scrub = node.store._digests.on_mark.__self__
+    assert its_scrub._can_begin()
+    empty = msgspec.structs.replace(node.raft.metrics(), applied=LogId(0, 0, 0))
+    with monkeypatch.context() as patch:
+        patch.setattr(its_scrub, "_raft", SimpleNamespace(metrics=lambda: empty))
+        assert not its_scrub._can_begin()

@@ -115,6 +115,13 @@ def test_no_copy_is_planned_or_asked_for_if_it_cannot_help(cluster, raftctl, opt
     assert not any("early" in f"{path}{body}" for _, _, path, body in cluster.mutations if "/v1/kv" not in path)
 
 
+@pytest.mark.slow
+def test_a_copy_that_waits_for_a_long_read_has_not_stalled(cluster, raftctl):
+    cluster.step_bytes = 0
+    cluster.nodes[3]["reading"] = True
+    assert "that --timeout allows" in raftctl(f"{LINE} --timeout 50s").err
+
+
 def test_a_refused_run_discards_the_copy(cluster, raftctl):
     cluster.answers("/v1/digest", httpx.Response(200, json={"index": 101, "digest": BROKEN}), method="GET", node=1)
     assert raftctl(f"{LINE} -o json", code=5).error["rule_ids"] == ["source-agrees"]
