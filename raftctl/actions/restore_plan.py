@@ -28,7 +28,8 @@ Two kinds of disk are special:
 The cluster keeps no record of deleted keys, so `backup restore-keys` can bring back a key that a client has
 since deleted.
 
-A key that has a ttl in the backup is never restored, because it would come back as a permanent key.
+A key that has a ttl in the backup is never restored, because it would come back as a permanent key. A key that
+has a ttl only in the cluster is written even if its value is equal, provided that another value would be overwritten.
 
 The command needs `--confirm` if it deletes keys, or if it selects all keys and overwrites any. It also
 needs `--confirm` to overwrite 100 or more keys that make up most of the backup.
@@ -37,7 +38,7 @@ needs `--confirm` to overwrite 100 or more keys that make up most of the backup.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
 import msgspec
@@ -46,8 +47,9 @@ from raft_engine.common.ttl_keys import RECORD_PREFIX, expiring_revisions, recor
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import BackupFile, Row
 from raftctl.actions.backup_history import History
+from raftctl.actions.expiring_keys import ExpiringKeys
 from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys
-from raftctl.actions.key_requests import pages, read_key
+from raftctl.actions.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
 from raftctl.errors import CtlError
@@ -133,6 +135,7 @@ class RestorePlan(Plan, frozen=True, kw_only=True):
 
     changes: Changes
     keys: Mapping[Fate, Keys]
+    with_ttl: TtlEffects
     remarks: list[Hint]
 
 
@@ -190,11 +193,17 @@ class _Tally(msgspec.Struct):
         keys: The keys that differ, by their fate.
         not_in_backup: The keys that the request names, but the backup lacks.
         selected_count: How many keys of the backup the request selects.
+        ttl_marks: The selected keys that have a ttl in the cluster (True), or may have one (None).
+        equal: Those of them that have the backup's value.
+        with_ttl: What happens to the keys of `ttl_marks`.
     """
 
     keys: dict[Fate, Keys]
     not_in_backup: set[bytes]
     selected_count: int = 0
+    ttl_marks: dict[bytes, bool | None] = {}
+    equal: set[bytes] = set()
+    with_ttl: TtlEffects = msgspec.field(default_factory=TtlEffects)
 
 
 class Planner:
@@ -216,7 +225,7 @@ class Planner:
         about = self._backup.about
         tally = self._compare(changes)
         self._check_named_keys(tally.not_in_backup)
-        effect = self._effect(tally.keys)
+        effect = self._effect(tally.keys, changes.count)
         remarks = self._remarks(tally)
         return RestorePlan(
             name="restore_keys",
@@ -225,10 +234,11 @@ class Planner:
             tier=effect.tier,
             has_work=bool(effect.written or effect.deleted),
             findings=self._findings(effect.deleted),
-            steps=[*self._lines(tally.keys, Fate.ADDED, Fate.REPLACED, Fate.DELETED), *remarks],
-            details=self._details(cluster, effect, tally.keys),
+            steps=[*self._lines(tally.keys, Fate.ADDED, Fate.REPLACED, Fate.DELETED), *tally.with_ttl.lines, *remarks],
+            details=self._details(cluster, effect, tally.keys) | tally.with_ttl.json_fields,
             changes=changes,
             keys=tally.keys,
+            with_ttl=tally.with_ttl,
             remarks=remarks,
         )
 
@@ -246,15 +256,35 @@ class Planner:
                 elif row.key.startswith(RECORD_PREFIX):
                     expiring.update(expiring_revisions([row]))
 
-        last_index = self._backup.about.last_log_id.index
-        for change in differences(read_and_count_backup(), self._present()):
-            fate = fate_of(change, self._request, self._history, last_index)
-            if fate is not None:
-                tally.keys[fate].add(change.key)
+        def note_equal(key: bytes) -> bool:
+            may_expire = key in tally.ttl_marks
+            if may_expire:
+                tally.equal.add(key)
+            return may_expire
+
+        for change in differences(read_and_count_backup(), self._present(tally.ttl_marks), note_equal):
+            self._decide(change, changes, tally)
+        self._withdraw_expiring(changes, tally, expiring)
+        _note_ttl_effects(changes, tally)
+        return tally
+
+    def _decide(self, change: Change, changes: Changes, tally: _Tally) -> None:
+        """Count a difference, and add it to `changes` if the request covers it."""
+        key = change.key
+        fate = fate_of(change, self._request, self._history, self._backup.about.last_log_id.index)
+        has_ttl = tally.ttl_marks.get(key, False)
+        if self._request.missing and change.value is not None:
+            tally.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
+        if fate is None:
+            return
+        if key not in tally.equal:
+            tally.keys[fate].add(key)
             if fate in {Fate.ADDED, Fate.REPLACED, Fate.DELETED}:
                 changes.add(change)
-        self._withdraw_expiring(changes, tally, expiring)
-        return tally
+        elif fate is Fate.REPLACED and has_ttl:
+            changes.add(change)
+        else:
+            tally.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
 
     def _withdraw_expiring(self, changes: Changes, tally: _Tally, expiring: Mapping[bytes, int]) -> None:
         """Take the writes of expiring keys out of the plan. The records are known only after many keys were read.
@@ -272,9 +302,11 @@ class Planner:
                 continue
             if expiring.get(change.key) == change.saved or (damaged_records and record_key(change.key) in damaged_records):
                 changes.withdraw(change.key)
-                tally.keys[Fate.EXPIRING].add(change.key)
+                fate = Fate.EXPIRING
             else:
-                tally.keys[Fate.ADDED if change.revision is None else Fate.REPLACED].add(change.key)
+                fate = Fate.ADDED if change.revision is None else Fate.REPLACED
+            if change.key not in tally.equal:
+                tally.keys[fate].add(change.key)
 
     def _check_named_keys(self, not_in_backup: set[bytes]) -> None:
         """Refuse named keys that the backup lacks, unless the request is to delete such keys."""
@@ -298,7 +330,7 @@ class Planner:
             "keys": {fate.value: {"count": of_fate.count, "names": of_fate.names} for fate, of_fate in keys.items()},
         }
 
-    def _effect(self, keys: Mapping[Fate, Keys]) -> Effect:
+    def _effect(self, keys: Mapping[Fate, Keys], change_count: int) -> Effect:
         request = self._request
         replaced = keys[Fate.REPLACED].count
         replaces_most_keys = replaced >= _MANY_KEYS and 2 * replaced > (self._backup.summary.keys or 0)
@@ -306,7 +338,7 @@ class Planner:
         # `Effect.replaced` counts values that give way to older ones. A replay of committed writes brings newer ones.
         replays_committed_writes = request.is_replay and not request.unconfirmed
         return Effect(
-            written=keys[Fate.ADDED].count + replaced,
+            written=change_count - keys[Fate.DELETED].count,
             replaced=0 if replays_committed_writes else replaced,
             deleted=keys[Fate.DELETED].count,
             is_cluster_wide=replaces_most_keys or selects_all_keys,
@@ -342,20 +374,31 @@ class Planner:
         words = _WORDS_OF_REPLAY if self._request.is_replay else _WORDS_OF_RESTORE
         return [keys[fate].line(words[fate]) for fate in fates if keys[fate].count]
 
-    def _present(self) -> Iterator[Row]:
-        """Yield the chosen keys as the cluster has them now, in order."""
-        rows = self._present_by_name() if self._request.only else self._present_by_prefix()
-        return (row for row in rows if self._request.selects(row.key))
+    def _present(self, ttl_marks: dict[bytes, bool | None]) -> Iterator[Row]:
+        """Yield the chosen keys as the cluster has them now, in order. Add the mark of each to `ttl_marks` first."""
+        request = self._request
+        reader = ExpiringKeys(self._session, request.prefix)
+        if not request.only:
+            for page in reader.pages(request.prefix):
+                ttl_marks |= page.ttl_marks()
+                yield from (row for row in map(Row._make, page.rows) if request.selects(row.key))
+        for key in filter(request.selects, sorted(request.only)):
+            page = next(reader.pages(key, limit=1))  # if the key exists, it is the first with this prefix
+            if page.rows and (row := Row._make(page.rows[0])).key == key:
+                ttl_marks |= page.ttl_marks()
+                yield row
 
-    def _present_by_prefix(self) -> Iterator[Row]:
-        for page in pages(self._session, self._request.prefix, "rows"):
-            yield from map(Row._make, page.rows)
 
-    def _present_by_name(self) -> Iterator[Row]:
-        for key in sorted(self._request.only):
-            self._session.deadline.restart()
-            if (found := read_key(self._session, key)) is not None:
-                yield Row(key, found.value, found.revision)
+def _note_ttl_effects(changes: Changes, tally: _Tally) -> None:
+    """Note which of the final changes affect a key with a ttl."""
+    if not tally.ttl_marks:
+        return
+    for change in changes:
+        if change.value is None:
+            effect = TtlEffect.DELETED
+        else:
+            effect = TtlEffect.MADE_PERMANENT if change.key in tally.equal else TtlEffect.OVERWRITTEN
+        tally.with_ttl.add(change.key, effect, tally.ttl_marks.get(change.key, False))
 
 
 def _in_words(effect: Effect) -> str:
@@ -366,10 +409,13 @@ def _in_words(effect: Effect) -> str:
     return delete if effect.deleted else write
 
 
-def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Change]:
+def differences(
+    wanted: Iterator[Row], present: Iterator[Row], includes_equal: Callable[[bytes], bool] = lambda _key: False
+) -> Iterator[Change]:
     """Yield the changes that turn the `present` rows into the `wanted` rows. Both are sorted by key.
 
     Each is a `Change(key, wanted value, present revision, wanted revision)`, with None for a side that lacks the key.
+    `includes_equal` gets each key with equal values, and returns whether to yield a change for it all the same.
     """
     wanted_row = next(wanted, None)
     present_row = next(present, None)
@@ -381,7 +427,7 @@ def differences(wanted: Iterator[Row], present: Iterator[Row]) -> Iterator[Chang
             yield Change(present_row.key, None, present_row.revision)
             present_row = next(present, None)
         else:
-            if wanted_row.value != present_row.value:  # a replacement
+            if wanted_row.value != present_row.value or includes_equal(wanted_row.key):  # a replacement
                 yield Change(wanted_row.key, wanted_row.value, present_row.revision, wanted_row.revision)
             wanted_row = next(wanted, None)
             present_row = next(present, None)

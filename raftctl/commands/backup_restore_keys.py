@@ -40,7 +40,7 @@ def restore_keys(
 
     Unless you pass --missing or --after, the backup's values overwrite newer values in the cluster. A key
     that a client changes during the restore is skipped and listed (exit code 10). Keys below raftctl/ and
-    keys with a ttl are never restored.
+    keys with a ttl in the backup are never restored. A restored key is permanent.
     """
     selections = [prefix is not None, bool(only), every]
     if selections.count(True) != 1:
@@ -103,11 +103,13 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
 def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None:
     """Show what was restored. If any key was skipped, the exit code is 10."""
     raced = writer.raced
+    plan.with_ttl.withdraw(raced)
     skipped = [raced, plan.keys[Fate.CLUSTER_IS_NEWER], plan.keys[Fate.UNCONFIRMED]]
     skipped_names = [name for keys in skipped for name in keys.names]
     skipped_count = sum(keys.count for keys in skipped)
     data = {
         **plan.details,
+        **plan.with_ttl.json_fields,
         "written": writer.written,
         "deleted": writer.deleted,
         "skipped": skipped_names,
@@ -118,7 +120,11 @@ def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None
     if writer.deleted:
         headline += f", deleted: {writer.deleted:,}"
     # The plan's steps list all planned changes. If a client has won a race, not all of them were made.
-    details = [raced.line("skipped (changed by a client in the meantime)"), *plan.remarks] if raced.count else plan.steps
+    details = (
+        [raced.line("skipped (changed by a client in the meantime)"), *plan.with_ttl.lines, *plan.remarks]
+        if raced.count
+        else plan.steps
+    )
     if skipped_count:
         session.exit_code = ExitCode.DEGRADED
     indented = [Labelled("  ", line) for line in details]

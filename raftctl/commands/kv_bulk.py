@@ -24,6 +24,7 @@ from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, K
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
 from raftctl.actions.key_requests import allowed_prefixes, count_keys, pages, until_decided
 from raftctl.actions.perform import approve
+from raftctl.actions.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, enforce, finding, unknown, with_overrides
 from raftctl.cluster.models import KeyPage, index_of
@@ -284,6 +285,7 @@ def import_keys(
 
     The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
     A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
+    Without --missing, a key with a ttl becomes permanent, even if it already has the value.
     """
     with opened(file) as (stream, name), closing(Changes()) as changes:
         rows, completeness = _read_valid_file(stream, name)
@@ -291,7 +293,7 @@ def import_keys(
         cluster = until_decided(session, session.observe_with_leader).cluster
         session.engine.stay_with_cluster()
         cluster_keys = _ClusterKeys(session)
-        added, replaced, kept, reserved = _compare_with_cluster(cluster_keys, rows, changes, only_missing=missing)
+        added, replaced, kept, reserved, with_ttl = _compare_with_cluster(cluster_keys, rows, changes, only_missing=missing)
         session.deadline.restart()
         replaces_most_keys = replaced.count >= _MANY_KEYS and 2 * replaced.count > cluster_keys.count()
         if not completeness.keys:
@@ -306,13 +308,20 @@ def import_keys(
             tier=Effect(written=changes.count, replaced=replaced.count, is_cluster_wide=replaces_most_keys).tier,
             has_work=changes.count > 0,
             findings=[_whole_export(completeness), _ttl_known(completeness)],
-            steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *remarks],
-            details={"written": changes.count, "replaced": replaced.count, "unchanged": kept.count, "keys": replaced.names},
+            steps=[*_lines({"added": added, "overwritten (--missing skips these)": replaced}), *with_ttl.lines, *remarks],
+            details={
+                "written": changes.count,
+                "replaced": replaced.count,
+                "unchanged": kept.count,
+                "keys": replaced.names,
+                **with_ttl.json_fields,
+            },
         )
         if approve(session, plan):
             writer = _writer(session)
             writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
-            _report(session, writer, "written", remarks)
+            with_ttl.withdraw(writer.raced)
+            _report(session, writer, "written", [*with_ttl.lines, *remarks], **with_ttl.json_fields)
 
 
 def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes, bytes]], Completeness]:
@@ -329,21 +338,23 @@ class _Comparison(NamedTuple):
     Attributes:
         added: The keys that the cluster does not have.
         replaced: The keys that get another value.
-        kept: The keys that already have the value, or that `--missing` leaves alone.
+        kept: The keys that already have the value and no ttl, or that `--missing` leaves alone.
         reserved: The keys below raftctl/, which are not imported.
+        with_ttl: What happens to the keys that have a ttl in the cluster.
     """
 
     added: Keys
     replaced: Keys
     kept: Keys
     reserved: Keys
+    with_ttl: TtlEffects
 
 
 def _compare_with_cluster(
     cluster_keys: _ClusterKeys, rows: Iterable[tuple[bytes, bytes]], changes: Changes, *, only_missing: bool
 ) -> _Comparison:
     """Compare sorted keys and values with those of the cluster, and add the necessary writes to `changes`."""
-    keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys())
+    keys = _Comparison(added=Keys(), replaced=Keys(), kept=Keys(), reserved=Keys(), with_ttl=TtlEffects())
     for key, value in rows:
         if key.startswith(OWN_PREFIX):
             keys.reserved.add(key)
@@ -354,11 +365,16 @@ def _compare_with_cluster(
             changes.add(Change(key, value, None))
             continue
         present_value, revision = present
-        if only_missing or present_value == value:
+        has_ttl = cluster_keys.has_ttl(key)
+        is_equal = present_value == value
+        if only_missing or (is_equal and not has_ttl):
             keys.kept.add(key)
-        else:
+            keys.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
+            continue
+        if not is_equal:
             keys.replaced.add(key)
-            changes.add(Change(key, value, revision))
+        keys.with_ttl.add(key, TtlEffect.MADE_PERMANENT if is_equal else TtlEffect.OVERWRITTEN, has_ttl)
+        changes.add(Change(key, value, revision))
     return keys
 
 
@@ -392,10 +408,12 @@ class _ClusterKeys:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._reader = ExpiringKeys(session)
         self._prefixes = [b""]
         self._prefix_of_page = b""
         self._page: KeyPage | None = None
         self._rows_of_page: dict[bytes, tuple[bytes, int]] = {}
+        self._ttl_marks: dict[bytes, bool | None] = {}
 
     def read(self, key: bytes) -> tuple[bytes, int] | None:
         """Return the value and the revision of a key, or None if the cluster does not have it."""
@@ -408,6 +426,10 @@ class _ClusterKeys:
         self._page = None
         return self._read_from_page(key)
 
+    def has_ttl(self, key: bytes) -> bool | None:
+        """Return whether the key that was read last has a ttl, or None if that is undecided."""
+        return self._ttl_marks.get(key, False)
+
     def count(self) -> int:
         """Return the number of keys that the caller may read."""
         return sum(count_keys(self._session, prefix) for prefix in self._prefixes)
@@ -418,8 +440,9 @@ class _ClusterKeys:
             # If no prefix fits, the key stands in for one, so that the node's refusal names it.
             self._prefix_of_page = next(filter(key.startswith, self._prefixes), key)
         while self._page is None or _ends_before(self._page, key):
-            self._page = _page_near(self._session, self._prefix_of_page, key, previous=self._page)
+            self._page = _page_near(self._reader, self._prefix_of_page, key, previous=self._page)
             self._rows_of_page = {name: (value, revision) for name, value, revision in self._page.rows}
+            self._ttl_marks = self._page.ttl_marks()
         return self._rows_of_page.get(key)
 
 
@@ -429,13 +452,13 @@ def _ends_before(page: KeyPage, key: bytes) -> bool:
     return last_covered_key is not None and last_covered_key < key
 
 
-def _page_near(session: Session, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
+def _page_near(reader: ExpiringKeys, prefix: bytes, key: bytes, *, previous: KeyPage | None) -> KeyPage:
     """Read a page that begins shortly before `key`, but not before the end of the `previous` page."""
     # A page excludes the key `after`. To include `user/42`, ask for the keys after `user/4`, which sorts before it.
     after = key[:-1]
     if previous is not None and previous.next is not None:
         after = max(after, previous.next)
-    return next(pages(session, prefix, "rows", after=after, page_keys=2000))
+    return next(reader.pages(prefix, after=after, page_keys=2000))
 
 
 def _lines(keys_by_label: dict[str, Keys]) -> list[str]:

@@ -10,6 +10,7 @@ import pytest
 from raft_engine.common.ttl_keys import FLAG_KEY, RECORD_PREFIX, TtlRecord, encode_record, record_key
 from raft_engine.storage.backup_format import LeftOut
 from raftctl.actions import expiring_keys, key_requests
+from raftctl.actions.key_lines import encode_line
 from raftctl.commands import doctor
 from tests.raftctl.backups import backup_of
 from tests.raftctl.fake_cluster import problem
@@ -196,6 +197,63 @@ def test_restore_keys_skips_expiring_keys_on_both_sides_of_the_records(cluster, 
         "expiring": ["a", "z"],
     }
     assert {key: value for key, (value, _) in cluster.keys.items()} == {b"b": b"2", b"c": b"3", b"z": b"another owner"}
+
+
+@pytest.fixture(
+    params=["kv import {lines}", "backup restore-keys {backup} --prefix a/", "backup restore-keys {backup} {only}"]
+)
+def copy_back(request, cluster, tmp_path):
+    """A command that writes four keys. `a/` is absent, and `a/equal` and `a/other` have a ttl in the cluster."""
+    saved = {b"a/": b"v", b"a/equal": b"v", b"a/other": b"saved", b"a/plain": b"v"}
+    cluster.keys |= with_ttl(b"a/equal", 50) | with_ttl(b"a/other", 51) | with_ttl(b"a/unrelated", 52)
+    cluster.keys[b"a/plain"] = (b"v", 53)
+    (tmp_path / "lines").write_bytes(b"".join(encode_line(*item) for item in saved.items()))
+    (tmp_path / "backup").write_bytes(backup_of(saved, cluster="demo"))
+    only = " ".join(f"--only {key.decode()}" for key in saved)
+    return request.param.format(lines=tmp_path / "lines", backup=tmp_path / "backup", only=only)
+
+
+def effects(data):
+    return {effect: keys["names"] for effect, keys in data["with_ttl"].items() if keys["count"]}
+
+
+def test_an_equal_key_loses_its_ttl(copy_back, any_release, raftctl):
+    for option in ("--dry-run", "--yes"):
+        data = raftctl(f"{copy_back} {option} -o json").data
+        assert (data["written"], effects(data)) == (3, {"made_permanent": ["a/equal"], "overwritten": ["a/other"]})
+    assert exported(raftctl) == ["a/", "a/equal", "a/other", "a/plain"]
+    assert raftctl(f"{copy_back} -o json").data["written"] == 0
+
+
+def test_missing_leaves_and_counts_expiring_keys(copy_back, raftctl):
+    assert effects(raftctl(f"{copy_back} --missing --yes -o json").data) == {"left": ["a/equal", "a/other"]}
+    assert exported(raftctl) == ["a/", "a/plain"]
+
+
+def test_a_plan_says_which_ttls_are_unknown(copy_back, limited, raftctl):
+    data = raftctl(f"{copy_back} --dry-run -o json").data
+    assert effects(data) == {"unknown_changed": ["a/other"], "unknown_left": ["a/equal", "a/plain"]}
+
+
+def test_a_lock_that_is_taken_after_the_plan_is_not_reported_as_changed(copy_back, cluster, raftctl):
+    cluster.hooks.append(lambda request: request.method == "POST" and cluster.keys.update(with_ttl(b"a/equal", 60)))
+    assert effects(raftctl(f"{copy_back} --yes -o json", code=10).data) == {"overwritten": ["a/other"]}
+
+
+@pytest.mark.parametrize("option", ["--dry-run", "--yes --confirm demo"])
+def test_every_deleted_lock_is_named(cluster, raftctl, tmp_path, option):
+    locks = [f"lock/{number}" for number in range(9)]
+    for lock in locks:
+        cluster.keys |= with_ttl(lock.encode(), 50)
+    (tmp_path / "backup").write_bytes(backup_of({b"a": b""}, cluster="demo"))
+    assert ", ".join(locks) in raftctl(f"backup restore-keys {tmp_path / 'backup'} --all --delete-newer {option}").out
+
+
+@pytest.mark.parametrize(("records", "option"), [(record(b"a", 1), ""), ({}, "--after 0")], ids=["in both", "newer"])
+def test_an_equal_key_keeps_its_ttl_if_another_value_would_stay(cluster, raftctl, tmp_path, records, option):
+    cluster.keys |= with_ttl(b"a", NEW)
+    (tmp_path / "backup").write_bytes(backup_of({b"a": b"v"} | records, cluster="demo"))
+    assert raftctl(f"backup restore-keys {tmp_path / 'backup'} --all {option} -o json").data["written"] == 0
 
 
 def test_restore_keys_skips_a_key_whose_record_was_damaged(cluster, raftctl, tmp_path):
