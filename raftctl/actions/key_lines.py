@@ -10,22 +10,26 @@ input may be a pipe, and may be larger than memory. The format is described in d
 
 Files without the tabs, such as the output of `jq`, are read as they are. `kv import` reads lines in any
 order, in UTF-8 or UTF-16, and skips empty ones. If a line has both the base64 and the text form of a
-field, the base64 form is used. The lines of `kv list -o jsonl` are accepted too, and their `revision` is
+field, the base64 form is used, and a text that contradicts it is reported.
+The lines of `kv list -o jsonl` are accepted too, and their `revision` is
 ignored. Those that have `"expiring": true` are skipped, and those with `"expiring": null` are counted, because their
 key may have a ttl. Any other field is an error, and so is a key with two different values.
-A line has at most 8,388,608 characters.
+A line has at most 8,388,608 characters. `foreign_exports.py` reads the files of Consul and etcd.
 """
 
 from __future__ import annotations
 
 import io
+import re
 import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import BinaryIO, Final, cast
+from itertools import chain
+from typing import BinaryIO, Final, NamedTuple, cast
 
 import msgspec
 
 from raft_engine.common.text import encoding_of
+from raftctl.actions.foreign_exports import CONSUL, ETCD, HEAD_CHARACTERS, ForeignExport, read_export, source_of
 from raftctl.actions.key_changes import no_room
 from raftctl.advice import FILE, Advice, Command, Hint
 from raftctl.errors import CtlError, usage
@@ -39,9 +43,14 @@ _LAST: Final = 0b10
 """The number of tabs in a line is a bit mask of these two marks, so the only line of an export has three tabs."""
 _ENDING_CHARACTERS: Final = 16
 """How much of the end of a line is searched for the tabs, so that a long line is not copied."""
-_FORM: Final = (
-    """each line must be one object, such as {"key": "a", "value": "text"}; to convert an array: jq -c '.[]' FILE"""
+_FORM: Final = Advice(
+    'each line must be one object, such as {"key": "a", "value": "text"}',
+    "for data in base64, name the fields key_base64 and value_base64",
+    "to convert an array: jq -c '.[]' FILE",
 )
+_FOREIGN_FIELD: Final = re.compile(r"unknown field `(flags|header|create_revision|mod_revision)`")
+_UNCONVERTED: Final = f"import the output of {CONSUL} or {ETCD} as it is, so that its base64 is decoded"
+"""The hint for a line that was taken from such a file. Whether its value is still in base64 cannot be known."""
 
 
 class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=False):
@@ -74,6 +83,9 @@ class Completeness(msgspec.Struct):
         ended: The number of lines that end an export.
         expiring: The number of lines that were skipped, because their key had a ttl.
         unknown_ttl: The number of lines from a listing that could not tell whether their key had a ttl.
+        contradictory: The lines whose text differs from their base64 form, as ranges of line numbers.
+        flagged: As in `ForeignExport`.
+        gap: As in `ForeignExport`.
     """
 
     keys: int = 0
@@ -81,10 +93,20 @@ class Completeness(msgspec.Struct):
     ended: int = 0
     expiring: int = 0
     unknown_ttl: int = 0
+    contradictory: list[range] = []
+    flagged: int = 0
+    gap: str = ""
 
     @property
     def is_cut(self) -> bool:
         return self.begun > self.ended
+
+
+class _Place(NamedTuple):
+    """How an error names a place: by the file, and by the number of a `line` or an `entry`."""
+
+    file: str
+    unit: str
 
 
 _encode = msgspec.json.Encoder().encode
@@ -150,20 +172,17 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
     seen = seen or Completeness()
     try:
         database.execute("CREATE TABLE lines(key BLOB PRIMARY KEY, number INTEGER, value BLOB)")
-        for number, text in enumerate(lines, 1):
-            if text.isspace():
-                continue
-            line = _decoded(text, name, number)
-            _count_line(seen, text)
-            key, value = _key_and_value(line, name, number)
-            if line.expiring:
-                seen.expiring += 1
-                continue
-            if line.expiring is None:
-                seen.unknown_ttl += 1
+        head = _head(lines)
+        if source := source_of("".join(head)):
+            place = _Place(name, "entry")
+            items = _items_of_export(read_export(source, chain(head, lines), name), place, seen)
+        else:
+            place = _Place(name, "line")
+            items = _items_of_lines(chain(head, lines), place, seen)
+        for key, number, value in items:
             is_new = database.execute("INSERT OR IGNORE INTO lines VALUES (?, ?, ?)", (key, number, value)).rowcount
             if not is_new:
-                _check_repeated_key(database, key, value, name, number)
+                _check_repeated_key(database, key, value, place, number)
         yield from database.execute("SELECT key, value FROM lines ORDER BY key")
     except sqlite3.OperationalError as error:
         raise no_room(error) from error
@@ -172,11 +191,67 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
         database.close()
 
 
-def _check_repeated_key(database: sqlite3.Connection, key: bytes, value: bytes, name: str, number: int) -> None:
+def _head(lines: Iterator[str]) -> list[str]:
+    """Take the first lines, from which the format of a file is recognised."""
+    head: list[str] = []
+    size = 0
+    while size < HEAD_CHARACTERS and (line := next(lines, "")):
+        head.append(line)
+        size += len(line)
+    return head
+
+
+def _items_of_export(export: ForeignExport, place: _Place, seen: Completeness) -> Iterator[tuple[bytes, int, bytes]]:
+    """Yield the key, the number and the value of each entry that is to be imported."""
+    seen.keys = len(export.entries)
+    seen.flagged = export.flagged
+    seen.gap = export.gap
+    for number, (key, value, is_expiring) in enumerate(export.entries, 1):
+        if is_expiring:
+            seen.expiring += 1
+            continue
+        _check_sizes(key, value, place, number)
+        yield key, number, value
+
+
+def _items_of_lines(lines: Iterable[str], place: _Place, seen: Completeness) -> Iterator[tuple[bytes, int, bytes]]:
+    """Yield the key, the number and the value of each line that is to be imported."""
+    for number, text in enumerate(lines, 1):
+        if text.isspace():
+            continue
+        line = _decoded(text, place, number)
+        _count_line(seen, text)
+        key, value = _key_and_value(line, place, number)
+        if _is_contradictory(line):
+            _add_to_ranges(seen.contradictory, number)
+        if line.expiring:
+            seen.expiring += 1
+            continue
+        if line.expiring is None:
+            seen.unknown_ttl += 1
+        yield key, number, value
+
+
+def _is_contradictory(line: _Line) -> bool:
+    """Return whether a line has a text that `kv list` would not print beside its base64 form."""
+    if line.key is not None and line.key_base64 is not None and line.key != line.key_base64.decode("utf-8", "replace"):
+        return True
+    return line.value is not None and line.value_base64 is not None and line.value.encode() != line.value_base64
+
+
+def _add_to_ranges(ranges: list[range], number: int) -> None:
+    is_adjacent = bool(ranges) and ranges[-1].stop == number
+    start = ranges.pop().start if is_adjacent else number
+    ranges.append(range(start, number + 1))
+
+
+def _check_repeated_key(database: sqlite3.Connection, key: bytes, value: bytes, place: _Place, number: int) -> None:
     """Refuse the line `number` if an earlier line has its key with another value."""
     first_number, first_value = database.execute("SELECT number, value FROM lines WHERE key = ?", (key,)).fetchone()
     if first_value != value:
-        raise _wrong(name, number, f"line {first_number} has the same key with a different value", "remove one of them")
+        raise _wrong(
+            place, number, f"{place.unit} {first_number} has the same key with a different value", "remove one of them"
+        )
 
 
 def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
@@ -194,30 +269,34 @@ def _lines(stream: BinaryIO, name: str) -> Generator[str, None, None]:
         raise usage(f"{name} cannot be read: {error}") from error
 
 
-def _decoded(text: str, name: str, number: int) -> _Line:
-    """Return the fields of the line `number` of the file `name`."""
+def _decoded(text: str, place: _Place, number: int) -> _Line:
+    """Return the fields of the line `number`."""
     if len(text) > LINE_CHARACTERS_MAX:
-        raise _wrong(name, number, f"the line has more than {LINE_CHARACTERS_MAX:,} characters")
+        raise _wrong(place, number, f"the line has more than {LINE_CHARACTERS_MAX:,} characters")
     try:
         line = _decode(text.removeprefix("\ufeff"))  # in joined files, any line may have a byte order mark
     except UnicodeError as error:
         hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
-        raise _wrong(name, number, "the line is not UTF-8", hint) from error
+        raise _wrong(place, number, "the line is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise _wrong(name, number, str(error)) from error
+        raise _wrong(place, number, str(error), _UNCONVERTED if _FOREIGN_FIELD.search(str(error)) else _FORM) from error
     return line.data or line
 
 
-def _key_and_value(line: _Line, name: str, number: int) -> tuple[bytes, bytes]:
+def _key_and_value(line: _Line, place: _Place, number: int) -> tuple[bytes, bytes]:
     """Return the key and the value of a line, if it has both and they are within the limits."""
     key = _bytes_of(line.key_base64, line.key)
     value = _bytes_of(line.value_base64, line.value)
     if key is None or value is None:
-        raise _wrong(name, number, "the line needs key or key_base64, and value or value_base64")
+        raise _wrong(place, number, "the line needs key or key_base64, and value or value_base64")
+    _check_sizes(key, value, place, number)
+    return key, value
+
+
+def _check_sizes(key: bytes, value: bytes, place: _Place, number: int) -> None:
     if not 1 <= len(key) <= KEY_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
         limits = f"a key may have 1 to {KEY_BYTES_MAX:,} bytes, and a value at most {VALUE_BYTES_MAX:,} bytes"
-        raise _wrong(name, number, f"the key has {len(key):,} bytes, and the value has {len(value):,} bytes", limits)
-    return key, value
+        raise _wrong(place, number, f"the key has {len(key):,} bytes, and the value has {len(value):,} bytes", limits)
 
 
 def _count_line(seen: Completeness, text: str) -> None:
@@ -240,5 +319,5 @@ def _bytes_of(decoded_base64: bytes | None, text: str | None) -> bytes | None:
     return None if text is None else text.encode()
 
 
-def _wrong(name: str, number: int, why: str, hint: Hint = _FORM) -> CtlError:
-    return usage(f"{name}, line {number}: {why[:200]}; nothing was written", hint)
+def _wrong(place: _Place, number: int, why: str, hint: Hint = _FORM) -> CtlError:
+    return usage(f"{place.file}, {place.unit} {number}: {why[:200]}; nothing was written", hint)

@@ -32,6 +32,7 @@ from raftctl.cluster.observation import Observation
 from raftctl.commands.kv import delete_one
 from raftctl.commands.options import argument, option
 from raftctl.config.paths import path_of
+from raftctl.config.settings import OutputFormat
 from raftctl.credentials.secret_files import check_absent
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
@@ -278,7 +279,7 @@ def _poll_commit_index(session: Session) -> int | None:
 @_each_request
 def import_keys(
     session: Session,
-    file: Annotated[Path, argument("FILE|-", "Lines of JSON; - reads stdin.")],
+    file: Annotated[Path, argument("FILE|-", "The exported keys; - reads stdin.")],
     missing: Annotated[bool, option("--missing", "Import only keys that the cluster does not have.")] = False,
 ) -> None:
     """Write the keys and values that kv export saved.
@@ -286,9 +287,13 @@ def import_keys(
     The whole file is checked, and a plan is shown, before the first write. Keys are written in batches.
     A key that a client changes in the meantime is skipped and listed (exit code 10). No key is deleted.
     Without --missing, a key with a ttl becomes permanent, even if it already has the value.
+
+    The output of kv list -o jsonl, consul kv export and etcdctl get -w json is accepted too. If a line
+    has both value and value_base64, the latter is written, with a warning if the two differ.
     """
     with opened(file) as (stream, name), closing(Changes()) as changes:
         rows, completeness = _read_valid_file(stream, name)
+        _warn_of_ignored_data(session, name, completeness)
         session.deadline.restart()
         cluster = until_decided(session, session.observe_with_leader).cluster
         session.engine.stay_with_cluster()
@@ -330,6 +335,22 @@ def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes,
     rows = read_sorted(stream, name, completeness)
     first_row_if_any = list(islice(rows, 1))  # `read_sorted` checks and counts all lines before it yields a row
     return chain(first_row_if_any, rows), completeness
+
+
+def _warn_of_ignored_data(session: Session, name: str, completeness: Completeness) -> None:
+    """Warn of what the file says, but the import will not write."""
+    # A program finds the warnings in the JSON document, and expects only an error on stderr.
+    always = session.settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty()
+    if ranges := completeness.contradictory:
+        noun = "line" if sum(map(len, ranges)) == 1 else "lines"
+        numbers = ", ".join(str(one[0]) if len(one) == 1 else f"{one[0]} to {one[-1]}" for one in ranges)
+        session.output.warn(
+            f"{name}, {noun} {numbers}: the text is ignored, and differs from the base64 form",
+            "to import an edited text, remove its value_base64 or key_base64",
+            always=always,
+        )
+    if completeness.flagged:
+        session.output.warn(f"Consul's flags of {counted(completeness.flagged, 'key')} are not imported", always=always)
 
 
 class _Comparison(NamedTuple):
@@ -380,13 +401,13 @@ def _compare_with_cluster(
 
 def _whole_export(completeness: Completeness) -> Finding:
     """Return the rule that no export in the file is truncated."""
-    measured = (
-        f"the export ends after {counted(completeness.keys, 'key')}, without its last line"
-        if completeness.is_cut
-        else "the export is complete"
-    )
+    gap = completeness.gap
+    if completeness.is_cut:
+        gap = f"the export ends after {counted(completeness.keys, 'key')}, without its last line"
     hint = "export the keys again; if you have filtered the file, or want this part anyway, add --override whole-export"
-    return finding("whole-export", not completeness.is_cut, measured, "a complete export", hint=hint, overridable=True)
+    return finding(
+        "whole-export", not gap, gap or "the export is complete", "a complete export", hint=hint, overridable=True
+    )
 
 
 def _ttl_known(completeness: Completeness) -> Finding:
