@@ -6,14 +6,16 @@ import enum
 import errno
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 
 from raftctl.actions import lock_guard
 from raftctl.actions.lock_guard import now
+from raftctl.actions.process_tree import ProcessTree
 from raftctl.errors import CtlError
-from raftctl.text import printable
+from raftctl.text import listed, printable
 
 
 class Stopped(enum.Enum):
@@ -44,10 +46,23 @@ def _cannot_start(program: str, number: int) -> CtlError:
     return CtlError("command_not_found", message, hint=hint)
 
 
+def _describe_leftovers(number: int, count: int, processes: Sequence[str]) -> str:
+    names = []
+    for process in processes:
+        pid, _, name = process.partition(":")
+        names.append(f"{printable(bytes.fromhex(name).decode(errors='replace'))} (pid {pid})")
+    if count > len(names):
+        names.append(f"{count - len(names)} more")
+    return f"sent {signal.Signals(number).name} to {listed(names)}, which the command had left running"
+
+
 class GuardedCommand:
     """A command that runs under a guard. After `close`, none of its processes is running.
 
     Orders may be given before `start`. They wait in the pipe.
+
+    Attributes:
+        leftovers: Sentences that name the processes which the guard had to end after the command's first process.
     """
 
     def __init__(self, command: Sequence[str], ttl_s: float) -> None:
@@ -58,8 +73,10 @@ class GuardedCommand:
         self._ends_of_guard = [orders_for_guard, reports_of_guard]
         os.set_blocking(self._orders, False)
         self._guard: subprocess.Popen[bytes] | None = None
-        self._session: int | None = None
-        """The command's session, for as long as it may have processes."""
+        lock_guard.send(self._orders, "name")
+        self.leftovers: list[str] = []
+        self._tree: ProcessTree | None = None
+        """The command's processes, until the guard reports their end."""
         self._kill_at = 0.0
         self._is_closed = False
 
@@ -84,6 +101,7 @@ class GuardedCommand:
             raise CtlError("command_not_executable", f"the guard process cannot be started: {error.strerror}") from error
         finally:
             self._close_ends_of_guard()
+        self._tree = ProcessTree(self._guard.pid)
 
     def extend(self, renewed_at: float) -> None:
         """Let the command run on, because a renewal that was sent at this time has been confirmed."""
@@ -121,15 +139,18 @@ class GuardedCommand:
         for report in reports:
             match report:
                 case ["started", process]:
-                    self._session = int(process)
+                    assert self._tree is not None
+                    self._tree.add_session(int(process))
+                case ["left", number, count, *processes]:
+                    self.leftovers.append(_describe_leftovers(int(number), int(count), processes))
                 case ["failed", number]:
-                    self._session = None
+                    self._tree = None
                     raise _cannot_start(self._command[0], int(number))
                 case ["ended", code]:
-                    self._session = None
+                    self._tree = None
                     return int(code)
                 case ["stopped"]:
-                    self._session = None
+                    self._tree = None
                     return Stopped.LOCK_LOST
                 case _:
                     raise AssertionError(report)
@@ -139,11 +160,11 @@ class GuardedCommand:
         """End the guard, and whatever it has left running."""
         self._is_closed = True
         self._close_ends_of_guard()
+        if self._tree is not None:
+            self._tree.kill()  # first, because the orphans of other sessions can be found only through the guard
         if self._guard is not None:
             self._guard.kill()
             self._guard.wait()
-        if self._session is not None:
-            lock_guard.empty_session(self._session)
         os.close(self._reports)
         os.close(self._orders)
 

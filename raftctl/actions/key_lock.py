@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from raftctl import signals
-from raftctl.actions.lock_guard import now
+from raftctl.actions.lock_guard import KILL_AT, now
 from raftctl.advice import Advice, Command
 from raftctl.client.interface import find_key
 from raftctl.client.unconfirmed_changes import operator_and_host
@@ -58,6 +58,7 @@ class KeyLock:
     Attributes:
         revision: The revision of the key, for as long as it may be ours.
         renewed_at: When the last confirmed renewal was sent, on the guard's clock.
+        was_broken: Whether the key was found deleted or changed since that renewal, before it could have expired.
     """
 
     def __init__(self, session: Session, key: str, ttl_s: float) -> None:
@@ -67,6 +68,7 @@ class KeyLock:
         self._ttl_s = ttl_s
         self.revision: int | None = None
         self.renewed_at = 0.0
+        self.was_broken = False
         with signals.deferred():
             self._value = msgspec.json.encode(_Holder(operator_and_host(), os.getpid(), uuid.uuid4().hex))
         self._undecided_creation = ""
@@ -184,9 +186,14 @@ class KeyLock:
             if error.code != "precondition_failed":
                 raise
             self.revision = None
+            self.was_broken = not self._may_have_expired()
             return False
         self.renewed_at = sent_at
+        self.was_broken = False
         return True
+
+    def _may_have_expired(self) -> bool:
+        return now() >= self.renewed_at + KILL_AT * self._ttl_s
 
     def _begin_attempt(self) -> None:
         """Limit the next request, so that a node that hangs leaves time to try another."""
@@ -195,12 +202,18 @@ class KeyLock:
     # -- releasing ---------------------------------------------------------------------------------
 
     def release(self) -> None:
-        """Delete the key if it is still ours. A failure is only a warning, because the key expires anyway."""
+        """Delete the key if it is still ours. A failure is only a warning, because the key expires anyway.
+
+        A missing key sets `was_broken`, unless the key may have expired, or an earlier attempt may have deleted it.
+        """
+        is_repeated = False
         request_id = str(uuid.uuid4())
         retries = Deadline(_RELEASE_WITHIN_S)
         while isinstance(error := or_error(self._delete, request_id), CtlError):
             if error.code == "precondition_failed":
-                self._session.output.warn(f"the lock {printable(self._key)} was already gone when it was released")
+                self.was_broken = not is_repeated and not self._may_have_expired()
+                if not self.was_broken:
+                    self._session.output.warn(f"the lock {printable(self._key)} was already gone when it was released")
                 break
             if _is_lasting(error) or not retries.again(RETRY_AFTER_S):
                 self._session.output.warn(
@@ -209,6 +222,7 @@ class KeyLock:
                     Command("kv get", self._key),
                 )
                 return
+            is_repeated = True
         self._session.changes.seen()
 
     def _delete(self, request_id: str) -> None:

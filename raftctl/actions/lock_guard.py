@@ -1,45 +1,61 @@
 """The guard of `raftctl lock`: a process that runs the command, and ends it before the lock can expire.
 
 raftctl may be killed or frozen, or may hang in a request, so the guard keeps the time by itself. It uses no network,
-prints nothing, and imports only the standard library, because raftctl starts this file as a script:
+prints nothing, and imports only the standard library and `process_tree.py`. raftctl starts this file as a script:
 
     lock_guard.py ORDERS_FD REPORTS_FD TTL_S RENEWED_AT COMMAND…
 
 A key never expires sooner than its ttl after a confirmed renewal was *sent*, so all times count from that moment. The
-command runs in a new session, whose id is the command's process id. Each message is one line in a pipe:
+command runs in a new session, whose id is the command's process id. The guard adopts orphans, so every process of
+the command stays its descendant. The *leftovers* are the processes that outlive the first one: after a normal end those in
+the session, and after a stop or a lost lock all of them. Each message is one line in a pipe:
 
     order    renewed TIME    a renewal that was sent at this time has been confirmed
              signal NUMBER   pass a signal on to the command
              lost            the key is gone; the end of the pipe also stops the command, because raftctl has died
+             name            send `left` reports; a raftctl that has waited since before an upgrade may not know them
     report   started PID     the command is about to be executed
              failed ERRNO    it could not be executed
-             ended CODE      it has ended by itself, and its session is empty
-             stopped         the guard has ended it, and its session is empty
+             left SIGNAL COUNT PID:NAME…   leftovers get this signal; the first few are listed, with names in hexadecimal
+             ended CODE      it has ended under the lock, and so have its leftovers
+             stopped         the guard has ended all its processes, because the lock is lost
 
-Source: fcntl(2) (F_SETOWN, F_SETSIG); clock_gettime(2) (CLOCK_BOOTTIME); proc_pid_stat(5); PEP 538 (LC_CTYPE).
+Source: fcntl(2) (F_SETOWN, F_SETSIG); clock_gettime(2) (CLOCK_BOOTTIME); PEP 538 (LC_CTYPE).
 """
 
 from __future__ import annotations
 
 import contextlib
 import fcntl
+import math
 import os
 import select
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
+
+if __name__ == "__main__":  # the script runs without site-packages
+    sys.path.insert(0, str(Path(__file__).parents[2]))
+
+from raftctl.actions.process_tree import Process, ProcessTree, adopt_orphans, signal_group, signal_groups
 
 TERMINATE_AT: Final = 0.7
 """The share of the ttl after which the command gets SIGTERM."""
 KILL_AT: Final = 0.9
 """The share of the ttl after which the command gets SIGKILL. The rest covers its exit, and clocks of different speeds."""
 PASSED_ON: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+_STOPS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
+_GRACE_S: Final = 5.0
+"""After a normal end, the leftovers get this long before SIGTERM, and as long again before SIGKILL."""
+_NAMED_MAX: Final = 10
+"""With this many names, a report is still one atomic write."""
 _LOOK_EVERY_S: Final = 0.25
 """The longest sleep. The timeout of a sleep does not count the time in which the machine is suspended."""
+_LOOK_AGAIN_S: Final = 0.005
 _PIPE_BYTES: Final = 1 << 20
 
 
@@ -79,46 +95,12 @@ def readable(pipes: Sequence[int], within_s: float) -> list[int]:
     return [pipe for pipe, _events in poll.poll(max(0.0, min(within_s, _LOOK_EVERY_S)) * 1000)]
 
 
-def empty_session(session: int) -> None:
-    """Kill every process of a session, and return when none is running. A process of another user is only awaited."""
-    pause_s = 0.001
-    while True:
-        _signal_session(session, signal.SIGKILL)
-        if not any(_is_running(process) for process, _group in _members(session)):
-            return
-        time.sleep(pause_s)
-        pause_s = min(2 * pause_s, _LOOK_EVERY_S)
+class _Deadlines:
+    """The times at which SIGTERM and SIGKILL are due."""
 
-
-def _signal_session(session: int, number: int) -> None:
-    """Signal the command's process group, and then the groups that programs such as `timeout` have made beside it."""
-    _signal_group(session, number)
-    for group in {group for _process, group in _members(session)} - {session}:
-        _signal_group(group, number)
-
-
-def _signal_group(group: int, number: int) -> None:
-    with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.killpg(group, number)
-
-
-def _members(session: int) -> Iterator[tuple[int, int]]:
-    """Yield the id and the group of each process in a session."""
-    for path in Path("/proc").glob("[0-9]*"):
-        process = int(path.name)
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            if os.getsid(process) == session:
-                yield process, os.getpgid(process)
-
-
-def _is_running(process: int) -> bool:
-    """Return whether a process can still act. A zombie cannot, and in a container it may never be reaped."""
-    try:
-        fields = Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return False
-    state, threads = fields[0], int(fields[17])
-    return state not in {b"Z", b"X"} or threads > 1  # the state is that of the first thread
+    def __init__(self, terminate_at: float = math.inf, kill_at: float = math.inf) -> None:
+        self.terminate_at = terminate_at
+        self.kill_at = kill_at
 
 
 class _Guard:
@@ -128,27 +110,39 @@ class _Guard:
         self._orders = orders
         self._reports = reports
         self._ttl_s = ttl_s
-        self._terminate_at = 0.0
-        self._kill_at = 0.0
-        self._count_from(renewed_at)
+        self._clean_up_s = (KILL_AT - TERMINATE_AT) * ttl_s
+        self._of_lock = self._counted_from(renewed_at)
+        self._of_leftovers = _Deadlines()
+        self._tree = ProcessTree(os.getpid())
+        self._zombies: set[int] = set()
+        """The adopted processes that had ended at the last listing."""
+        self._has_first_ended = False
+        self._is_lost = False
+        """Whether the lock counts as lost. That is final, even if a renewal is confirmed afterwards."""
         self._is_stopping = False
-        """Whether SIGTERM was sent. That is final, even if a renewal is confirmed afterwards."""
+        """Whether the lock is lost, or a signal has asked the command to stop."""
+        self._terminated: set[int] = set()
+        """The groups that have got SIGTERM. A second one would interrupt their clean-up."""
+        self._to_report: set[int] = set()
+        """The signals for which raftctl still wants a `left` report."""
         self._wakeups = _survive_signals()
         self._awaited = [orders, self._wakeups]
 
     def run(self, command: Sequence[str]) -> None:
-        if now() >= self._terminate_at:  # raftctl was frozen after its renewal
+        if now() >= self._of_lock.terminate_at:  # raftctl was frozen after its renewal
             send(self._reports, "stopped")
             return
+        adopt_orphans()
         try:
             process = self._start(command)
         except OSError as error:
             send(self._reports, "failed", error.errno)
             return
+        self._tree.add_session(process.pid)
         self._watch(process.pid)
-        empty_session(process.pid)
+        signal_group(process.pid, signal.SIGKILL)  # in case /proc hides a process
         code = process.wait()  # only now, so that no other process could get the id of the session
-        if self._is_stopping:
+        if self._is_lost:
             send(self._reports, "stopped")
         else:
             send(self._reports, "ended", code if code >= 0 else 128 - code)
@@ -169,41 +163,123 @@ class _Guard:
             preexec_fn=before_exec,  # noqa: PLW1509 (the guard has no threads)
         )
 
-    def _watch(self, session: int) -> None:
-        """Return when the command's first process has ended, or when it is time to kill it."""
+    def _watch(self, first: int) -> None:
+        """Return when the first process and the leftovers have ended. `first` is also the id of its group and session."""
+        looked_at = 0.0
         while True:
-            next_step_at = self._kill_at if self._is_stopping else self._terminate_at
-            ready = readable(self._awaited, next_step_at - now())
-            if self._wakeups in ready:
-                os.read(self._wakeups, _PIPE_BYTES)
-            if self._orders in ready:
-                self._obey(session)
-            if now() >= self._terminate_at and not self._is_stopping:
-                self._is_stopping = True
-                _signal_session(session, signal.SIGTERM)
-            if now() >= self._kill_at or _has_ended(session):
+            self._wait(first, looked_at)
+            looked_at = now()
+            is_time_up = looked_at >= min(self._of_lock.kill_at, self._of_leftovers.kill_at)
+            if looked_at >= self._of_lock.kill_at:
+                signal_group(first, signal.SIGKILL)  # at once, because listing the processes takes time
+            if looked_at >= self._of_lock.terminate_at and not self._is_lost:
+                self._lose_lock(first)
+            if not self._has_first_ended and _reap_until(first):
+                self._has_first_ended = True
+                self._begin_grace()
+            if not self._has_first_ended and not is_time_up:
+                continue
+
+            remaining = self._remaining(first)
+            if is_time_up:
+                signal_groups(remaining, signal.SIGKILL)
+                self._report(signal.SIGKILL, remaining)
+                remaining = [one for one in remaining if self._tree.is_awaited(one) or one.pid in self._zombies]
+            elif looked_at >= self._of_leftovers.terminate_at:
+                self._of_leftovers.terminate_at = math.inf
+                self._terminate(remaining)
+            if self._has_first_ended and not remaining:
                 return
 
-    def _obey(self, session: int) -> None:
+    def _wait(self, first: int, looked_at: float) -> None:
+        """Wait for an order, the end of a child, or the first deadline after `looked_at`."""
+        times = [at for one in (self._of_lock, self._of_leftovers) for at in (one.terminate_at, one.kill_at)]
+        next_step_at = min((at for at in times if at > looked_at), default=math.inf)
+        if self._zombies and self._has_first_ended:
+            next_step_at = min(next_step_at, now() + _LOOK_AGAIN_S)
+        ready = readable(self._awaited, next_step_at - now())
+        if self._wakeups in ready:
+            os.read(self._wakeups, _PIPE_BYTES)
+        if self._orders in ready:
+            self._obey(first)
+
+    def _obey(self, first: int) -> None:
         orders = receive(self._orders)
         if not orders:
             self._awaited.remove(self._orders)
-            self._terminate_at = now()
+            self._of_lock.terminate_at = now()
         for order in orders:
             match order:
-                case ["renewed", sent_at] if not self._is_stopping:
-                    self._count_from(float(sent_at))
+                case ["renewed", sent_at] if not self._is_lost:
+                    self._of_lock = self._counted_from(float(sent_at))
                 case ["signal", number]:
-                    _signal_group(session, int(number))
+                    self._pass_on(first, int(number))
                 case ["lost"]:
-                    self._terminate_at = now()
-                    self._kill_at = min(self._kill_at, now() + (KILL_AT - TERMINATE_AT) * self._ttl_s)
+                    self._of_lock = _Deadlines(now(), min(self._of_lock.kill_at, now() + self._clean_up_s))
+                case ["name"]:
+                    self._to_report = {signal.SIGTERM, signal.SIGKILL}
                 case _:  # a renewal after SIGTERM
                     pass
 
-    def _count_from(self, renewed_at: float) -> None:
-        self._terminate_at = renewed_at + TERMINATE_AT * self._ttl_s
-        self._kill_at = renewed_at + KILL_AT * self._ttl_s
+    def _counted_from(self, renewed_at: float) -> _Deadlines:
+        return _Deadlines(renewed_at + TERMINATE_AT * self._ttl_s, renewed_at + KILL_AT * self._ttl_s)
+
+    def _pass_on(self, first: int, number: int) -> None:
+        """Signal only the first group. While the first process lives, it may stop its other groups in its own order."""
+        if number in _STOPS and not self._is_stopping:
+            self._is_stopping = True
+            if self._has_first_ended:
+                self._report(signal.SIGTERM, self._remaining(first))  # the exit code will not show this stop
+                self._begin_grace()
+        signal_group(first, number)
+        if number == signal.SIGTERM:
+            self._terminated.add(first)
+
+    def _lose_lock(self, first: int) -> None:
+        self._is_lost = True
+        if self._has_first_ended and not self._is_stopping:
+            self._begin_grace()
+        self._is_stopping = True
+        self._to_report.clear()  # raftctl's error says that the whole command was stopped
+        remaining = self._remaining(first)
+        if not self._has_first_ended:
+            self._pass_on(first, signal.SIGTERM)
+        self._terminate(remaining)
+
+    def _begin_grace(self) -> None:
+        """Set the deadlines of the leftovers. Those of the lock apply as well."""
+        if self._is_lost:  # all processes have got SIGTERM
+            self._of_leftovers = _Deadlines(kill_at=now() + self._clean_up_s)
+        elif self._is_stopping:
+            self._of_leftovers = _Deadlines(now(), now() + self._clean_up_s)
+        else:
+            self._of_leftovers = _Deadlines(now() + _GRACE_S, now() + 2 * _GRACE_S)
+
+    def _remaining(self, first: int) -> list[Process]:
+        """Return the processes that may still have to end, and reap the orphans that have ended.
+
+        A listing misses the child of a process that forks and ends meanwhile. But it then has a running ancestor of that
+        child, or a zombie of the guard. So such a zombie counts once more, and is reaped only before the next listing.
+        """
+        for zombie in self._zombies:
+            with contextlib.suppress(ChildProcessError):
+                os.waitpid(zombie, os.WNOHANG)
+        members = self._tree.members()
+        self._zombies = {one.pid for one in members if one.parent == os.getpid() and not one.is_running} - {first}
+        remaining = [one for one in members if one.is_running or one.pid in self._zombies]
+        return [one for one in remaining if self._is_stopping or one.session == first]
+
+    def _terminate(self, processes: Sequence[Process]) -> None:
+        signal_groups([one for one in processes if one.group not in self._terminated], signal.SIGTERM)
+        self._terminated.update(one.group for one in processes)
+        if not self._is_stopping:
+            self._report(signal.SIGTERM, processes)
+
+    def _report(self, number: int, processes: Sequence[Process]) -> None:
+        names = [f"{one.pid}:{one.name.hex()}" for one in processes if one.is_running and one.may_be_signalled()]
+        if names and number in self._to_report:
+            self._to_report.remove(number)
+            send(self._reports, "left", int(number), len(names), *names[:_NAMED_MAX])
 
 
 def _survive_signals() -> int:
@@ -230,9 +306,13 @@ def _kill_own_group_when_closed(pipe: tuple[int, int]) -> None:
         fcntl.fcntl(end, fcntl.F_SETFL, os.O_ASYNC)
 
 
-def _has_ended(child: int) -> bool:
-    """Return whether a child has ended, without reaping it."""
-    return os.waitid(os.P_PID, child, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+def _reap_until(first: int) -> bool:
+    """Reap the orphans that have ended, and return whether the first process has ended. That one is not reaped."""
+    while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
+        if ended.si_pid == first:
+            return True
+        os.waitpid(ended.si_pid, 0)
+    return False
 
 
 def _main(orders: str, reports: str, ttl_s: str, renewed_at: str, *command: str) -> None:

@@ -106,6 +106,11 @@ def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Seq
             outcome = or_error(_run, key_lock, guarded, key, variables, ttl_s)
         key_lock.release()
         signals.block_interrupts()  # the outcome is known
+    if isinstance(outcome, int) and key_lock.was_broken:
+        outcome = _broken(key, outcome)
+    if isinstance(outcome, int) or session.output.for_people:  # an error document stands alone
+        for sentence in guarded.leftovers:
+            session.output.warn(sentence, always=True)
     if isinstance(outcome, CtlError):
         raise outcome
     session.exit_code = outcome
@@ -142,6 +147,16 @@ def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[s
     if isinstance(outcome, Stopped):
         raise _lost(key, outcome, failure, is_key_gone=key_lock.revision is None)
     return outcome
+
+
+def _broken(key: str, exit_code: int) -> CtlError:
+    """Return the error for a loss that was found only after the command had ended."""
+    return CtlError(
+        "lock_lost",
+        f"the lock {printable(key)} was lost, and the command ran to its end with exit code {exit_code}",
+        reasons=["its key was deleted or changed"],
+        hint="check whether another holder has run at the same time",
+    )
 
 
 def _lost(key: str, why: Stopped, failure: CtlError | None, *, is_key_gone: bool) -> CtlError:

@@ -172,6 +172,21 @@ def test_an_interrupt_during_the_creation_leaves_no_lock(shared, job):
     assert shared[1].read(job.key) is None
 
 
+def test_a_leftover_keeps_the_lock_and_is_named_despite_quiet(shared, job):
+    holder = job.start(shared, "sleep 1000 & echo $! > {}; exit 3", "--quiet")
+    waiter = job.start(shared, failing_if_alive(job.pid))
+    assert (code_of(holder), code_of(waiter)) == (3, 0)
+    assert f"sleep (pid {job.pid})" in holder.communicate()[1]
+
+
+def test_a_key_that_is_deleted_between_two_renewals_gives_9(shared, job):
+    holder = job.start(shared, UNTIL_TOLD, "--ttl", "1h")
+    assert job.pid
+    shared.raftctl("kv", "delete", job.key)
+    job.finish()
+    assert code_of(holder) == 9
+
+
 def test_the_command_of_a_killed_raftctl_ends_first(shared, job):
     holder = job.start(shared, STUBBORN, "--ttl", "5s")
     waiter = job.start_waiter(shared, failing_if_alive(job.pid))

@@ -467,6 +467,8 @@ class FakeCluster:
         wanted = request.headers.get("if-match", f'"{revision}"').strip('"')
         if int(wanted) != revision or (request.headers.get("if-none-match") and revision):
             return problem(412, "precondition_failed", revision=revision)
+        if request.method == "PATCH":  # a renewal keeps the value and the revision
+            return httpx.Response(200, json={"log_id": log_id(101), "revision": revision})
         if request.method == "DELETE":
             self.keys.pop(key, None)
         else:

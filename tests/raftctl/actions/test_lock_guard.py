@@ -18,18 +18,38 @@ from raftctl.actions.guarded_command import GuardedCommand, Stopped, check_can_s
 from raftctl.actions.lock_guard import now
 from raftctl.errors import CtlError
 from tests.polling import DEADLINE_S, wait_until
-from tests.processes_of_command import has_ended, pid_in
+from tests.processes_of_command import has_ended, parent_of, pid_in
 
 pytestmark = pytest.mark.slow
 
 TTL_S = 10_000.0
 STUBBORN = "trap 'echo >> term' TERM; echo $$ > pid; while :; do sleep 0.05; done"
 """Notes each SIGTERM, and goes on."""
+WORKER = """
+import os, signal, time
+signal.signal(signal.SIGTERM, lambda *_: os.write(os.open("term", os.O_WRONLY | os.O_CREAT | os.O_APPEND), b"x"))
+with open("pid", "w") as file:
+    file.write(str(os.getpid()))
+while os.path.exists("worker"):
+    time.sleep(0.01)
+open("clean", "w").close()
+"""
+"""Notes each SIGTERM, and finishes when its file is deleted."""
+UNTIL_STARTED = "echo $$ > first; until [ -s pid ]; do sleep 0.01; done"
+WRAPPED = {
+    "shell": "./worker; true",
+    "pipe": "./worker | cat",
+    "session": "setsid -w sh -c './worker; true'; true",  # as `su -c` does
+    "daemon": "setsid -f ./worker; exec sleep 1000",
+}
 
 
 @pytest.fixture
 def start(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    worker = tmp_path / "worker"
+    worker.write_text(f"#!{sys.executable} -IS{WORKER}")
+    worker.chmod(0o755)
     made = []
 
     def started(*command: str, renewed_at: float | None = None, ttl_s: float = TTL_S) -> GuardedCommand:
@@ -38,6 +58,7 @@ def start(tmp_path, monkeypatch):
         return made[-1]
 
     yield started
+    worker.unlink(missing_ok=True)
     for guarded in made:
         if not guarded._is_closed:
             guarded.close()
@@ -96,11 +117,141 @@ def test_a_command_is_not_started_after_its_time(start):
     assert not Path("ran").exists()
 
 
+def finish_worker(guarded: GuardedCommand):
+    """Check that the guard waits for the worker, let the worker finish, and return the outcome."""
+    assert guarded.wait(until=now() + 0.1) is None
+    Path("worker").unlink()
+    outcome = outcome_of(guarded)
+    assert Path("clean").exists()
+    return outcome
+
+
+def await_end_of_first() -> None:
+    first = pid_in(Path("first"))
+    wait_until(lambda: has_ended(first))
+
+
+def with_short_ttl(start, line: str) -> GuardedCommand:
+    """Start a command whose lock stays held, although a fifth of its ttl is only a moment."""
+    return start(line, ttl_s=0.25, renewed_at=now() + TTL_S)
+
+
 @pytest.mark.parametrize("wrapper", ["", "timeout 1000"], ids=["in its group", "in another group"])
-def test_leftover_processes_are_gone_when_the_end_is_reported(start, wrapper):
-    guarded = start(f"{wrapper} sh -c 'echo $$ > pid; exec sleep 1000' & until [ -s pid ]; do sleep 0.01; done")
-    assert outcome_of(guarded) == 0
-    assert has_ended(pid_in(Path("pid")))
+def test_a_leftover_may_finish(start, wrapper):
+    guarded = start(f"{wrapper} ./worker & {UNTIL_STARTED}; exit 3")
+    await_end_of_first()
+    assert finish_worker(guarded) == 3
+    assert guarded.leftovers == []
+
+
+def test_leftovers_that_fork_and_end_are_not_missed(start):
+    Path("hop").write_text("if [ $1 = 0 ]; then echo > clean; else sh hop $(($1 - 1)) & fi")
+    assert outcome_of(start("sh hop 30")) == 0
+    assert Path("clean").exists()
+
+
+@pytest.mark.full
+def test_a_leftover_that_stays_is_terminated_and_killed_and_named(start):
+    guarded = start(f"timeout 1000 ./worker secret & {UNTIL_STARTED}; exit 3")
+    assert outcome_of(guarded) == 3
+    pid = pid_in(Path("pid"))
+    assert has_ended(pid)
+    assert Path("term").exists()
+    for name, sentence in zip(["SIGTERM", "SIGKILL"], guarded.leftovers, strict=True):
+        assert name in sentence
+        assert f"worker (pid {pid})" in sentence
+        assert "secret" not in sentence
+
+
+@pytest.mark.parametrize("number", [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2])
+def test_a_daemon_is_spared_unless_the_command_was_stopped(start, number):
+    guarded = start(WRAPPED["daemon"])
+    pid_in(Path("pid"))
+    guarded.pass_on(number)
+    assert outcome_of(guarded) == 128 + number
+    guarded.close()
+    Path("worker").unlink()
+    wait_until(Path("clean").exists)
+    assert not Path("term").exists()
+
+
+@pytest.mark.parametrize("wrapper", WRAPPED)
+@pytest.mark.parametrize("is_lost", [False, True], ids=["stop", "lost"])
+def test_every_descendant_gets_one_sigterm_and_time(start, wrapper, is_lost):
+    guarded = start(WRAPPED[wrapper])
+    pid_in(Path("pid"))
+    if is_lost:
+        guarded.stop()
+    else:
+        guarded.pass_on(signal.SIGTERM)
+    wait_until(Path("term").exists)
+    assert finish_worker(guarded) == (Stopped.LOCK_LOST if is_lost else 143)
+    assert Path("term").read_text() == "x"
+    assert guarded.leftovers == []
+
+
+@pytest.mark.parametrize("name", ["INT", "QUIT"])
+def test_sigterm_follows_the_other_stops(start, name):
+    guarded = start("env", "--default-signal", "sh", "-c", f"trap 'exit 7' {name}; setsid ./worker & wait")
+    pid_in(Path("pid"))
+    guarded.pass_on(signal.Signals[f"SIG{name}"])
+    wait_until(Path("term").exists)
+    assert finish_worker(guarded) == 7
+
+
+def test_a_stop_has_no_deadline_while_the_first_process_lives(start):
+    guarded = with_short_ttl(start, "exec ./worker")
+    pid_in(Path("pid"))
+    guarded.pass_on(signal.SIGTERM)
+    wait_until(Path("term").exists)
+    assert finish_worker(guarded) == 0
+
+
+def test_the_leftovers_of_a_stop_are_killed_and_named(start):
+    guarded = with_short_ttl(start, WRAPPED["daemon"])
+    pid = pid_in(Path("pid"))
+    guarded.pass_on(signal.SIGTERM)
+    assert outcome_of(guarded) == 143
+    assert has_ended(pid)
+    assert f"worker (pid {pid})" in guarded.leftovers[-1]
+
+
+def test_a_stop_after_the_first_process_reaches_every_descendant(start):
+    guarded = start(f"setsid -f ./worker; sleep 1000 & {UNTIL_STARTED}")
+    await_end_of_first()
+    guarded.pass_on(signal.SIGTERM)
+    wait_until(Path("term").exists)
+    assert finish_worker(guarded) == 0
+
+
+@pytest.mark.parametrize("end", ["exit", "wait"], ids=["normal end", "stop"])
+def test_the_ttl_comes_before_any_grace(start, end):
+    guarded = start(f"setsid -f ./worker; sleep 1000 & {UNTIL_STARTED}; {end}")
+    pid = pid_in(Path("pid"))
+    pid_in(Path("first"))
+    if end == "wait":
+        guarded.pass_on(signal.SIGTERM)
+    await_end_of_first()
+    let_pass(guarded, 0.9)
+    assert outcome_of(guarded) is Stopped.LOCK_LOST
+    assert has_ended(pid)
+
+
+def test_orphans_are_adopted_and_reaped(start):
+    guarded = start(WRAPPED["daemon"])
+    pid = pid_in(Path("pid"))
+    wait_until(lambda: parent_of(pid) == guarded._guard.pid)
+    Path("worker").unlink()
+    wait_until(lambda: not Path(f"/proc/{pid}").exists())
+
+
+def test_another_command_is_left_alone(start):
+    other = start("./worker")
+    pid_in(Path("pid"))
+    guarded = start("echo $$ > first; sleep 1000")
+    pid_in(Path("first"))
+    guarded.close()
+    assert finish_worker(other) == 0
 
 
 def test_the_group_dies_with_the_guard_even_if_raftctl_does_nothing(start):
@@ -120,8 +271,9 @@ def test_raftctl_ends_the_other_groups_of_a_dead_guard(start):
     assert has_ended(pid)
 
 
-def test_raftctl_does_the_work_of_a_frozen_guard(start):
-    guarded = start(STUBBORN)
+@pytest.mark.parametrize("wrapper", ["shell", "daemon"])
+def test_raftctl_does_the_work_of_a_frozen_guard(start, wrapper):
+    guarded = start(WRAPPED[wrapper])
     pid = pid_in(Path("pid"))
     guarded._guard.send_signal(signal.SIGSTOP)
     guarded.extend(now() - 0.9 * TTL_S)

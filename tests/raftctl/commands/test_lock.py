@@ -6,6 +6,7 @@ import httpx
 import pytest
 
 from raftctl.actions import lock_guard
+from raftctl.actions.guarded_command import GuardedCommand
 from tests.raftctl.fake_cluster import log_id, problem, timeout_of
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -98,6 +99,37 @@ def test_a_lock_that_expired_before_its_first_renewal_starts_nothing(raftctl, cl
 def test_a_failed_release_keeps_the_exit_code_of_the_command(raftctl, cluster):
     cluster.answers(PATH, *[problem(503, "no_quorum")] * 100, method="DELETE")
     assert "was not released" in raftctl("lock k -- sh -c", "exit 42", code=42).err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", ["true", "false"])
+def test_a_release_that_finds_the_key_gone_is_a_loss(raftctl, cluster, program):
+    cluster.answers(PATH, problem(412, "precondition_failed"), method="DELETE")
+    assert raftctl(f"lock k --ttl 1h -o json -- {program}", code=9).error["code"] == "lock_lost"
+
+
+@pytest.mark.slow
+def test_a_renewal_that_finds_the_key_gone_as_the_command_ends_is_a_loss(raftctl, cluster, monkeypatch):
+    outcomes = iter([None, 0])
+    monkeypatch.setattr(GuardedCommand, "wait", lambda *_, **__: next(outcomes))
+    cluster.answers(PATH, httpx.Response(200, json=APPLIED), problem(412, "precondition_failed"), method="PATCH")
+    raftctl("lock k --ttl 1h -- true", code=9)
+
+
+@pytest.mark.slow
+def test_a_repeated_release_proves_no_loss(raftctl, cluster):
+    cluster.answers(PATH, problem(504, "timeout"), problem(412, "precondition_failed"), method="DELETE")
+    assert "already gone" in raftctl("lock k --ttl 1h -- true").err
+
+
+@pytest.mark.slow
+def test_a_late_release_proves_no_loss(raftctl, cluster, monkeypatch):
+    def answer_late(_request):
+        monkeypatch.setattr("raftctl.actions.key_lock.now", lambda: lock_guard.now() + 3600)
+        return problem(412, "precondition_failed")
+
+    cluster.answers(PATH, answer_late, method="DELETE")
+    assert "already gone" in raftctl("lock k --ttl 1h -- true").err
 
 
 @pytest.mark.slow
