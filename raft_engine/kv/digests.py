@@ -7,14 +7,17 @@ of a view is either computed soon or abandoned, and only the latest marks are ke
 One thread computes one digest at a time. After each block of data it chooses again (`_most_urgent`):
 
 1. Requested digests come first, in the order of the requests.
-2. Otherwise the newest mark is computed. A node that is about to be wiped is rarely asked for its digest, so
-   it can *postpone* its next mark, which then waits up to `UNASKED_S` for a request.
+2. Otherwise the newest mark is computed.
 3. An older mark is computed only on request. A node that catches up over old marks would otherwise read all
    keys for each of them, before it reached the mark that a caller waits for. After `UNASKED_S` such a mark
    is dropped, and a later request is told that it was dropped.
 
 A *turn* lasts until the thread's digest is finished, or is no longer its choice. An interrupted digest keeps
 its progress for its next turn.
+
+At the mark that begins a rebuild, only the leader computes SHA-256. A witness reads and verifies as much as at any
+mark, but computes only the quick hash. It is then *offered* both hashes of the leader, and *adopts* the SHA-256 if the
+quick hashes are equal. Otherwise it has no digest at that mark, and neither has the node that will be wiped.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from concurrent.futures import Future
 from threading import Condition, Thread
 from typing import Final
 
-from raft_engine.kv.hashing import digest_steps
+from raft_engine.kv.hashing import Hashes, Hashing, digest_steps
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.kv.views import View
 from raft_engine.types.ids import LogIndex
@@ -38,8 +41,6 @@ UNASKED_S: Final = 30.0
 """How long a mark other than the newest waits for a request. A caller that compares two nodes may
 ask the second node after the first node has answered, which takes 8 s with a million keys. A longer
 time would cost more memory or disk for the changes meanwhile.
-
-A postponed mark that is still the newest after this time is computed, not dropped.
 """
 AWAITED_MAX: Final = 64
 """The most requests that are kept for entries which are not applied yet. Beyond this number the
@@ -55,7 +56,7 @@ class Digest:
     Hold the lock of `Digests` when you call any method except `work`.
     """
 
-    def __init__(self, view: View, damage_count: int, view_s: float) -> None:
+    def __init__(self, view: View, damage_count: int, view_s: float, hashing: Hashing = Hashing.SHA256) -> None:
         self.log_id = view.last_applied
         self.damage_count_at_start = damage_count
         """How often damage had been found before this digest began. A digest that succeeds can refute
@@ -64,7 +65,14 @@ class Digest:
         self.took_s = view_s
         """The time spent on taking the view and on the computation, including the pauses for clients."""
         self.value: Future[str] = Future()
-        """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned."""
+        """The future of the SHA-256 in hexadecimal. The future is cancelled if the digest is abandoned.
+
+        The result is "" if the node has neither computed nor adopted a SHA-256. A later adoption replaces the future.
+        """
+        self.quick_hash = ""
+        """The quick hash, once `value` is set, if the node has computed one."""
+        self.is_by_quick_hash = False
+        """Whether `value` is the leader's, for a state whose quick hash equals the leader's."""
         self.parts: dict[str, str] = getattr(view, "parts", {})
         """The digest of each attribute of a replicated class, which the view has filled in once `value` is set.
         A view of the key-value store has no parts.
@@ -75,12 +83,10 @@ class Digest:
         """Whether the thread has begun the computation."""
         self.is_requested = False
         """Whether a caller has requested this digest."""
-        self.is_postponed = False
-        """Whether this digest waits for a request even while its mark is the newest (`Digests.postpone_next`)."""
         self.created_at = time.monotonic()
         """The time from which the wait for a request is counted."""
-        self._steps: Generator[None, None, str] | None = digest_steps(view)
-        """The computation. Each step hashes one block, and the generator returns the digest at its end."""
+        self._steps: Generator[None, None, Hashes] | None = digest_steps(view, hashing)
+        """The computation. Each step hashes one block, and the generator returns the hashes at its end."""
 
     def work(self, go_on: Callable[[], bool]) -> str | Exception | None:
         """Compute while `go_on` returns true. Return the SHA-256, the error, or None if work remains."""
@@ -91,8 +97,9 @@ class Digest:
             while go_on():
                 next(steps)
         except StopIteration as end:
-            sha256: str = end.value
-            return sha256
+            hashes: Hashes = end.value
+            self.quick_hash = hashes.quick
+            return hashes.sha256
         except Exception as error:  # noqa: BLE001 (reported to the caller)
             return error
         finally:
@@ -112,6 +119,25 @@ class Digest:
             self.value.set_exception(outcome)
         else:
             self.value.set_result(outcome)
+
+    def adopt(self, offered: Hashes) -> bool:
+        """Take the SHA-256 of another node if the quick hashes are equal, and return whether they are.
+
+        The read must have succeeded, without computing a SHA-256.
+        """
+        if not self.quick_hash or self.quick_hash != offered.quick:
+            return False
+        self.is_by_quick_hash = True
+        value: Future[str] = Future() if self.is_over else self.value
+        if value.set_running_or_notify_cancel():
+            value.set_result(offered.sha256)
+        self.value = value
+        return True
+
+    @property
+    def awaits_offer(self) -> bool:
+        """Whether the read has succeeded, and has given only a quick hash."""
+        return bool(self.quick_hash) and self.is_over and not self.value.cancelled() and not self.value.result()
 
     def cancel(self) -> None:
         """Cancel the computation."""
@@ -144,9 +170,10 @@ class Digests:
         self._thread: Thread | None = None
         """The thread, which runs while there is a digest to compute or to drop."""
         self._is_closed = False
-        self._postpones_next = False
+        self._offered: dict[LogIndex, Hashes] = {}
+        """The latest offer, which may arrive before its mark is applied or read."""
         self.on_mark: Callable[[Digest], None] | None = None
-        """Called with the digest of each mark, in any thread. It must not block."""
+        """Called with the digest of each mark, and again if its `value` is replaced. It runs in any thread, and must not block."""
 
     def close(self) -> None:
         """Cancel unfinished digests, and let the thread end."""
@@ -155,25 +182,19 @@ class Digests:
             self._abandon_all()
             self._changed.notify_all()
 
-    def postpone_next(self) -> None:
-        """Let the next mark wait for a request before its digest is computed."""
-        with self._changed:
-            self._postpones_next = True
-
-    def mark(self, view: View, value: str = "", *, view_s: float = 0.0) -> Digest:
+    def mark(self, view: View, value: str = "", *, view_s: float = 0.0, hashing: Hashing = Hashing.SHA256) -> Digest:
         """Add a mark and return its digest; if there are too many, drop the oldest.
 
         Args:
             view: The state at the mark.
             value: Its digest, or "" if that has to be computed.
             view_s: How long it took to take the view.
+            hashing: What to compute. With `NOTHING`, the view is not read.
         """
         with self._changed:
-            newest = Digest(view, self._damage.count, view_s)
+            newest = Digest(view, self._damage.count, view_s, hashing)
             self._marks[view.last_applied.index] = newest
-            newest.is_postponed = self._postpones_next
-            self._postpones_next = False
-            if value:
+            if value or hashing is Hashing.NOTHING:
                 newest.value.set_result(value)
                 newest.release_view()
             while len(self._marks) > MARKS_MAX:
@@ -186,6 +207,17 @@ class Digests:
         if self.on_mark is not None:
             self.on_mark(newest)
         return newest
+
+    def offer(self, index: LogIndex, hashes: Hashes) -> None:
+        """Offer the leader's hashes at a mark. A SHA-256 that this node has, or is computing, is never replaced."""
+        with self._changed:
+            self._offered = {index: hashes}
+            digest = self._marks.get(index)
+            if digest is None or not digest.awaits_offer or not digest.adopt(hashes):
+                return
+            is_newest = digest is self._newest()
+        if is_newest and self.on_mark is not None:
+            self.on_mark(digest)
 
     def ask(self, index: LogIndex) -> Digest | None:
         """Request and return the digest of the mark at `index`.
@@ -268,8 +300,6 @@ class Digests:
         newest = self._newest()
         if newest is None or newest.is_over:
             return None
-        if newest.is_postponed and time.monotonic() < self._deadline(newest):
-            return None
         return newest
 
     def _newest(self) -> Digest | None:
@@ -280,7 +310,7 @@ class Digests:
         return [digest for digest in self._marks.values() if not (digest.is_requested or digest.is_over)]
 
     def _deadline(self, digest: Digest) -> float:
-        """Return when a mark stops waiting for a request. The newest is then computed, and any other is dropped."""
+        """Return when a mark stops waiting for a request. It is then dropped, unless it is the newest."""
         return digest.created_at + self._unasked_s
 
     def _drop_expired_marks(self, now: float) -> None:
@@ -291,7 +321,7 @@ class Digests:
                 self._abandon(digest)
 
     def _seconds_to_next_deadline(self, now: float) -> float | None:
-        """Return the time until a mark must be dropped or computed, or None if no mark waits for a request."""
+        """Return the time until a mark must be dropped, or None if no mark waits for a request."""
         return min((self._deadline(digest) - now for digest in self._unrequested_marks()), default=None)
 
     # --- the thread -------------------------------------------------------------------------------
@@ -330,7 +360,10 @@ class Digests:
             self._damage.record_error(outcome)
         was_cancelled = digest.is_over
         if outcome is not None and not was_cancelled:
-            digest.publish(outcome)
+            offered = self._offered.get(digest.log_id.index)
+            is_adopted = outcome == "" and offered is not None and digest.adopt(offered)
+            if not is_adopted:
+                digest.publish(outcome)
         if digest.is_over:
             digest.release_view()
         self._working = None

@@ -39,6 +39,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
@@ -53,6 +54,7 @@ from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_view import DiskView
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.fingerprints import IS_HASH_SLOW
+from raft_engine.kv.hashing import Hashing
 from raft_engine.kv.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
 from raft_engine.kv.listing import Layers, Span, changes_from, counts_after, open_span
 from raft_engine.kv.open_views import OpenViews
@@ -92,6 +94,8 @@ reading a key takes a hundredth of this time.
 """
 QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
+PREPARED_S: Final = 60.0
+"""How long `hash_next_mark` holds. A later mark is not that of the rebuild, whose run may have been killed."""
 _QUERIED_CONDITIONS_MIN: Final = MANY_OPERATIONS // 2
 """From this number of conditions on, one query checks them together."""
 
@@ -162,6 +166,8 @@ class DiskStore(KeyValueStore, SendsFile):
             self._converter = Converter(self._state_files.files, self.known_damage)
         self._reserved_file = ReservedFile()
         self._views = OpenViews(self._gate, self._state_files, self._reserved_file)
+        self._next_hashing = Hashing.SHA256
+        self._next_hashing_until = 0.0
         self._checked: _CheckedFile | None = None
         """The received file that was checked most recently."""
         self._quick_reads = 0
@@ -240,17 +246,25 @@ class DiskStore(KeyValueStore, SendsFile):
 
         A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
-        if self._reserved_file.is_wanted and _is_mark(entry):
-            self._apply_mark_and_reserve_file(entry.log_id)
+        if _is_mark(entry):
+            self._apply_mark(entry.log_id)
             return None
         result = super()._apply_other(entry, decoded)
         if len(self._writer.now.layers[0].items) >= self.changes_max:
             self._writer.freeze(entry.log_id)
         return result
 
-    def _apply_mark_and_reserve_file(self, mark: LogId) -> None:
-        """Hold the file at a mark. `keep` starts the digest of that file, which serves as the mark's digest."""
-        self._reserved_file.keep(self._hold_file_at(mark))
+    def _apply_mark(self, mark: LogId) -> None:
+        """Begin the digest of a mark, in the way that a rebuild may have prepared."""
+        hashing = self._next_hashing if time.monotonic() < self._next_hashing_until else Hashing.SHA256
+        self._next_hashing = Hashing.SHA256
+        if self._reserved_file.is_wanted:
+            # `keep` starts the digest of the file, which serves as the mark's digest. A transfer needs its SHA-256.
+            self._reserved_file.keep(self._hold_file_at(mark, hashing | Hashing.SHA256))
+        elif hashing is Hashing.NOTHING:
+            self._digests.mark(DiskView(mark, self.known_damage), hashing=hashing)  # this view is never opened
+        else:
+            self._digests.mark(self._view_for_digest(mark), hashing=hashing)
 
     def _fail_batch(self, error: BaseException) -> None:
         """Let the writing thread fail when it reaches the newest layer, which may hold a half-applied entry."""
@@ -339,7 +353,7 @@ class DiskStore(KeyValueStore, SendsFile):
         with self._gate:
             return self._hold_file_at(self.last_applied)
 
-    def _hold_file_at(self, last_applied: LogId) -> HeldDatabase:
+    def _hold_file_at(self, last_applied: LogId, hashing: Hashing = Hashing.SHA256) -> HeldDatabase:
         """Have the writing thread checkpoint the state at `last_applied` into the file, and take two views of it."""
         self._reserved_file.release()  # its view would prevent the checkpoint
         # The checkpoint and both views wait for the commit of the same layer, so they show the same state.
@@ -353,7 +367,7 @@ class DiskStore(KeyValueStore, SendsFile):
             is_in_file=checkpoint,
             files=self._state_files.files,
             for_digest=hashing_view,
-            mark=self._digests.mark,  # starts the digest of `hashing_view`
+            mark=partial(self._digests.mark, hashing=hashing),  # starts the digest of `hashing_view`
             check=self.digest_view,  # searches this store for damage if the file is rejected
         )
         self._views.add_transfer_file(held)
@@ -392,9 +406,10 @@ class DiskStore(KeyValueStore, SendsFile):
         """Do the same as `take_reserved_file`, for a target that has an early copy up to the entry `copy_at`."""
         return None if self.damage else self._reserved_file.offer(self._writer.now.database, at_least, copy_at)
 
-    def postpone_next_digest(self) -> None:
-        """Put off the digest of the next mark, in case nobody asks for it. This is for the target of a rebuild."""
-        self._digests.postpone_next()
+    def hash_next_mark(self, hashing: Hashing) -> None:
+        """Choose the hashes of the next mark, which begins a rebuild."""
+        self._next_hashing = hashing
+        self._next_hashing_until = time.monotonic() + PREPARED_S
 
     def check_file(self, path: Path, last_log_id: LogId, progress: Callable[[float], None]) -> None:
         digest = check_database(path, last_log_id, progress, self._cluster_id())

@@ -413,7 +413,7 @@ def check_database(path: Path, last_log_id: LogId, progress: Callable[[float], N
                 next(steps)
                 progress(pinned.read_count / max(1, pinned.key_count))
         except StopIteration as end:
-            return str(end.value)
+            return str(end.value.sha256)
 
 
 def _schema(connection: apsw.Connection) -> list[str]:

@@ -6,14 +6,16 @@ is used only while no client is served, so that a digest never takes two process
 
 from __future__ import annotations
 
+import enum
 import hashlib
 from collections import deque
 from collections.abc import Generator
 from concurrent.futures import Future
 from contextlib import closing, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from raft_engine.common.pacer import DEMAND, paced
+from raft_engine.common.quick_hash import QuickHash
 from raft_engine.common.threads import Workers
 from raft_engine.kv.stream import encode_body
 from raft_engine.kv.views import View
@@ -23,13 +25,33 @@ THREAD_FROM_BYTES: Final = 4 * 1024 * 1024
 WAITING_BLOCKS_MAX: Final = 8
 
 
-def digest_steps(view: View) -> Generator[None, None, str]:
-    """Compute the digest, yielding after each block; return it in hexadecimal."""
+class Hashing(enum.Flag):
+    """Which hashes a read of the state computes. Both cover the same bytes."""
+
+    NOTHING = 0
+    SHA256 = enum.auto()
+    QUICK = enum.auto()
+
+
+class Hashes(NamedTuple):
+    """The hashes of a state in hexadecimal. One that was not computed is ""."""
+
+    sha256: str
+    quick: str
+
+
+def digest_steps(view: View, hashing: Hashing = Hashing.SHA256) -> Generator[None, None, Hashes]:
+    """Read the view, yielding after each block, and return its hashes."""
+    wants_sha256 = Hashing.SHA256 in hashing
     with closing(view), closing(OverlappedHash()) as digest:
+        quick = QuickHash() if Hashing.QUICK in hashing else None
         for block in paced(encode_body(view)):
-            digest.update(block)
+            if wants_sha256:
+                digest.update(block)
+            if quick is not None:
+                quick.update(block)
             yield
-        return digest.hexdigest()
+        return Hashes(digest.hexdigest() if wants_sha256 else "", quick.finish() if quick else "")
 
 
 class OverlappedHash:

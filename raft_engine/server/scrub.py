@@ -258,7 +258,7 @@ class Scrub:
             return DigestAnswer(
                 self._machine.program, is_coming=will_reach_entry, has_passed=self._store.last_applied.index > index
             )
-        if not digest.is_over:
+        if not digest.is_over or digest.awaits_offer:
             return DigestAnswer(self._machine.program, is_coming=True)
         value = "" if digest.value.exception() else digest.value.result()
         return DigestAnswer(self._machine.program, value, parts=digest.parts, version=self._machine.version)
@@ -440,6 +440,8 @@ class Scrub:
             return {}
         if (error := digest.value.exception()) is not None:
             self._record_read_error(error)
+            return {}
+        if not digest.value.result():  # a rebuild has spared this node the SHA-256
             return {}
         await in_thread(_write_stamp, self._stamp, self._read_took_s)
         return await self._poll_and_compare(digest)

@@ -276,6 +276,18 @@ class HttpClusterClient:
         body = {"side": side, "early_copy": True} if early_copy else {"side": side}  # nodes before 0.7 refuse the field
         self._call(node, "POST", "/v1/digest/prepare", bytes, body)
 
+    def prepare_quick_digest(self, node: int, side: str, *, keep_state: bool = False, early_copy: bool = False) -> bool:
+        """Do the same for a quick comparison, and return whether the node takes part. A node before 0.8 refuses."""
+        body: dict[str, object] = {"side": side, "quick": True, "keep_state": keep_state}
+        if early_copy:
+            body["early_copy"] = True
+        return self._call(node, "POST", "/v1/digest/prepare", models.PrepareDigestReply, body).prepared
+
+    def offer_digest(self, node: int, of_source: models.DigestReply) -> None:
+        """Let a witness adopt the source's digest, if its own quick hash is equal."""
+        body = {"index": of_source.index, "digest": of_source.digest, "quick_hash": of_source.quick_hash}
+        self._call(node, "POST", "/v1/digest/offer", bytes, body)
+
     def early_copy(self, node: int, index: int) -> None:
         """Have a node copy the state that the leader has kept at a marker entry, or keep that copy for longer."""
         self._call(node, "POST", "/v1/node/early-copy", bytes, {"index": index})

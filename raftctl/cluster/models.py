@@ -581,11 +581,17 @@ class DigestReply(msgspec.Struct, frozen=True):
     parts: dict[str, str] = {}
     by_file_hash: bool = False
     """Whether the node has taken the digest from the leader, after both have found the same hash of their whole files."""
+    quick_hash: str = ""
+    """A cheaper hash of the same data, if the node was prepared for a quick comparison."""
 
     def is_comparable(self, other: DigestReply) -> bool:
         """Return whether different digests would mean different data, and not merely different programs."""
         is_either_unknown = not self.program or not other.program
         return is_either_unknown or self.program == other.program
+
+
+class PrepareDigestReply(msgspec.Struct, frozen=True):
+    prepared: bool
 
 
 class PeerError(msgspec.Struct, frozen=True):

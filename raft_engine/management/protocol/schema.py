@@ -305,13 +305,25 @@ class PrepareDigestRequest(Mutation, frozen=True, kw_only=True):
     The `source` will send its state. It keeps the state that it reads for the digest for a minute, so that it need
     not check that state again.
 
-    The `target` will be rebuilt. It postpones its digest until the digest is requested, or for 30 s.
-
     With `early_copy`, the source also hashes its database file, so that the target can copy that file before its wipe.
+    With `keep_state` set to false, it keeps nothing.
+
+    With `quick`, only the source computes SHA-256, and adds a quick hash. A `witness` computes only the quick hash, and
+    the `target`, which will be rebuilt, reads nothing. This holds for one barrier within a minute.
     """
 
-    side: Literal["source", "target"]
+    side: Literal["source", "witness", "target"]
     early_copy: bool = False
+    keep_state: bool = True
+    quick: bool = False
+
+
+class OfferDigestRequest(Mutation, frozen=True, kw_only=True):
+    """The hashes that the source of a rebuild has returned for the barrier `index`."""
+
+    index: FirstIndex
+    digest: Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)]
+    quick_hash: Annotated[str, Meta(pattern="^[0-9a-f]{32}$", max_length=32)]
 
 
 class EarlyCopyRequest(Mutation, frozen=True, kw_only=True):
@@ -661,7 +673,8 @@ class DigestReply(msgspec.Struct, frozen=True):
     """SHA-256 of the replicated state after applying `index`. `program` identifies the state machine's code.
     Digests of different programs are not comparable. For a replicated class, `parts` has the digest of each
     attribute. With `by_file_hash`, the node has taken the digest from the leader, because its own hash of its whole
-    database file equals the leader's.
+    database file equals the leader's. With `by_quick_hash`, it has done so because its `quick_hash` of the state equals
+    the leader's.
     """
 
     index: int
@@ -670,6 +683,14 @@ class DigestReply(msgspec.Struct, frozen=True):
     program: str = ""
     parts: dict[str, str] | UnsetType = UNSET
     by_file_hash: bool | UnsetType = UNSET
+    quick_hash: str | UnsetType = UNSET
+    by_quick_hash: bool | UnsetType = UNSET
+
+
+class OfferDigestReply(msgspec.Struct, frozen=True):
+    """The barrier for which the node has noted an offer."""
+
+    index: int
 
 
 class PrepareDigestReply(msgspec.Struct, frozen=True):

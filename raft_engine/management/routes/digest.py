@@ -15,6 +15,7 @@ from raft_engine.common.pacer import is_reading
 from raft_engine.common.threads import in_thread
 from raft_engine.kv.digests import MARK_DATA, MARKS_MAX, Digest
 from raft_engine.kv.disk_store import DiskStore
+from raft_engine.kv.hashing import Hashes, Hashing
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.convert import barrier_reply
 from raft_engine.management.endpoint import LEADER_ONLY, Call, Routes
@@ -26,6 +27,7 @@ from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.outcomes import RefusalCode
 
 _INDEX_MAX: Final = 2**63 - 1
+_QUICK_HASHING: Final = {"source": Hashing.SHA256 | Hashing.QUICK, "witness": Hashing.QUICK, "target": Hashing.NOTHING}
 
 routes: Final = Routes()
 
@@ -84,6 +86,10 @@ async def digest(call: Call) -> Reply:
     if value.cancelled():
         why = "newer requests replaced this digest before it was computed, or the engine was stopped"
         raise _no_digest(state_digest.log_id.index, why)
+    if not value.result():
+        raise _no_digest(
+            state_digest.log_id.index, "a rebuild began there, and this node has not confirmed the leader's digest"
+        )
     if is_of_current_state:
         # The scrub, the periodic check of all data, compares the digests of the nodes at each mark. An idle cluster
         # gets no mark, so let this digest count as one.
@@ -94,6 +100,8 @@ async def digest(call: Call) -> Reply:
         program=context.node.program,
         parts=state_digest.parts or UNSET,
         by_file_hash=state_digest.is_by_file_hash or UNSET,
+        quick_hash=state_digest.quick_hash or UNSET,
+        by_quick_hash=state_digest.is_by_quick_hash or UNSET,
     )
     return json_reply(reply)
 
@@ -134,8 +142,7 @@ async def _digest_of_mark(call: Call, store: KeyValueStore) -> Digest:
 @routes.add(
     "POST /v1/digest/prepare",
     Role.OPERATE,
-    "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node a read of its data. "
-    "The `source` keeps that state for the transfer, and the `target` postpones its digest.",
+    "Announce that the next barrier with `digest` begins a rebuild. This is optional, and saves the node work.",
     replies={200: schema.PrepareDigestReply},
     codes=("precondition_failed", "raft_stopped"),
 )
@@ -145,11 +152,24 @@ async def prepare_digest(call: Call, body: schema.PrepareDigestRequest) -> Reply
     store = call.context.node.store
     if not isinstance(store, DiskStore):
         return json_reply(schema.PrepareDigestReply(prepared=False))
-    if body.side == "source":
+    if body.side == "source" and body.keep_state:
         store.reserve_file_at_next_mark(for_early_copy=body.early_copy)
-    else:
-        store.postpone_next_digest()
+    store.hash_next_mark(_QUICK_HASHING[body.side] if body.quick else Hashing.SHA256)
     return json_reply(schema.PrepareDigestReply(prepared=True))
+
+
+@routes.add(
+    "POST /v1/digest/offer",
+    Role.ADMIN,  # a false digest could make the scrub take a node out of service
+    "Offer the source's digest to a `witness`, which adopts it if its own quick hash is equal. `GET /v1/digest` has the result.",
+    replies={200: schema.OfferDigestReply},
+    codes=("precondition_failed", "raft_stopped"),
+)
+async def offer_digest(call: Call, body: schema.OfferDigestRequest) -> Reply:
+    call.context.raft()  # raises if the engine is stopped
+    call.context.check_expectation(body.expect)
+    call.context.node.store.offer_digest(LogIndex(body.index), Hashes(body.digest, body.quick_hash))
+    return json_reply(schema.OfferDigestReply(body.index))
 
 
 def _no_digest(index: int, why: str) -> ProblemError:

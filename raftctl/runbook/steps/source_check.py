@@ -13,7 +13,6 @@ Source: docs/rejoin.md.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -33,6 +32,7 @@ from raftctl.runbook.steps.digest_proof import digests_at
 from raftctl.runbook.steps.early_copy import EarlyCopy, can_copy_early
 from raftctl.runbook.steps.goal import LEADER_CHANGED, leader_of, retry_on_leader_change
 from raftctl.runbook.steps.leadership import BARRIER_WAIT_S
+from raftctl.runbook.steps.quick_comparison import QuickComparison
 from raftctl.text import node_list
 
 SOURCE_AGREES: Final = Finding(
@@ -144,8 +144,8 @@ def _compare_with_retries(run: Run, target: int, copy: EarlyCopy | None) -> Agre
         return Agreement(replace(SOURCE_AGREES, verdict=Verdict.UNKNOWN, measured=error.message), [])
 
 
-def _compare(run: Run, target: int, copy: EarlyCopy | None) -> Agreement:
-    """Compare the leader with the undamaged voters, once."""
+def _compare(run: Run, target: int, copy: EarlyCopy | None, *, may_be_quick: bool = True) -> Agreement:
+    """Compare the leader with the undamaged voters. If a quick comparison leaves a node without a digest, a full one decides."""
     if copy is not None:
         copy.discard()  # a copy belongs to the marker entry of one comparison
     observed = run.client.observe(full_timeout_for=ALL_NODES)
@@ -158,21 +158,44 @@ def _compare(run: Run, target: int, copy: EarlyCopy | None) -> Agreement:
     sides = _sides_to_prepare(observed, intact, target)
     if source not in sides or not can_copy_early(observed, target):
         copy = None
-    for node, side in sides.items():
+    quick = QuickComparison(run)
+    if may_be_quick and _is_worth_preparing(observed):
+        quick.prepare(
+            source, _quick_sides(observed, intact, target), keep_state=source in sides, early_copy=copy is not None
+        )
+    for node in sorted(sides.keys() - quick.sides.keys()):
         with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
-            run.session.engine.prepare_digest(node, side, early_copy=node == source and copy is not None)
-    return source_agrees(source, _digests(run, observed, source, witnesses, target, copy))
+            run.session.engine.prepare_digest(node, sides[node], early_copy=node == source and copy is not None)
+    try:
+        return source_agrees(source, _digests(run, observed, witnesses, target, copy, quick))
+    except CtlError as error:
+        if not quick.sides or error.code != "digest_not_available":
+            raise
+    run.note("not every voter has confirmed the leader's data, so each computes its own digest")
+    return _compare(run, target, copy, may_be_quick=False)
+
+
+def _is_worth_preparing(observed: Observation) -> bool:
+    return not observed.is_etcd and (leader_of(observed).data_bytes or 0) >= PREPARED_FROM_BYTES
+
+
+def _quick_sides(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
+    """Return the side of each follower in a quick comparison."""
+    sides = dict.fromkeys(intact, "witness")
+    status = observed.status(target)
+    if _is_spare_witness(observed, intact, target) or (status is not None and status.is_damaged):
+        sides[target] = "target"
+    sides.pop(leader_of(observed).node_id, None)
+    return sides
 
 
 def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
     """Return the nodes to tell that a rebuild follows the comparison, each with its side: `source` or `target`.
 
-    A node that knows of the rebuild can save one read of its data.
+    The source then saves one read of its data. So does a target of 0.6 or 0.7, which knows no quick comparison.
     """
     leader = leader_of(observed)
-    if observed.is_etcd or leader.node_id == target:
-        return {}
-    if (leader.data_bytes or 0) < PREPARED_FROM_BYTES:
+    if not _is_worth_preparing(observed) or leader.node_id == target:
         return {}
     sides = {}
     if _can_send_compared_state(observed, target):
@@ -186,8 +209,7 @@ def expects_early_copy(observed: Observation, target: int) -> bool:
     """Return whether the target would copy the leader's data during the comparison. This is for a plan."""
     if not can_copy_early(observed, target):
         return False
-    is_large = (leader_of(observed).data_bytes or 0) >= PREPARED_FROM_BYTES
-    return is_large and _can_send_compared_state(observed, target)
+    return _is_worth_preparing(observed) and _can_send_compared_state(observed, target)
 
 
 def _can_send_compared_state(observed: Observation, target: int) -> bool:
@@ -210,7 +232,7 @@ def _is_spare_witness(observed: Observation, intact: list[int], target: int) -> 
 
 
 def _digests(
-    run: Run, observed: Observation, source: int, witnesses: list[int], target: int, copy: EarlyCopy | None
+    run: Run, observed: Observation, witnesses: list[int], target: int, copy: EarlyCopy | None, quick: QuickComparison
 ) -> dict[int, DigestReply]:
     """Return digests of the leader and of witnesses, all at the same position.
 
@@ -218,23 +240,27 @@ def _digests(
     - etcd has no such entries. A single call must ask all nodes, and an error of any node fails the call. The target
       is left out, so that it cannot block its own repair.
     """
+    source = leader_of(observed).node_id
     index = run.client.mark_for_digests(wait_s=BARRIER_WAIT_S)
     if index is None:  # etcd
         return digests_at(run, [source, *(node for node in witnesses if node != target)], None)
     target_last = sorted(witnesses, key=lambda node: node == target)  # a majority may agree without it
     needed = majority(len(observed.membership.voters))
-    if copy is None:
-        return _digests_until_majority(run, index, source, target_last, needed)
-    copy.begin(index)
-    return _digests_until_majority(run, index, source, target_last, needed, meanwhile=copy.renew)
+    if copy is not None:
+        copy.begin(index)
+    digests = _digests_until_majority(run, index, [source, *target_last], needed, copy, quick)
+    quick.check_other_witnesses(index, asked=digests)
+    return digests
 
 
 def _digests_until_majority(
-    run: Run, index: int, source: int, witnesses: list[int], needed: int, meanwhile: Callable[[], None] = lambda: None
+    run: Run, index: int, nodes: list[int], needed: int, copy: EarlyCopy | None, quick: QuickComparison
 ) -> dict[int, DigestReply]:
-    """Fetch the digests at an entry, the leader's first, until `needed` of them equal it. The nodes compute in parallel."""
+    """Fetch the digests at an entry until `needed` of them equal the first, which is the leader's. The nodes compute in parallel."""
+    source = nodes[0]
+    meanwhile = (lambda: None) if copy is None else copy.renew
     digests: dict[int, DigestReply] = {}
-    for node in (source, *witnesses):
+    for node in nodes:
         try:
             digests |= digests_at(run, [node], index, meanwhile)
         except CtlError as error:
@@ -243,6 +269,8 @@ def _digests_until_majority(
             if node == source:  # a leader with a failed disk hands over leadership, so the caller tries again
                 raise CtlError("no_leader", f"the leader cannot read its data: {error.message}") from error
             # A witness that cannot read its data is left out.
+        if node == source:
+            quick.offer(digests[source])
         agreeing = [reply for reply in digests.values() if reply.digest == digests[source].digest]
         if len(agreeing) >= needed:
             break

@@ -118,5 +118,7 @@ def test_nodes_with_much_data_are_prepared_and_may_refuse_that(cluster, raftctl,
     prepare(cluster)
     diverge(cluster, 1)
     assert raftctl(f"{LINE} -o json", code=5).error["rule_ids"] == ["source-agrees"]
-    assert {node: body["side"] for _, node, path, body in cluster.mutations if path == "/v1/digest/prepare"} == sides
+    prepared = [(node, body) for _, node, path, body in cluster.mutations if path == "/v1/digest/prepare"]
+    assert {node: body["side"] for node, body in prepared if "quick" not in body} == sides
+    assert [node for node, body in prepared if "quick" in body] == [1]
     assert cluster.levers()[-1] == "/v1/barrier"
