@@ -21,6 +21,7 @@ from itertools import islice, product
 from typing import Any, Final, NamedTuple, TypeVar
 
 from coordination_clients import WAIT_S, Change, Client, client_of
+from coordination_memory import growth_mib
 from load import Load, h2load, longest_gap_ms, wrk
 from rows import Group, Options, Row, alone, turns
 from systems import BenchError, Etcd, Ours, System, installed_build, newest_etcd
@@ -57,8 +58,7 @@ FILL_MARGIN: Final = 1.5
 
 def watches(options: Options) -> Iterator[Row]:
     """The time from a put until a watcher has it, and the rate of puts beside 1,000 watchers of other keys."""
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    _allow_many_connections()
     with _running() as systems:
         yield from _delivery_rows(systems, options)
         yield _crowd_row(systems, options)
@@ -87,6 +87,23 @@ def _crowd_row(systems: dict[str, System], options: Options) -> Row:
             for label, count in order if turn // len(systems) % 2 else reversed(order):
                 row.add_rate(label, finish(puts_beside_watchers(system, count, options.seconds)))
     return row
+
+
+def watcher_memory(options: Options) -> Iterator[Row]:
+    """The memory that writing 4 MB for 500 and for 5,000 watchers adds to the leader, and the elections."""
+    _allow_many_connections()
+    for count, goal_mib in options.crowds:  # one round each, on a new cluster, because a process reuses freed memory
+        what = f"{PREFIX}4 MB for {count:,} watchers"
+        goal = f"{goal_mib} MiB"
+        memory = Row(f"{what}: added memory", "MiB", {goal: 1.0}, below=True)
+        elections = Row(f"{what}: elections", "elections", {ONE_ELECTION: 0.0}, below=True, is_count=True)
+        with Ours(tree=installed_build(), tls=options.tls) as system:
+            term = system.term()
+            memory.add("ours", finish(growth_mib(system, count)))
+            elections.add("ours", system.term() - term)
+        memory.add(goal, goal_mib)
+        elections.add(ONE_ELECTION, 1)
+        yield from (memory, elections)
 
 
 def expiry(options: Options) -> Iterator[Row]:
@@ -131,6 +148,11 @@ def mass_expiry(options: Options) -> Iterator[Row]:
         writer.add(name, seen.writer_gap_ms)
     elections.add(ONE_ELECTION, 1)
     yield from (gone, writer, elections)
+
+
+def _allow_many_connections() -> None:
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 def _clusters() -> dict[str, System]:
@@ -319,4 +341,9 @@ async def note_deletions(
             gone_at[key] = now
 
 
-COORDINATION_GROUPS: dict[str, Group] = {"watches": watches, "expiry": expiry, "mass-expiry": mass_expiry}
+COORDINATION_GROUPS: dict[str, Group] = {
+    "watches": watches,
+    "watcher-memory": watcher_memory,
+    "expiry": expiry,
+    "mass-expiry": mass_expiry,
+}

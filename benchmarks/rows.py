@@ -57,6 +57,8 @@ class Options:
     systems: Sequence[str] = ("ours", "etcd")
     """What the groups `operations` and `rejoin` measure."""
     expiring_keys: int = 100_000
+    crowds: Sequence[tuple[int, int]] = ((500, 64), (5000, 128))
+    """Each number of watchers for `watcher-memory`, with its goal in MiB."""
 
 
 Group = Callable[[Options], Iterator["Row"]]

@@ -68,6 +68,7 @@ QUICK_TLS_S = 4.0
 """In one second, a busy machine may not get beyond the handshakes."""
 QUICK_SIZES = ("2000x100",)
 QUICK_EXPIRING_KEYS = 2000
+QUICK_CROWDS = ((50, 64),)
 BUSY_PROCESSORS = 0.5
 """If other programs use more processors than this, the machine is busy."""
 WATCHED_S = 10
@@ -152,6 +153,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             options.tls,
             options.beside,
             expiring_keys=QUICK_EXPIRING_KEYS,
+            crowds=QUICK_CROWDS,
         )
         if options.quick
         else Options(options.rounds, options.seconds, options.repetitions, options.tls, options.beside)

@@ -52,6 +52,15 @@ def test_each_measurement_sees_its_changes(system, monkeypatch):
     assert system.term() > 0
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("tls", ["none", "all"])
+def test_a_crowd_of_watchers_meets_its_goal_of_memory(tmp_path, monkeypatch, tls):
+    monkeypatch.setattr("systems.WORK", tmp_path)
+    monkeypatch.setattr(coordination_rows, "Ours", lambda tls, **_: Ours(nodes=1, tls=tls))
+    memory, _ = coordination_rows.watcher_memory(Options(1, 1, 1, tls, crowds=[(100, 64)]))
+    assert 0 < memory.ratio("64 MiB") <= 1
+
+
 async def replying(*replies):
     for changes in replies:
         yield changes

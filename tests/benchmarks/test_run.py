@@ -274,6 +274,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "slow-elections",
         "narrow-links",
         "watches",
+        "watcher-memory",
         "expiry",
         "mass-expiry",
         "connect",
