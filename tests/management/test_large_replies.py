@@ -21,7 +21,7 @@ from tests.management.wire import read_reply, request, until
 
 VALUE = random.Random(1).randbytes(400_000)
 CHANGES = "/v1/changes?after_revision=12"
-READS = ["/v1/kv/{}?wait=1m"]
+READS = ["/v1/kv/{}?wait=1m", "/v1/kv?prefix={}", "/v1/kv?prefix={}&packed=rows"]
 
 
 def get(path: str) -> bytes:
@@ -142,8 +142,9 @@ class TestReadsThatDiffer:
     async def test_only_they_are_refused_without_room(self, http, node, monkeypatch, path):
         monkeypatch.setattr(large_replies, "ROOM_WITHIN_S", 0.01)
         assert (await http.get(path.format("b"))).json()["code"] == "overloaded"
+        assert (await http.get(path.format("a"))).status_code == 200
         node.raft.apply(encode_put(b"small", b"v"))
-        for other in (path.format("a"), path.format("small"), CHANGES):
+        for other in (path.format("small"), CHANGES):
             assert (await http.get(other)).status_code == 200
 
 

@@ -126,6 +126,8 @@ SHORT_BODY_BYTES: Final = 16 * 1024
 ROUND_BYTES: Final = 256 * 1024
 """Longer bodies are decoded up to this size per round of the event loop, which takes some
 milliseconds."""
+SCANS_MAX: Final = 4
+"""How many pages are read at once. Each takes several times its size until it is encoded."""
 LIST_DEFAULT: Final = 100
 LIST_MAX: Final = 1000
 PACKED_MAX: Final = 20_000
@@ -141,6 +143,7 @@ class KeyValueRoutes:
         self._mutation = msgspec.json.Decoder(schema.Mutation)
         self._changes = ChangeRoutes(context)
         self._writes_of_item = {"PUT": self._put, "PATCH": self._renew, "DELETE": self._delete}
+        self._scans = asyncio.Semaphore(SCANS_MAX)
         self._turns = Turns(ROUND_BYTES)
         """Spreads the decoding of long bodies over rounds of the event loop, so that the engine runs in between."""
 
@@ -306,9 +309,10 @@ class KeyValueRoutes:
             store = self._context.node.store
             check_absence_is_proved(store)
             applied_before = store.last_applied.index
-            batch = await read_off_loop(
-                store, partial(next_deletion, store, keys.prefix, keys.after, keys.upto_revision, limit)
-            )
+            async with self._scans:
+                batch = await read_off_loop(
+                    store, partial(next_deletion, store, keys.prefix, keys.after, keys.upto_revision, limit)
+                )
             if not batch.data:
                 return _DeletedBatch(batch, store, others_are_writing=had_conflict)
             outcome = await self._write(scope, batch.data, max(0.0, deadline - now()))
@@ -513,15 +517,27 @@ class KeyValueRoutes:
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
         with_expiry = read_wants_expiry(query)
-        await self._until_readable(query)
-        store = self._context.node.store
-        check_absence_is_proved(store)
-        if packed is not None:
-            read = partial(packed_page, with_expiry=with_expiry, is_limited=caller.limit is not None)
-            return await in_thread(read, store, packed, prefix, after, limit)
-        if with_expiry:
-            return await read_off_loop(store, lambda: json_reply(page(*store.scan_with_expiry(prefix, after, limit))))
-        return await read_off_loop(store, lambda: json_reply(page(*store.scan(prefix, after, limit))))
+
+        def read_page(store: KeyValueStore) -> Reply:
+            if packed is not None:
+                return packed_page(
+                    store, packed, prefix, after, limit, with_expiry=with_expiry, is_limited=caller.limit is not None
+                )
+            if with_expiry:
+                return json_reply(page(*store.scan_with_expiry(prefix, after, limit)))
+            return json_reply(page(*store.scan(prefix, after, limit)))
+
+        async def read() -> Reply:
+            await self._until_readable(query)
+            store = self._context.node.store
+            async with self._scans:
+                check_absence_is_proved(store)
+                return await (
+                    read_off_loop(store, partial(read_page, store)) if packed is None else in_thread(read_page, store)
+                )
+
+        reply, state_of(scope).large_body = await self._context.read_replies.hold_in_turn(read)
+        return reply
 
     async def _until_readable(self, query: dict[str, bytes], left_s: float | None = None) -> None:
         """Return when the store may be read with the requested consistency. `left_s` replaces the query's timeout."""
