@@ -8,8 +8,8 @@ from typing import Final
 from raft_engine.common import token_lines, ttl_keys
 from raft_engine.config import Config
 from raft_engine.kv import commands, recent, store
-from raft_engine.management import admission, authentication, events
-from raft_engine.management.http import connection, parser
+from raft_engine.management import admission, authentication, events, large_replies
+from raft_engine.management.http import connection, flow, parser
 from raft_engine.management.protocol import request_response
 from raft_engine.management.routes import changes, kv, kv_replies
 from raft_engine.recipes.client import batches, endpoints
@@ -105,7 +105,23 @@ LIMITS: Final = {
         ),
         ("request bodies in flight", f"{size(admission.BODIES_BYTES_MAX)} together", _REFUSED),
         (
-            "replies that clients have not read",
+            f"replies above {size(large_replies.SMALL_BYTES_MAX)} to `/v1/changes`, and to reads that have waited",
+            (
+                f"{size(large_replies.POLLS_BYTES_MAX)} together, in which equal changes count once. Each client takes up to "
+                f"about 40 KiB more, and {size(flow.KERNEL_UNSENT_BYTES)} in the kernel besides the bytes in flight."
+            ),
+            "The client that has been stalled longest is disconnected, and can repeat its request. No poll waits for memory.",
+        ),
+        (
+            "such replies to lists, and to reads with `wait` that need not wait",
+            f"{size(large_replies.READS_BYTES_MAX)} together, in which equal replies count once",
+            (
+                f"The reply waits up to {large_replies.ROOM_WITHIN_S:g} s, and is then refused as `overloaded`. Meanwhile, clients "
+                f"that read less than {size(large_replies.PIECE_BYTES)} in {large_replies.STALLED_S:g} s may be disconnected."
+            ),
+        ),
+        (
+            "other replies that clients have not read",
             f"{size(admission.UNSENT_BYTES_MAX)} together",
             "The client that has been stalled longest is disconnected. Pipelined requests wait until earlier replies are read.",
         ),

@@ -77,7 +77,7 @@ KV_ENDPOINTS: Final = (
         summary="List keys with their values, sorted bytewise by key.",
         query=LIST_QUERY,
         replies={200: schema.KeyValueList},
-        codes=_READ_CODES,
+        codes=("overloaded", *_READ_CODES),
     ),
     _write(
         method="POST",
