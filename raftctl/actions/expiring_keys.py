@@ -95,10 +95,10 @@ class ExpiringKeys:
             page = read_page()
             all_keys = frozenset(key for key, _, _ in page.rows)
             return replace(page, undecided=all_keys, limited=bool(allowed_prefixes(self.refusal)))
-        for _ in range(_READS_OF_PAGE):
-            page = self._compare_with_records(read_page())
-            if not page.undecided:
-                break
+        page = self._compare_with_records(read_page())
+        for _ in range(_READS_OF_PAGE - 1):
+            if page.undecided:
+                page = self._compare_with_records(read_page())
         return page
 
     def _compare_with_records(self, page: KeyPage) -> KeyPage:
