@@ -292,6 +292,15 @@ class HttpClusterClient:
         """Have a node copy the state that the leader has kept at a marker entry, or keep that copy for longer."""
         self._call(node, "POST", "/v1/node/early-copy", bytes, {"index": index})
 
+    def early_copy_source(self, leader: int, index: int) -> models.CopySource:
+        """Have the leader keep the file of an early copy for longer."""
+        return self._call(leader, "POST", "/v1/node/early-copy-source", models.CopySource, {"index": index})
+
+    def drop_cache(self, node: int, *, wait_s: float) -> None:
+        """Let a node's next digest read its disk. A node before 0.8 cannot do that."""
+        with ignoring("not_found"):
+            self._call(node, "POST", "/v1/node/drop-cache", bytes, {}, wait_s=wait_s)
+
     def discard_early_copy(self, node: int) -> None:
         self._call(node, "POST", "/v1/node/discard-early-copy", bytes, {}, wait_s=_DISCARD_WAIT_S)
 

@@ -23,7 +23,9 @@ _UNDECIDED_STATUSES: Final = frozenset(
     {HTTPStatus.ACCEPTED, HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT}
 )
 """HTTP statuses after which the change may still take effect."""
-_BOOKKEEPING: Final = re.compile(r"/v1/(kv/raftctl%2F|barrier|backup|digest/|node/(discard-)?early-copy)|Txn|Lease")
+_BOOKKEEPING: Final = re.compile(
+    r"/v1/(kv/raftctl%2F|barrier|backup|digest/|node/(discard-)?early-copy|node/drop-cache)|Txn|Lease"
+)
 """Matches the requests that do not count as a change. They affect only raftctl's own records, such as the lock, or
 prepare work.
 

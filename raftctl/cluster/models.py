@@ -236,6 +236,14 @@ class EarlyCopyStatus(msgspec.Struct, frozen=True):
     stored_bytes: int = 0
     size_bytes: int = 0
     error: str = ""
+    file_hash: str = ""
+
+
+class CopySource(msgspec.Struct, frozen=True):
+    """Whether the leader keeps the file of an early copy. `file_hash` is empty until it has verified that file."""
+
+    kept: bool
+    file_hash: str = ""
 
 
 class SetAside(msgspec.Struct, frozen=True):

@@ -76,7 +76,7 @@ def show_receipt(session: Session, runbook: Runbook, data: dict[str, Any], path:
     receipt_file: dict[str, str | None] = {"path": None, "sha256": None}
     if path is not None:
         receipt_file = {"path": str(path), "sha256": hashlib.sha256(path.read_bytes()).hexdigest()}
-        lines += [Detail(f"  receipt:   {path}"), Detail(f"  file hash: {receipt_file['sha256']}")]
+        lines += [Detail(f"  receipt:   {path}"), Detail(f"    SHA-256: {receipt_file['sha256']}")]
     if session.output.is_brief:
         lines = [line for line in lines if not isinstance(line, Detail)]
     lines = [printable(line) if isinstance(line, str) else line for line in lines]

@@ -37,13 +37,13 @@ import msgspec
 
 from raft_engine.common.run_record import RunProgress
 from raftctl.advice import Advice, Command, Hint
-from raftctl.checks.findings import Finding, LockHolder, Verdict
+from raftctl.checks.findings import Finding, LockHolder, Verdict, enforce
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import tolerance_left
 from raftctl.checks.rejoin_rules import comparable, quorum_stays, rejoin_rules, wipe_rules
 from raftctl.cluster.models import BarrierReply, LogId, NodeStatus, RetiredList, index_of
 from raftctl.cluster.observation import Observation
-from raftctl.errors import CtlError
+from raftctl.errors import CtlError, ignoring
 from raftctl.output.prompt import Tier
 from raftctl.output.render import Part
 from raftctl.runbook.builtin.drain import set_campaigns
@@ -54,7 +54,7 @@ from raftctl.runbook.state import Facts, facts_of
 from raftctl.runbook.steps import wipe
 from raftctl.runbook.steps.catch_up import watch_catch_up
 from raftctl.runbook.steps.digest_proof import no_proof, prove_equal
-from raftctl.runbook.steps.early_copy import EarlyCopy
+from raftctl.runbook.steps.early_copy import EarlyCopy, NoCopy, has_space_for_copy
 from raftctl.runbook.steps.goal import leader_wait_s, retry_on_leader_change
 from raftctl.runbook.steps.leadership import (
     barrier_without,
@@ -259,7 +259,7 @@ class Rejoin(Rebuild):
         notes: list[Hint] = []
         identity = findings[0]  # `rejoin_rules` returns this rule first
         if identity.verdict is Verdict.OK:  # the note describes the node's data, so it must be the right node
-            notes.append(self._procedure_note(status))
+            notes.append(self._procedure_note(observed))
         notes.append(rollback_note(self._point_of_no_return(session)))
         return Plan(
             what=f"rejoin node {node} of cluster {observed.cluster}",
@@ -302,14 +302,17 @@ class Rejoin(Rebuild):
 
     def _copying(self, observed: Observation) -> list[str]:
         """Return the line of the plan for an early copy."""
-        is_expected = self._may_copy_early and expects_early_copy(observed, self._target)
-        return [f"copy the leader's data to node {self._target}, which keeps running meanwhile"] if is_expected else []
+        node = self._target
+        is_expected = self._may_copy_early and expects_early_copy(observed, node) and has_space_for_copy(observed, node)
+        return [f"copy the leader's data to node {node}, which keeps running meanwhile"] if is_expected else []
 
-    def _procedure_note(self, status: NodeStatus | None) -> str:
+    def _procedure_note(self, observed: Observation) -> str:
+        status = observed.status(self._target)
+        role = "learner" if self._target in observed.membership.learners else "voter"
         data = "its data directory"
         if status is not None and (status.is_damaged or status.cannot_start):
             data = f"{status.data_fault} data"
-        note = f"node {self._target} has {data}, and stays a voter while it is rebuilt"
+        note = f"node {self._target} has {data}, and stays a {role} while it is rebuilt"
         if self.doubt:
             note += f"; the earlier run does not count, because {self.doubt}"
         return note
@@ -437,16 +440,52 @@ class Rejoin(Rebuild):
 
     def _compare_and_copy(self, run: Run) -> str:
         """Check the source, and let the node copy its data meanwhile."""
-        if not self._may_copy_early:
-            return self._check_source(run)
-        copy = EarlyCopy(run, self._target, self.params)
+        summary = self._check_source_with_copy(run) if self._may_copy_early else self._check_source(run)
+        self._check_reachable(run)
+        return summary
+
+    def _check_source_with_copy(self, run: Run) -> str:
+        """Repeat a spoiled copy once. Without a usable copy, the leader sends its data after the wipe."""
+        node = self._target
+        copy = EarlyCopy(run, node, self.params)
         with copy.discarded_on_failure():
-            summaries = [check_source(run, self._target, copy), copy.finish()]
-        return "; ".join(filter(None, summaries))
+            compared = check_source(run, node, copy)
+            copied = copy.finish()
+            if isinstance(copied, NoCopy) and copied.is_spoiled:
+                run.note(f"{copied.why}; copying the data once more")
+                self._prepare_second_copy(run)
+                compared = check_source(run, node, copy)
+                copied = copy.finish() or NoCopy(f"{copied.why}, and no second copy is possible")
+        if isinstance(copied, NoCopy):
+            run.note(f"node {node} gets the data after its wipe, because copying it first failed: {copied.why}")
+            return compared
+        return f"{compared}; {copied}" if copied else compared
+
+    def _prepare_second_copy(self, run: Run) -> None:
+        """Check that the node could still be stopped, and move leadership away from it if it was elected."""
+        enforce(run.judge(self._rules_to_stop), f"stop node {self._target}")
+        hand_over(run, self._target)
+        run.sources = ()  # a copy needs a comparison of its own
+
+    def _check_reachable(self, run: Run) -> None:
+        """End the run if the driver has lost the node's machine, because a failed stop could not be rolled back."""
+        node = self._target
+        again = run.poll(leader_wait_s(run), every_s=0.5)
+        while status_if_answering(run.client, node) is None:
+            if self.params.driver != "http":  # the other drivers need no running process
+                with ignoring("command_failed"):
+                    self._driver(run).check()
+                    return
+            if not again():
+                message = f"node {node} no longer answers, so it was not stopped"
+                raise CtlError("refused", message, rule_ids=["identity"], hint=Advice("once it answers", self.command))
 
     def _before_stop(self, run: Run) -> None:
         self._check_incarnation(status_if_answering(run.client, self._target))
-        self._check_source(run)
+        if run.is_resumed and not run.has_begun("stop"):  # the new comparison spoils the copy of the earlier process
+            self._compare_and_copy(run)
+        else:
+            self._check_source(run)
 
     def _stop(self, run: Run) -> str:
         """Stop the node, and record which run of its engine ends here. The wipe applies only to that run."""

@@ -149,6 +149,8 @@ def _compare_at_marker(run: Run, target: int) -> Proof | None:
     """Append a marker entry, and return the proof at that entry. Return None if another marker entry is needed."""
     begun = time.monotonic()
     try:
+        if run.client.status(target).file_bytes:  # the node has just written its database, so the kernel has cached it
+            run.session.engine.drop_cache(target, wait_s=DIGEST_WAIT_S)
         marker = run.session.engine.barrier([], digest=True, expect=None, wait_s=BARRIER_WAIT_S)
         leader = marker.log_id.node_id
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)

@@ -247,7 +247,7 @@ def _digests(
     target_last = sorted(witnesses, key=lambda node: node == target)  # a majority may agree without it
     needed = majority(len(observed.membership.voters))
     if copy is not None:
-        copy.begin(index)
+        copy.begin(source, index)
     digests = _digests_until_majority(run, index, [source, *target_last], needed, copy, quick)
     quick.check_other_witnesses(index, asked=digests)
     return digests

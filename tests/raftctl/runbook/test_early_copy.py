@@ -15,6 +15,7 @@ from tests.raftctl.rejoin_cluster import BROKEN, LINE, RejoinCluster, assert_as_
 
 SIZE = 2**30
 COPY, DISCARD, STOP = "/v1/node/early-copy", "/v1/node/discard-early-copy", "/v1/node/stop-raft"
+SOURCE = "/v1/node/early-copy-source"
 pytestmark = pytest.mark.usefixtures("clock")
 
 
@@ -34,7 +35,32 @@ class CopyingCluster(RejoinCluster):
     def _early_copy(self, node, body):
         self.asked_at.append(time.monotonic())
         begun = {"index": body["index"], "state": "fetching", "stored_bytes": 0, "size_bytes": SIZE, "error": "no space"}
-        return httpx.Response(200, json=self.nodes[node].setdefault("early_copy", begun))
+        return httpx.Response(200, json=self.nodes[node].setdefault("early_copy", begun | {"file_hash": "aa"}))
+
+    def _early_copy_source(self, _node, _body):
+        return httpx.Response(200, json={"kept": True, "file_hash": "aa"})
+
+    def lead(self, leader, term=2):
+        """The followers of a new leader have every entry."""
+        super().lead(leader, term)
+        for follower in self.nodes[leader]["replication"].values():
+            follower["matching"] = self.nodes[leader]["last_log"]
+
+    def during_copies(self, count, happen):
+        """Call `happen` with the index of each of the first copies, while that copy arrives."""
+        seen = set()
+
+        def hook(_request):
+            copy = self.nodes[3].get("early_copy", {})
+            if copy.get("stored_bytes") and copy["index"] not in seen and len(seen) < count:
+                seen.add(copy["index"])
+                happen(copy["index"])
+
+        self.hooks.append(hook)
+
+    @property
+    def copy_count(self):
+        return len({body["index"] for _method, _node, path, body in self.mutations if path == COPY})
 
     def _discard_early_copy(self, node, _body):
         self.nodes[node]["free_bytes"] += self.nodes[node].pop("early_copy", {}).get("stored_bytes", 0)
@@ -81,19 +107,84 @@ def test_a_long_copy_keeps_its_lease_and_the_lock(cluster, raftctl):
     raftctl(LINE)
     assert cluster.copy_at_stop == "ready"
     assert len(cluster.asked_at) >= 100 // RENEW_EVERY_S
+    assert cluster.paths.count(SOURCE) >= 100 // RENEW_EVERY_S
     assert len(revisions) > 5
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", ["fails", "stalls", "refuses", "times out"])
+@pytest.mark.parametrize("trouble", ["fails", "stalls", "refuses"])
 def test_the_run_goes_on_without_the_copy(cluster, raftctl, trouble):
     if trouble == "refuses":
         cluster.answers(COPY, problem(404, "not_found"))
     cluster.ends_as = "failed" if trouble == "fails" else "ready"
-    cluster.step_bytes = {"stalls": 0, "times out": 1}.get(trouble, SIZE)
+    cluster.step_bytes = 0 if trouble == "stalls" else SIZE
     assert "gets the data after its wipe" in raftctl(f"{LINE} --timeout 50s").err
     assert_rebuilt(cluster)
-    assert cluster.copy_at_stop is None
+    assert (cluster.copy_at_stop, cluster.copy_count) == (None, 1)
+
+
+def snapshot_on_an_old_leader(cluster, index):
+    cluster.answers(SOURCE, problem(404, "not_found"))
+    cluster.nodes[1].update(snapshot=log_id(index + 1))
+
+
+SPOILERS = {
+    "purged": lambda cluster, index: cluster.nodes[1].update(snapshot=log_id(index + 1), purged=log_id(index + 1)),
+    "node 2 has become": lambda cluster, _: cluster.elect(2, cluster.nodes[1]["term"] + 1),
+    "node 3 has become": lambda cluster, _: cluster.elect(3, cluster.nodes[1]["term"] + 1),
+    "differs": lambda cluster, _: cluster.nodes[3]["early_copy"].update(file_hash="bb"),
+    "no longer keeps": lambda cluster, _: cluster.answers(SOURCE, httpx.Response(200, json={"kept": False})),
+    "has no copy": lambda cluster, _: cluster._discard_early_copy(3, {}),
+    "taken a snapshot": snapshot_on_an_old_leader,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("why", SPOILERS)
+def test_a_spoiled_copy_is_repeated_before_the_stop(cluster, raftctl, why):
+    cluster.during_copies(1, lambda index: SPOILERS[why](cluster, index))
+    assert why in raftctl(LINE).err
+    assert (cluster.copy_at_stop, cluster.copy_count) == ("ready", 2)
+
+
+@pytest.mark.slow
+def test_the_run_goes_on_after_two_spoiled_copies_and_waits_for_neither(cluster, raftctl):
+    cluster.step_bytes = 1
+    cluster.during_copies(2, lambda index: SPOILERS["purged"](cluster, index))
+    assert "copying it first failed: the leader has purged" in raftctl(f"{LINE} --timeout 10s").err
+    assert (cluster.copy_at_stop, cluster.copy_count) == (None, 2)
+
+
+@pytest.mark.slow
+def test_a_copy_that_exceeds_the_timeout_ends_the_run_before_the_stop(cluster, raftctl):
+    cluster.step_bytes = 1
+    raftctl(f"{LINE} --timeout 5s", code=8)
+    assert (STOP in cluster.paths, cluster.levers()[-1]) == (False, DISCARD)
+
+
+@pytest.mark.slow
+def test_a_node_that_falls_silent_during_its_copy_is_not_stopped(cluster, raftctl):
+    cluster.during_copies(1, lambda _: cluster.down.update({3: httpx.ConnectError("[Errno 111] Connection refused")}))
+    assert raftctl(f"{LINE} --timeout 5s -o json", code=5).error["rule_ids"] == ["identity"]
+
+
+def test_the_plan_promises_no_copy_without_the_space_for_it(cluster, raftctl):
+    cluster.nodes[3]["free_bytes"] = SIZE + 200 * 2**20
+    assert "copy the leader's data" not in raftctl(f"{LINE} --dry-run").out
+
+
+def test_the_plan_for_a_learner_says_that_it_stays_one(cluster, raftctl):
+    cluster.voters, cluster.learners = [1, 2], [3]
+    cluster.elect(1, cluster.nodes[1]["term"])
+    assert "stays a learner" in raftctl(f"{LINE} --dry-run").out
+
+
+def test_a_proof_at_a_marker_entry_reads_the_disk(cluster, raftctl):
+    cluster.nodes[1]["purged"] = None
+    cluster.nodes[3].update(snapshot=None, purged=None)
+    raftctl(LINE)
+    levers = cluster.levers()
+    assert levers[levers.index("/v1/node/drop-cache") + 1] == "/v1/barrier"
 
 
 @pytest.mark.slow

@@ -34,7 +34,7 @@ def test_a_repeated_request_leaves_no_line_behind(cluster, screen, raftctl):
 @pytest.mark.parametrize("option", ["-o wide", "-v", "-q"])
 def test_a_terminal_shows_the_whole_receipt_on_request(cluster, screen, option):
     shown = screen(f"rejoin-node 3 {option}", "demo\n")[1]
-    assert all(text in shown for text in (DIGEST, "barrier:", "receipt:", "file hash:"))
+    assert all(text in shown for text in (DIGEST, "barrier:", "receipt:", "SHA-256:"))
 
 
 def test_a_pipe_gets_every_step_and_the_whole_receipt(cluster, raftctl):
