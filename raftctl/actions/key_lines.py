@@ -48,7 +48,7 @@ _FORM: Final = Advice(
     "for data in base64, name the fields key_base64 and value_base64",
     "to convert an array: jq -c '.[]' FILE",
 )
-_FOREIGN_FIELD: Final = re.compile(r"unknown field `(flags|header|create_revision|mod_revision)`")
+_FOREIGN_FIELD: Final = re.compile(r'"(flags|header|create_revision|mod_revision)"\s*:')
 _UNCONVERTED: Final = f"import the output of {CONSUL} or {ETCD} as it is, so that its base64 is decoded"
 """The hint for a line that was taken from such a file. Whether its value is still in base64 cannot be known."""
 
@@ -279,7 +279,7 @@ def _decoded(text: str, place: _Place, number: int) -> _Line:
         hint = Advice("unpack the file, or save it as UTF-8", "for a backup", Command("backup restore-keys", FILE))
         raise _wrong(place, number, "the line is not UTF-8", hint) from error
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise _wrong(place, number, str(error), _UNCONVERTED if _FOREIGN_FIELD.search(str(error)) else _FORM) from error
+        raise _wrong(place, number, str(error), _UNCONVERTED if _FOREIGN_FIELD.search(text) else _FORM) from error
     return line.data or line
 
 
