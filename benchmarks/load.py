@@ -188,7 +188,7 @@ class SteadyWriter:
     """As a context: puts to random keys at a fixed rate, over 16 connections to the leader.
 
     A put's time counts from when it was due, so a stall counts for every put that it delays. A put
-    that fails is repeated.
+    that fails is counted in `failures`, and repeated.
     """
 
     CONNECTIONS = 16
@@ -197,6 +197,7 @@ class SteadyWriter:
     def __init__(self, system: System, per_s: float, keys: int, value_bytes: int) -> None:
         self._system, self._per_s, self._keys, self._value_bytes = system, per_s, keys, value_bytes
         self._took_s: list[float] = []
+        self.failures = 0
         self._sent = 0
         self._until = float("inf")
         self._thread = ThreadPoolExecutor(1)
@@ -223,16 +224,18 @@ class SteadyWriter:
         await asyncio.gather(*(self._connection() for _ in range(self.CONNECTIONS)))
 
     async def _connection(self) -> None:
-        reader, writer = await asyncio.open_connection("127.0.0.1", self._port)
+        reader, writer = await asyncio.open_connection("127.0.0.1", self._port, ssl=self._system.context)
         while (due := self._begun + self._sent / self._per_s) < self._until:
             self._sent += 1
             await asyncio.sleep(due - time.perf_counter())
             request = put_request(self._system.api, key_name(random.randrange(self._keys)), self._value_bytes)
             while not await self._is_accepted(reader, writer, request):
+                self.failures += 1
                 if time.perf_counter() > due + self.GIVES_UP_S:
                     raise BenchError(f"{self._system.name} has refused a put for {self.GIVES_UP_S} s")
                 writer.close()
-                reader, writer = await asyncio.open_connection("127.0.0.1", await asyncio.to_thread(self._port_of_leader))
+                port = await asyncio.to_thread(self._port_of_leader)
+                reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=self._system.context)
             self._took_s.append(time.perf_counter() - due)
         writer.close()
 

@@ -11,6 +11,7 @@ import http.client
 import json
 import select
 import shutil
+import ssl
 import subprocess
 import sys
 import time
@@ -55,7 +56,9 @@ class Operated(System):
 
     @cached_property
     def _connections(self) -> list[http.client.HTTPConnection]:
-        return [http.client.HTTPConnection(url.removeprefix("http://"), timeout=5) for url in self.urls]
+        if self.context is None:
+            return [http.client.HTTPConnection(_address(url), timeout=5) for url in self.urls]
+        return [http.client.HTTPSConnection(_address(url), timeout=5, context=self.context) for url in self.urls]
 
     def __exit__(self, *details: object) -> None:
         for connection in self._connections:
@@ -152,7 +155,7 @@ class OperatedOurs(Operated, Ours):
         self.run(sys.executable, "-m", "compileall", "-q", self.tree / "raft_engine", self.tree / "raftctl")
 
     def control(self, *words: object, also_good: int = 0) -> bytes:
-        options = ("-e", ",".join(self.urls), "--timeout", f"{WITHIN_S}s")
+        options = ("-e", ",".join(self.urls), *(("--cacert", self.ca_file) if self.context else ()))
         return self.run(sys.executable, "-m", "raftctl", *words, *options, also_good=also_good)
 
     def change(self, *words: object) -> None:
@@ -212,7 +215,7 @@ class OperatedOurs(Operated, Ours):
         return Progress(_index(status["committed"]), min(_index(seen["matching"]) for seen in followers))
 
     def serves(self, number: int) -> bool:
-        return _serves_ours(self.urls[number])
+        return _serves_ours(self.urls[number], self.context)
 
     def clean_up(self) -> None:
         for retired in self.directory.glob("n*/retired-*"):
@@ -246,7 +249,8 @@ class OperatedEtcd(Operated, Etcd):
 
     def control(self, numbers: Sequence[int], *words: object) -> bytes:
         endpoints = ",".join(self.urls[number] for number in numbers)
-        return self.run(self._tool("etcdctl"), *words, "--endpoints", endpoints, f"--command-timeout={WITHIN_S}s")
+        trust = ("--cacert", self.ca_file) if self.context else ()
+        return self.run(self._tool("etcdctl"), *words, *trust, "--endpoints", endpoints, f"--command-timeout={WITHIN_S}s")
 
     def _tool(self, *names: str) -> Path:
         for name in names:
@@ -270,7 +274,12 @@ class OperatedEtcd(Operated, Etcd):
         request = b"".join(
             proto_field(2, proto_field(2, proto_field(1, key) + proto_field(2, value))) for key, value in items
         )
-        with grpc.insecure_channel(self.urls[leader].removeprefix("http://"), [("grpc.enable_http_proxy", 0)]) as channel:
+        address, options = _address(self.urls[leader]), [("grpc.enable_http_proxy", 0)]
+        if self.context is None:
+            channel = grpc.insecure_channel(address, options)
+        else:
+            channel = grpc.secure_channel(address, grpc.ssl_channel_credentials(self.ca_file.read_bytes()), options)
+        with channel:
             try:
                 channel.unary_unary("/etcdserverpb.KV/Txn")(request, timeout=60)
             except grpc.RpcError as error:
@@ -330,7 +339,7 @@ class OperatedEtcd(Operated, Etcd):
         return Progress(status["commit"], min(seen["match"] for seen in followers))
 
     def serves(self, number: int) -> bool:
-        return _serves_etcd(self.urls[number])
+        return _serves_etcd(self.urls[number], self.context)
 
     def _change_members(self, leader: int, *words: str) -> None:
         def is_done() -> bool:
@@ -361,14 +370,20 @@ class OperatedEtcd(Operated, Etcd):
         self.start_alone([self.binary, *member, *urls, f"--quota-backend-bytes={8 << 30}"], lambda: _serves_etcd(client))
 
 
+def _address(url: str) -> str:
+    return url.partition("://")[2]
+
+
 def _index(log_id: Any) -> int:
     return int(log_id["index"]) if log_id else 0
 
 
-def _serves_ours(url: str) -> bool:
+def _serves_ours(url: str, context: ssl.SSLContext | None = None) -> bool:
     """Return whether a linearizable read finds a key."""
-    return bool(call(f"{url}/v1/kv?prefix=key&limit=1&timeout=1s")["items"])
+    return bool(call(f"{url}/v1/kv?prefix=key&limit=1&timeout=1s", context=context)["items"])
 
 
-def _serves_etcd(url: str) -> bool:
-    return "kvs" in call(f"{url}/v3/kv/range", {"key": base64.b64encode(b"key00000000").decode()}, timeout_s=0.3)
+def _serves_etcd(url: str, context: ssl.SSLContext | None = None) -> bool:
+    return "kvs" in call(
+        f"{url}/v3/kv/range", {"key": base64.b64encode(b"key00000000").decode()}, timeout_s=0.3, context=context
+    )

@@ -23,45 +23,54 @@ from operators import OperatedEtcd, OperatedOurs
 from rejoin_watch import watch_rejoin
 from rows import Options, Row, trees_of
 from soak_samples import MIB
-from systems import BenchError, newest_etcd
+from systems import NO_TLS, TLS_EVERYWHERE, BenchError, newest_etcd
 
-BASELINE: Final = "0.6.0"
-"""The version that the goals refer to. Any other commit has the usual goal of `--beside`."""
 WITH_WRITER: Final = f", at {WRITER_PER_S} puts/s"
+WITH_TLS: Final = ", with TLS"
 TOLERANCE, VOTER, COMPARED = "without failure tolerance", "until a voter", "until compared"
-SMALL_GOALS: Final = {VOTER: {ETCD: 0.5}, COMPARED: {ETCD: 0.45, BASELINE: 1.0}}
-LARGE_GOALS: Final = {
-    TOLERANCE: {ETCD: 0.15},
-    TOLERANCE + WITH_WRITER: {ETCD: 0.5},
-    VOTER: {ETCD: 0.7},
-    COMPARED: {ETCD: 1.0, BASELINE: 0.65},
-}
+P99: Final = "the writer's 99th percentile"
+FAILURES, ELECTIONS = "failed puts", "elections"
+"""The counts of a round with a writer. They are notes of the row `P99`."""
+SMALL_GOALS: Final = {VOTER: 0.5, COMPARED: 0.45}
+LARGE_GOALS: Final = {TOLERANCE: 0.15, TOLERANCE + WITH_WRITER: 0.3, COMPARED: 1.2, COMPARED + WITH_WRITER: 1.3, P99: 0.2}
+"""The most that each row may take, as a multiple of etcd's figure."""
 
 
 def rejoin(options: Options) -> Iterator[Row]:
     """The rebuild of a follower with a million keys and with 1 GiB: how long it takes, and how long no node may fail."""
+    return _rows(options, NO_TLS, list(map(size_of, options.sizes)))
+
+
+def rejoin_with_tls(options: Options) -> Iterator[Row]:
+    """The same with TLS on both ports, for the size with the largest values."""
+    return _rows(options, TLS_EVERYWHERE, [max(map(size_of, options.sizes), key=lambda size: size.value_bytes)])
+
+
+def _rows(options: Options, tls: str, sizes: list[Size]) -> Iterator[Row]:
     trees = trees_of(options)
     etcds = newest_etcd() if ETCD in options.systems else {}
     if ETCD in options.systems and not etcds:
         raise BenchError("there is no etcd (sh benchmarks/install.sh)")
     version = _version(trees[options.beside]) if options.beside else ""
-    peers = dict.fromkeys(etcds, ETCD) | ({options.beside: version} if version else {})
+    suffix = "" if tls == NO_TLS else WITH_TLS
     failures = []
-    for size in map(size_of, options.sizes):
-        clusters: dict[str, Cluster] = {name: OperatedOurs(tree=tree) for name, tree in trees.items()}
-        clusters |= {name: OperatedEtcd(binary) for name, binary in etcds.items()}
+    for size in sizes:
+        clusters: dict[str, Cluster] = {name: OperatedOurs(tree=tree, tls=tls) for name, tree in trees.items()}
+        clusters |= {name: OperatedEtcd(binary, tls=tls) for name, binary in etcds.items()}
         rows: dict[str, Row] = {}
         for system, cluster in clusters.items():
             print(f"{size}: {system}", flush=True)
             try:
                 for name, figure in _measure(cluster, size, options.rounds):
-                    print(f"  {name}: {figure:,.0f} ms", flush=True)
-                    rows.setdefault(name, Row(f"{size}: rejoin, {name}", "ms", {}, below=True)).add(system, figure)
+                    print(f"  {name}: {figure:,.0f}", flush=True)
+                    rows.setdefault(name, Row(f"{size}: rejoin, {name}{suffix}", "ms", {}, below=True)).add(system, figure)
             except (BenchError, OSError, ImportError, subprocess.SubprocessError) as error:
                 failures.append(f"{system}, {size}: {error}")
                 print(f"  not measured: {error}", flush=True)
+        _move_counts_to_notes(rows)
+        goals = LARGE_GOALS if size.value_bytes >= LARGE_FROM_BYTES else SMALL_GOALS
         for name, row in rows.items():
-            row.goals = goals_of(size, name, peers, has_sha=_has_sha_instructions())
+            row.goals = dict.fromkeys(etcds, goals[name]) if name in goals else {}
             if options.beside in row.samples:
                 row.notes.append(f"{options.beside}: version {version}")
             if name == COMPARED:
@@ -72,13 +81,11 @@ def rejoin(options: Options) -> Iterator[Row]:
         raise BenchError("; ".join(failures))
 
 
-def goals_of(size: Size, name: str, peers: dict[str, str], *, has_sha: bool) -> dict[str, float]:
-    """Return the goals of a row. `peers` maps the name of each peer to `ETCD` or to its version of our engine."""
-    is_large = size.value_bytes >= LARGE_FROM_BYTES
-    goals = dict((LARGE_GOALS if is_large else SMALL_GOALS).get(name, {}))
-    if is_large and name == COMPARED and not has_sha:  # SHA-256 alone then takes about as long as etcd's rebuild
-        del goals[ETCD]
-    return {peer: goals[kind] for peer, kind in peers.items() if kind in goals}
+def _move_counts_to_notes(rows: dict[str, Row]) -> None:
+    for name in (FAILURES, ELECTIONS):
+        if name in rows:
+            sums = ", ".join(f"{sum(counts):g} ({system})" for system, counts in rows.pop(name).samples.items())
+            rows[P99].notes.append(f"{name}: {sums}")
 
 
 def _measure(cluster: Cluster, size: Size, rounds: int) -> Iterator[tuple[str, float]]:
@@ -87,17 +94,21 @@ def _measure(cluster: Cluster, size: Size, rounds: int) -> Iterator[tuple[str, f
         Session(cluster, size).fill()
         cluster.shorten_log()
         for _ in range(rounds):
-            _prepare(cluster)
+            prepare_round(cluster)
             yield from zip((TOLERANCE, VOTER, COMPARED), watch_rejoin(cluster), strict=True)
         for _ in range(rounds if size.value_bytes >= LARGE_FROM_BYTES else 0):
-            _prepare(cluster)
-            with SteadyWriter(cluster, WRITER_PER_S, *size):
+            prepare_round(cluster)
+            term = cluster.term()
+            with SteadyWriter(cluster, WRITER_PER_S, *size) as writer:
                 seen = watch_rejoin(cluster)
             yield TOLERANCE + WITH_WRITER, seen.without_tolerance_ms
             yield COMPARED + WITH_WRITER, seen.until_compared_ms
+            yield P99, writer.p99_ms
+            yield FAILURES, writer.failures
+            yield ELECTIONS, cluster.term() - term
 
 
-def _prepare(cluster: Cluster) -> None:
+def prepare_round(cluster: Cluster) -> None:
     """Begin every round alike: no earlier digest is valid, the databases are cached, and the disk is idle."""
     cluster.clean_up()
     cluster.write(cluster.leader(), [(b"other", os.urandom(8))])

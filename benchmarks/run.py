@@ -42,7 +42,7 @@ from connect_rows import CONNECT_GROUPS
 from coordination_rows import COORDINATION_GROUPS
 from frozen_disk import frozen_disk
 from operations import OPERATION_GROUPS, size_of
-from rejoin_rows import rejoin
+from rejoin_rows import rejoin, rejoin_with_tls
 from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
 from slow_rows import SLOW_GROUPS
@@ -59,7 +59,7 @@ GROUPS = (
     | {"results": results}
     | COMMAND_GROUPS
     | OPERATION_GROUPS
-    | {"rejoin": rejoin}
+    | {"rejoin": rejoin, "rejoin-tls": rejoin_with_tls}
 )
 PUBLISHED = "published.json"
 ROUNDS_MIN = 3

@@ -140,7 +140,11 @@ class System:
             if done.returncode != 0:
                 raise BenchError(f"raftctl cert {words[0]} ended with {done.returncode}: {done.stderr.strip()}")
         if self.scheme == "https":
-            self.context = ssl.create_default_context(cafile=str(self.directory / "certs" / "ca.crt"))
+            self.context = ssl.create_default_context(cafile=str(self.ca_file))
+
+    @property
+    def ca_file(self) -> Path:
+        return self.directory / "certs" / "ca.crt"
 
     def call(self, number: int, path: str, body: object = None, timeout_s: float = 5) -> dict[str, object]:
         """Ask node `number`; see `call`."""

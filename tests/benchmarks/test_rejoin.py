@@ -12,10 +12,11 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "benchmarks"))
 
+import rejoin_rows
 import rejoin_watch
-from operations import ETCD, SIZES
+from operations import SIZES
 from operators import Progress
-from rejoin_rows import BASELINE, COMPARED, goals_of
+from rows import Options
 from systems import BenchError
 
 OLD, NEW = 1, 2
@@ -72,14 +73,13 @@ def test_a_refused_command_ends_the_watch():
         rejoin_watch.watch_rejoin(cluster)
 
 
-@pytest.mark.parametrize(
-    ("size", "version", "has_sha", "goals"),
-    [
-        ("bytes", BASELINE, True, {"etcd 3.5": 1, "abc": 0.65}),
-        ("bytes", BASELINE, False, {"abc": 0.65}),
-        ("bytes", "0.7.0", True, {"etcd 3.5": 1}),
-        ("keys", BASELINE, False, {"etcd 3.5": 0.45, "abc": 1}),
-    ],
-)
-def test_the_goals_depend_on_the_size_the_version_and_the_processor(size, version, has_sha, goals):
-    assert goals_of(SIZES[size], COMPARED, {"etcd 3.5": ETCD, "abc": version}, has_sha=has_sha) == goals
+def test_the_writer_s_row_has_its_goal_and_the_counts_of_all_rounds(monkeypatch):
+    def measure(cluster, _size, _rounds):
+        assert cluster.scheme == "https"
+        return [(rejoin_rows.P99, 9), (rejoin_rows.FAILURES, 3 if cluster.name == "etcd" else 0)] * 2
+
+    monkeypatch.setattr(rejoin_rows, "_measure", measure)
+    monkeypatch.setattr(rejoin_rows, "newest_etcd", lambda: {"etcd 3.5": "etcd"})
+    (row,) = rejoin_rows.rejoin_with_tls(Options(2, 1, 1))
+    assert row.name == f"{SIZES['bytes']}: rejoin, the writer's 99th percentile, with TLS"
+    assert (row.goals, row.notes) == ({"etcd 3.5": 0.2}, ["failed puts: 0 (ours), 6 (etcd 3.5)"])

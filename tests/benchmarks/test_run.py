@@ -283,4 +283,5 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "command-line-tls",
         "operations",
         "rejoin",
+        "rejoin-tls",
     ] == listed
