@@ -1,7 +1,8 @@
 """The digest of a view: a SHA-256 that a second thread computes while the next blocks are read.
 
 Reading and hashing large values take about equally long, and both release the GIL. The second thread
-is used only while no client is served, so that a digest never takes two processors from clients.
+is used only while no client is served, so that a digest does not take two processors from clients. The leader's
+digest in a rebuild is the exception: the whole run waits for it, and the thread can hash while the reader pauses.
 """
 
 from __future__ import annotations
@@ -43,8 +44,9 @@ class Hashes(NamedTuple):
 def digest_steps(view: View, hashing: Hashing = Hashing.SHA256) -> Generator[None, None, Hashes]:
     """Read the view, yielding after each block, and return its hashes."""
     wants_sha256 = Hashing.SHA256 in hashing
-    with closing(view), closing(OverlappedHash()) as digest:
-        quick = QuickHash() if Hashing.QUICK in hashing else None
+    is_for_rebuild = Hashing.QUICK in hashing
+    with closing(view), closing(OverlappedHash(is_urgent=is_for_rebuild)) as digest:
+        quick = QuickHash() if is_for_rebuild else None
         for block in paced(encode_body(view)):
             if wants_sha256:
                 digest.update(block)
@@ -57,7 +59,8 @@ def digest_steps(view: View, hashing: Hashing = Hashing.SHA256) -> Generator[Non
 class OverlappedHash:
     """The SHA-256 of a series of blocks. One thread at a time may use it, and must close it."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_urgent: bool = False) -> None:
+        self._is_urgent = is_urgent
         self._hash = hashlib.sha256()
         self._size_bytes = 0
         self._thread = Workers(1, "kv-hash")
@@ -65,7 +68,8 @@ class OverlappedHash:
 
     def update(self, block: bytes) -> None:
         self._size_bytes += len(block)
-        if self._size_bytes > THREAD_FROM_BYTES and not DEMAND.factor:  # the factor is 0 while no client is served
+        may_overlap = self._is_urgent or not DEMAND.factor  # the factor is 0 while no client is served
+        if self._size_bytes > THREAD_FROM_BYTES and may_overlap:
             self._wait(WAITING_BLOCKS_MAX - 1)
             with suppress(RuntimeError):  # no thread can be started
                 self._waiting.append(self._thread.submit(self._hash.update, block))

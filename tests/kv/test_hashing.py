@@ -34,3 +34,12 @@ def test_blocks_are_hashed_in_order_while_clients_come_and_go(monkeypatch, has_t
             demand.factor = dice.random() < 0.1
             digest.update(block)
         assert digest.hexdigest() == hashlib.sha256(b"".join(blocks)).hexdigest()
+
+
+@pytest.mark.parametrize("is_urgent", [True, False])
+def test_only_an_urgent_hash_takes_a_second_thread_from_clients(monkeypatch, is_urgent):
+    monkeypatch.setattr(hashing, "DEMAND", SimpleNamespace(factor=1))
+    monkeypatch.setattr(hashing, "THREAD_FROM_BYTES", 0)
+    with closing(hashing.OverlappedHash(is_urgent=is_urgent)) as digest:
+        digest.update(b"block")
+        assert bool(digest._waiting) == is_urgent

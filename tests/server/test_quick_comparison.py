@@ -91,6 +91,13 @@ async def test_one_sha256_gives_every_node_the_digest_of_the_proof(cluster, monk
     assert len(hashed) >= 1 + len(cluster.nodes)
 
 
+async def test_an_unprepared_witness_confirms_the_leader_at_the_same_mark(cluster, monkeypatch):
+    monkeypatch.setattr(cluster.nodes[cluster.witness].store, "hash_next_mark", lambda _hashing: None)
+    hashed = count_calls(monkeypatch, OverlappedHash, "hexdigest")
+    code, receipt = await cluster.rejoin()
+    assert (code, len(hashed)) == (0, 2), receipt
+
+
 @pytest.mark.parametrize("fault", ["damaged", "diverged"])
 @pytest.mark.parametrize("side", ["source", "witness"])
 async def test_wrong_data_on_another_voter_ends_the_run_before_the_wipe(cluster, monkeypatch, side, fault):
