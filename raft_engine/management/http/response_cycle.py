@@ -40,8 +40,8 @@ class Cycle(RequestResponseCycle):
             return
         start = self.start
         self.start = None
-        if LARGE_BODY in message:
-            await self._send_large(start, cast("Any", message)[LARGE_BODY])
+        if large_body := message.get(LARGE_BODY):
+            await self._send_large(start, cast("LargeBody", large_body))
             return
         is_last_piece = not message.get("more_body", False)
         if start is not None and is_last_piece:  # the whole body is in this message
