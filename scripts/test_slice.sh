@@ -1,7 +1,8 @@
 #!/bin/sh
 # test_slice.sh PYTHON lowest|pinned|newest: runs the demo and the tests that depend most on libraries and on the interpreter, in an
 # environment of its own. `lowest` installs each dependency of the package at the lowest version that pyproject.toml allows,
-# and `newest` at its newest release, whatever the upper bound.
+# and `newest` at its newest release, whatever the upper bound. With SLICE=bytecode, only the tests of the code that reads
+# bytecode run.
 set -eu
 cd "$(dirname "$0")/.."
 python=$1
@@ -20,10 +21,14 @@ else
 fi
 "$uv" pip install --quiet --python "$home" --overrides "$home/versions.txt" --editable '.[etcd]' --group pytest
 
+"$home/bin/python" -m pytest -q --tier quick --tier slow \
+    tests/recipes/test_influence.py tests/recipes/test_influence_property.py tests/recipes/test_uses.py
+[ "${SLICE:-}" != bytecode ] || exit 0
+
 "$home/bin/python" -m pytest -q -n 4 --dist worksteal --tier quick --tier slow \
     tests/common tests/kv/test_disk_store.py tests/recipes/test_classes.py tests/service/test_sync.py tests/transport/test_tls.py \
     tests/management/test_conformance.py tests/management/test_framing.py tests/management/test_kv_routes.py \
-    tests/recipes/test_connections.py tests/recipes/test_uses.py tests/raftctl/credentials/test_cert.py tests/raftctl/config/test_config_editing.py \
+    tests/recipes/test_connections.py tests/raftctl/credentials/test_cert.py tests/raftctl/config/test_config_editing.py \
     tests/raftctl/client/etcd/test_etcd_channel.py tests/raftctl/client/test_http.py tests/raftctl/runbook/builtin/test_rejoin.py tests/raftctl/client/test_tls.py \
     tests/raftctl/actions/test_triggers.py tests/recipes/test_deploying.py tests/recipes/test_state_versions.py tests/recipes/test_tracking.py
 "$home/bin/python" scripts/demo.py

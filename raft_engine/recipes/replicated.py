@@ -88,7 +88,7 @@ from raft_engine.recipes.versions.announcing import (
     Report,
 )
 from raft_engine.recipes.versions.first_values import Announcement, Deployment, record
-from raft_engine.recipes.versions.removing import readers
+from raft_engine.recipes.versions.removing import needed_from_others
 from raft_engine.recipes.versions.replaying import Replay
 from raft_engine.recipes.versions.set_aside import hidden_from_queries, set_aside
 from raft_engine.recipes.versions.starting import check_version
@@ -461,8 +461,8 @@ class Replicated(ServedMachine):
     def _raft_set_aside(self, members: Collection[int]) -> SetAside | None:
         return set_aside(self.raft_state, members)
 
-    def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
-        return readers(self.raft_state)
+    def _raft_readers_of_attributes(self, members: Collection[int]) -> dict[str, list[str]]:
+        return needed_from_others(self.raft_state, members)
 
     async def _raft_check_removal(self, raft: Any) -> None:
         await check_version(self.raft_state, raft)

@@ -153,7 +153,8 @@ class ApplicationHost(Host):
     async def needs(self) -> Needs | None:
         if (machine := self._running_class()) is None:
             return None
-        find_readers = InThread(lambda _: machine._raft_readers_of_attributes())  # noqa: SLF001 (a subclass may have any public name)
+        members = outline_of(self.handle).membership.membership.nodes
+        find_readers = InThread(lambda _: machine._raft_readers_of_attributes(members))  # noqa: SLF001 (a subclass may have any public name)
         readers = await self.handle.look(find_readers)
         return Needs(self.program, readers)
 

@@ -549,7 +549,7 @@ class ServedMachine:
         """Return the attributes whose changes are discarded at present, or None. Any thread may call this."""
 
     @abstractmethod
-    def _raft_readers_of_attributes(self) -> dict[str, list[str]]:
+    def _raft_readers_of_attributes(self, members: Collection[int]) -> dict[str, list[str]]:
         """Return the commands that read each attribute (`Needs.readers`). Call this while no entry is applied."""
 
     @abstractmethod

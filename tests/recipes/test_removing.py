@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import copy
+
 import httpx
 import pytest
 
 from raft_engine import ConfigError, Rejected, prepare_deploy
+from raft_engine.recipes.versions import removing
 from raft_engine.recipes.versions.removing import objection, readers, removed_attributes
 from raft_engine.recipes.versions.set_aside import set_aside
+from raft_engine.recipes.versions.starting import check_version
 from raft_engine.testing.memory_cluster import MemoryCluster
 from raft_engine.testing.replicated import check_upgrade
 from raft_engine.types.deploys import Needs
@@ -120,7 +124,8 @@ def test_an_attribute_cannot_go_if_the_line_that_writes_it_also_passes_it_on():
         ("sold: dict[str, int]", "self.sold[booking.seat] += 1", True),
         ("sold: dict[str, int]", "self.sold[booking.seat] = self.sold[booking.seat] + 1", True),
         ("sold: dict[str, int]", "self.sold.setdefault(booking.seat, 0); self.sold[booking.seat] += 1", False),
-        ("sold: dict[str, int] = {'1A': 0}", "self.sold[booking.seat] += 1", False),
+        ("sold: dict[str, int] = {'1A': 0}", "self.sold[booking.seat] += 1", True),
+        ("sold: dict[str, int] = {'1A': 0}", "self.sold['1A'] += 1", False),
         ("sold: typing.Counter[str]", "self.sold[booking.seat] += 1", False),
     ],
 )
@@ -179,6 +184,34 @@ async def test_a_node_that_learns_of_the_flag_while_it_catches_up_stops_before_i
     await until(lambda: "has_fee" in (node_of(services.rafts[1]).fatal or ""))
     await services.rafts[2].state_machine.book(old.Booking(seat="1A"))
     assert [1101, 5] == services.rafts[2].state_machine.charged
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("returns", [False, True])
+async def test_a_stricter_verdict_lets_a_node_restart_with_the_version_that_it_runs(started, monkeypatch, returns):
+    old, new = version(*RECEIPTS), version(("#methods", REFUND))
+    services = await announced(started, old.Served)
+    await services.rafts[1].state_machine.book(old.Booking(seat="1A"))
+
+    async def deploy(module, node):
+        await services.rafts[node].state_machine.reserve("1A")
+        await services.stop(node)
+        await services.start(node, state_machine=module.Served)
+        own = module.Served().raft_state.full_program.id
+        await until(
+            lambda: all(own == raft.state_machine.raft_state.programs.of_members[node] for raft in services.rafts.values())
+        )
+
+    if returns:
+        for node in (1, 2, 3):
+            await deploy(new, node)
+    before = services.rafts[1].state_machine.raft_state.programs
+    await deploy(old if returns else new, 1)
+
+    monkeypatch.setattr(removing, "commands_reading", lambda _, names: {name: ["book"] for name in names})
+    unaware = copy.copy(services.rafts[1].state_machine.raft_state)  # as after a crash, until the log is applied again
+    unaware.programs = before
+    await check_version(unaware, services.rafts[1])
 
 
 def test_both_causes_are_reported_until_they_end():

@@ -25,6 +25,7 @@ UNUSED = [*UNREAD, NO_FEE_FLAG[1]]
 RETIRED = [*UNREAD, *NO_FEE_FLAG]
 FIXED = [("#methods", REFUND)]
 RECEIPTS = [("#attribute", "receipts: list[int]"), ("#effect", "self.receipts.append(1)")]
+PEAK = [("#attribute", "peak: int"), ("#effect", "peak = self.peak\n        self.peak = max(peak, self.price)")]
 
 
 class Stock(Replicated):
@@ -256,6 +257,8 @@ def test_a_version_that_reads_a_retired_flag_is_refused(history, starting):
         pytest.param([PLAIN, FEE, PLAIN], FEE, id="a deploy after a rollback"),
         pytest.param([PLAIN, FEE, PLAIN, FIXED], FEE, id="a deploy after a rollback and a fix"),
         pytest.param([RECEIPTS, PLAIN], RECEIPTS, id="an attribute that affects only itself"),
+        pytest.param([PLAIN, PEAK, PLAIN, FIXED], PEAK, id="a harmless attribute after a rollback and a fix"),
+        pytest.param([PEAK, PEAK[:1], PLAIN], PEAK, id="a harmless attribute after its retirement"),
     ],
 )
 def test_other_versions_may_start(history, starting):

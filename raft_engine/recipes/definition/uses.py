@@ -17,15 +17,12 @@ import contextlib
 import dis
 import functools
 import inspect
-import itertools
 import textwrap
 from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raft_engine.recipes.definition.calls import Command, Method
-from raft_engine.recipes.definition.rewriting import only_rewrites
-from raft_engine.recipes.definition.self_contained import function_around, self_contained
 from raft_engine.recipes.values.kinds import SCALARS
 
 _ATTRIBUTE_LOADS: Final = ("LOAD_ATTR", "LOAD_METHOD")
@@ -33,7 +30,6 @@ _ATTRIBUTE_STORES: Final = ("STORE_ATTR", "DELETE_ATTR")
 _TESTS: Final = ("POP_JUMP", "TO_BOOL", "UNARY_NOT")
 _PADDING: Final = ("EXTENDED_ARG", "NOP", "NOT_TAKEN")
 _SEARCHING_METHODS: Final = ("get", "keys", "count", "index")
-_FILLING_METHODS: Final = ("append", "appendleft", "add", "extend", "update", "insert", "discard", "clear")
 
 
 class Uses(NamedTuple):
@@ -44,14 +40,11 @@ class Uses(NamedTuple):
         loaded: The attributes of `self` that are read.
         maybe_mutated: The loaded attributes whose values may be changed in place, because the code does
             more than test or search those values.
-        influential: The loaded attributes whose values may affect other attributes or a result. This set is
-            no part of an id.
     """
 
     assigned: set[str]
     loaded: set[str]
     maybe_mutated: set[str]
-    influential: set[str]
 
     def changed(self, types: Mapping[str, Any]) -> set[str]:
         """Return those of the annotated attributes that are assigned, or may be changed in place."""
@@ -71,15 +64,22 @@ def used_by_commands(cls: type, only: str | None = None, *, deep: bool = False) 
         deep: Also search the functions that get `self` as an argument. A class's id leaves them
             out, as in 0.4.0.
     """
-    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set(), influential=set())
+    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
     for steps, self_name in _reachable_code(cls, only, deep=deep):
         _note_uses(steps, self_name, uses)
     return uses
 
 
+def used_in(code: CodeType, self_name: str) -> Uses:
+    """Find the uses of attributes in one function and its inner functions."""
+    uses = Uses(assigned=set(), loaded=set(), maybe_mutated=set())
+    _note_uses([*_instructions(code)], self_name, uses)
+    return uses
+
+
 def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tuple[list[dis.Instruction], str]]:
     """Yield the instructions of the commands and of each function that they may call, with its name for `self`."""
-    members = _application_members(cls)
+    members = application_members(cls)
     commands = [name for name, definitions in members.items() if any(isinstance(one, Command) for one in definitions)]
     todo = [name for name in commands if only is None or name == only]
     searched: set[str] = set()
@@ -89,14 +89,14 @@ def _reachable_code(cls: type, only: str | None, *, deep: bool) -> Iterator[tupl
             continue
         searched.add(name)
         for member in members[name]:
-            functions = _receivers(member) if deep else [(member, "self")]
+            functions = receivers_of(member) if deep else [(member, "self")]
             for function, self_name in functions:
                 steps = [*_instructions(function)]
                 yield steps, self_name
                 todo += _accessed_names(steps)  # any of these may be a method
 
 
-def _application_members(cls: type) -> dict[str, list[Any]]:
+def application_members(cls: type) -> dict[str, list[Any]]:
     """Return all definitions of each name in a class and its bases, except for those in raft_engine's classes."""
     members: dict[str, list[Any]] = {}
     for base in cls.__mro__:
@@ -111,12 +111,12 @@ def _accessed_names(steps: list[dis.Instruction]) -> list[str]:
     return [step.argval for step in steps if step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS, "LOAD_SUPER_ATTR")]
 
 
-def _receivers(member: Any) -> list[tuple[Any, str]]:
+def receivers_of(member: Any, variable: str = "self") -> list[tuple[Any, str]]:
     """Return a method and the global functions to which it passes `self`, at any depth, each with
     its name for that object. Calls are found only in functions that have source text.
     """
     method = member.method if isinstance(member, Method) else member
-    receivers = [(method, "self")]
+    receivers = [(method, variable)]
     for function, self_name in receivers:  # the list grows during the loop
         with contextlib.suppress(Exception):  # the file may be missing, or a deploy may have replaced it
             for receiver in _direct_receivers(function, self_name):
@@ -125,17 +125,22 @@ def _receivers(member: Any) -> list[tuple[Any, str]]:
     return receivers
 
 
-def _direct_receivers(function: Any, variable: str) -> Iterator[tuple[FunctionType, str]]:
-    """Yield each global function to which `function` passes this variable, with the parameter that gets it."""
+@functools.lru_cache(maxsize=4096)
+def _direct_receivers(function: Any, variable: str) -> list[tuple[FunctionType, str]]:
+    """Return each global function to which `function` passes this variable, with the parameter that gets it.
+
+    The cache keeps the answer from the node's start, before a deploy can replace the source file.
+    """
     if not isinstance(function, FunctionType):
-        return
+        return []
     tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
     calls = [node for node in ast.walk(tree) if isinstance(node, ast.Call)]
+    receivers = []
     for call in calls:
         callee = _called_function(call, inspect.getmodule(function))
         if callee is not None:
-            for parameter in _parameters_given(variable, call, callee):
-                yield callee, parameter
+            receivers += [(callee, parameter) for parameter in _parameters_given(variable, call, callee)]
+    return receivers
 
 
 def _called_function(call: ast.Call, module: object) -> FunctionType | None:
@@ -165,67 +170,6 @@ def _note_uses(steps: list[dis.Instruction], self_name: str, uses: Uses) -> None
             uses.loaded.add(name)
             if not _only_reads(steps, at + 1):
                 uses.maybe_mutated.add(name)
-    uses.influential.update(_influential(steps, self_name))
-
-
-def _influential(steps: list[dis.Instruction], self_name: str) -> set[str]:
-    """Return the attributes of `self` whose values may affect something other than themselves.
-
-    `self.items.append(x)` is no read. A read does not count if its value only returns to the attribute on the same line
-    (rewriting.py), or in code that changes only that attribute (self_contained.py).
-    """
-    reads: list[tuple[str, int | None, int]] = []
-    writes: dict[tuple[str, int | None], int] = {}
-    for at, step in enumerate(steps):
-        accesses_attribute = step.opname in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS)
-        if not accesses_attribute or not _pushes_variable(steps[at - 1], self_name):
-            continue
-        line = step.positions.lineno if step.positions else None
-        if step.opname in _ATTRIBUTE_STORES or _only_fills(steps, at + 1):
-            writes.setdefault((step.argval, line), at)
-        else:
-            reads.append((step.argval, line, at))
-
-    influential: set[str] = set()
-    harmless: set[tuple[str, int]] = set()
-    for name, line, at in reads:  # a test comes before the reads that it makes harmless
-        if name in influential or (name, at) in harmless:
-            continue
-        harmless.update((name, position) for position in self_contained(steps, self_name, at))
-        if (name, at) not in harmless and not _is_rewritten(steps, self_name, writes.get((name, line))):
-            influential.add(name)
-    return influential
-
-
-def _is_rewritten(steps: list[dis.Instruction], self_name: str, write: int | None) -> bool:
-    """Return whether the line of a read has a write of the same attribute, and the value goes only there."""
-    if write is None:
-        return False
-    start, end = function_around(steps, write)
-    return only_rewrites(steps[start:end], self_name, write - start)
-
-
-@functools.lru_cache(maxsize=1024)
-def needing_items(cls: type, command: str) -> set[str]:
-    """Return the attributes in which a command updates items, as by `self.sold[name] += 1`, and does nothing else.
-
-    The command neither tests nor inserts the item. So it fails halfway if such an attribute is an empty dict or list.
-    """
-    updated: set[str] = set()
-    used_otherwise: set[str] = set()
-    for steps, self_name in _reachable_code(cls, command, deep=True):
-        looked_up: set[tuple[str, object]] = set()
-        for at, step in enumerate(steps):
-            if step.opname not in (*_ATTRIBUTE_STORES, *_ATTRIBUTE_LOADS) or not _pushes_variable(steps[at - 1], self_name):
-                continue
-            place = step.argval, step.positions and step.positions.lineno
-            access = _item_access(steps, at + 1) if step.opname in _ATTRIBUTE_LOADS else None
-            if access in ("update", "lookup"):
-                updated.add(step.argval)
-                looked_up.add(place)
-            elif access != "assignment" or place not in looked_up:  # the latter is `self.sold[name] = self.sold[name] + 1`
-                used_otherwise.add(step.argval)
-    return updated - used_otherwise
 
 
 def _begins_augmented_assignment(steps: list[dis.Instruction], at: int, self_name: str) -> bool:
@@ -301,39 +245,6 @@ def _jumps_if_true(jump: dis.Instruction) -> bool:
 def _target(steps: list[dis.Instruction], jump: int) -> int:
     """Return the position in `steps` at which the forward jump at position `jump` lands."""
     return next(at for at in range(jump + 1, len(steps)) if steps[at].offset >= steps[jump].argval)
-
-
-def _only_fills(steps: list[dis.Instruction], at: int) -> bool:
-    """Return whether the value that was just loaded is only added to, as by `.append(x)` or `[key] = x`."""
-    if steps[at].opname in _ATTRIBUTE_LOADS:
-        return steps[at].argval in _FILLING_METHODS
-    return _item_access(steps, at) in ("assignment", "update")
-
-
-def _item_access(steps: list[dis.Instruction], at: int) -> Literal["assignment", "update", "lookup"] | None:
-    """Return what the instructions from `at` on do to an item of the collection that was just loaded, if anything.
-
-    The key may take any number of instructions, so this function counts the values above the collection on the stack.
-    The access begins when only the key is there:
-
-        assignment   [a + b] = x    load a (1 value), load b (2), add (1), STORE_SUBSCR
-        update       [a] += x       load a (1 value), COPY 2
-        lookup       [a]            load a (1 value), BINARY_SUBSCR
-    """
-    values_above = 0
-    for previous, step in itertools.pairwise(steps[at - 1 :]):
-        if values_above == 1:
-            is_slice = previous.opname == "BUILD_SLICE" or isinstance(previous.argval, slice)
-            if step.opname == "STORE_SUBSCR":
-                return "assignment"
-            if (step.opname, step.arg) == ("COPY", 2):
-                return "update"
-            if (step.opname == "BINARY_SUBSCR" or step.argrepr == "[]") and not is_slice:
-                return "lookup"
-        values_above += dis.stack_effect(step.opcode, step.arg)
-        if values_above <= 0 or step.opname == "SWAP":
-            return None  # the collection has been used otherwise, or may have moved
-    return None
 
 
 def _pushes_variable(step: dis.Instruction, variable: str) -> bool:

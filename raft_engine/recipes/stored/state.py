@@ -134,6 +134,8 @@ class State:
         self.sets = [name for name, annotation in self.types.items() if _may_be_set(annotation)]
         self.foreign: dict[str, tuple[str, Any]] = {}
         """Annotation and value of the attributes that only other versions of the class have."""
+        self.affected_commands: dict[object, list[str]] = {}
+        """The cached verdicts of versions/removing.py. No entry is applied while a member works them out."""
 
     @property
     def version(self) -> int:

@@ -20,16 +20,21 @@ with `prepare_deploy` first.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Sized
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from raft_engine.errors import Rejected
+from raft_engine.recipes.definition.influence.proof import affected_commands
+from raft_engine.recipes.definition.influence.subject import Subject
 from raft_engine.recipes.definition.program import Program
-from raft_engine.recipes.definition.uses import needing_items, used_by_commands
 from raft_engine.recipes.stored.state import State
+from raft_engine.recipes.versions.set_aside import hidden_from_queries
 from raft_engine.types.deploys import Needs
 
-_RETIRE: Final = "to remove the attribute, first deploy a version that does not use it (docs/classes.md#retire-a-flag)"
+_RETIRE: Final = (
+    "the attribute is not proved harmless, so first deploy a version that does not use it, "
+    "and remove it in a second deploy (docs/classes.md#retire-a-flag)"
+)
 _ROLL_BACK: Final = "to roll back, call prepare_deploy and take snapshots first (docs/classes.md#roll-back)"
 
 logger = logging.getLogger("raft_engine.recipes")
@@ -52,27 +57,32 @@ def readers(state: State, among: Collection[str] | None = None) -> dict[str, lis
 
     An attribute that still has its first value is left out, because setting it aside changes nothing.
     """
-    differs_from_first_value = state.tracker.is_hidden_by_setting_aside
-    return {name: commands for name, commands in commands_reading(state, among).items() if differs_from_first_value(name)}
+    tracker = state.tracker
+    by_attribute = commands_reading(state, tracker.used if among is None else tracker.used.intersection(among))
+    return {name: commands for name, commands in by_attribute.items() if tracker.is_hidden_by_setting_aside(name)}
 
 
-def commands_reading(state: State, among: Collection[str] | None = None) -> dict[str, list[str]]:
-    """Return the same as `readers`, whatever values the attributes have. A read that affects only its attribute is left out."""
+def needed_from_others(state: State, members: Collection[int]) -> dict[str, list[str]]:
+    """Return the `readers` that this member reports to a starting node.
+
+    An attribute that is set aside already is left out. The starting node may have caused that itself before a crash, and
+    not have applied its announcement again yet.
+    """
+    return readers(state, state.tracker.used.difference(hidden_from_queries(state, members)))
+
+
+def commands_reading(state: State, names: Collection[str]) -> dict[str, list[str]]:
+    """Return the commands in which each of these attributes is not proved harmless, if there are any."""
     all_commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
-    by_attribute: dict[str, list[str]] = {}
-    for command in all_commands:
-        attributes_read = used_by_commands(state.machine.__class__, command, deep=True).influential
-        items_needed = {name for name in needing_items(state.machine.__class__, command) if _begins_empty(state, name)}
-        for name in attributes_read | items_needed:
-            if among is None or name in among:
-                by_attribute.setdefault(name, []).append(command)
+    by_attribute = {}
+    for name in sorted(names):
+        subject = Subject(state.machine, state.types, state.tracker.used, name, state.tracker.first_value(name))
+        key = name, subject.summary, len(state.tracker.used)
+        if key not in state.affected_commands:
+            state.affected_commands[key] = affected_commands(subject, all_commands)
+        if commands := state.affected_commands[key]:
+            by_attribute[name] = commands
     return by_attribute
-
-
-def _begins_empty(state: State, name: str) -> bool:
-    """Return whether each lookup of an item would fail if the attribute were set aside."""
-    first = state.tracker.first_value(name)
-    return isinstance(first, Sized) and len(first) == 0 and not hasattr(first, "__missing__")
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:

@@ -1,6 +1,6 @@
 """Refuses a rollback past a retired flag, and warns of a flag that returns after a rollback.
 
-An attribute *returns* if a node starts with a version whose commands read it, while every member's class lacks it,
+An attribute *returns* if a node starts with a version in which it is not proved harmless, while every member's class lacks it,
 and the state still holds a value other than its initial one. Until the last member has restarted, the attribute is set
 aside, so the returning code runs with its flag off. There are two histories:
 
@@ -55,11 +55,8 @@ class Flag(msgspec.Struct, frozen=True):
 def flags_of(state: State) -> dict[str, Flag]:
     """Return the flags of a new object, by name."""
     tracker = state.tracker
-    return {
-        name: Flag(tracker.first[name], commands)
-        for name, commands in commands_reading(state).items()
-        if name in tracker.first and type(tracker.first_value(name)) in SCALARS
-    }
+    scalars = [name for name in tracker.first if type(tracker.first_value(name)) in SCALARS]
+    return {name: Flag(tracker.first[name], commands) for name, commands in commands_reading(state, scalars).items()}
 
 
 def added_attributes(state: State, members: Collection[int]) -> set[str]:

@@ -16,12 +16,16 @@ from raft_engine.recipes.stored.state import State
 from raft_engine.recipes.versions import removing, returning
 from raft_engine.service.handle import ServiceRaft
 from raft_engine.service.state_machine import InThread
-from raft_engine.types.deploys import ASK_NEEDS, Needs
+from raft_engine.types.deploys import ASK_NEEDS, Needs, SetAside
 from raft_engine.types.ids import NodeId
 from raft_engine.types.membership import NodeAddress
 from raft_engine.types.unreadable import UNREADABLE
 
 logger = logging.getLogger("raft_engine.recipes")
+
+
+class _Status(msgspec.Struct):
+    set_aside: SetAside | None = None
 
 
 async def check_version(state: State, raft: ServiceRaft, *, warns: bool = False) -> Collection[int]:
@@ -47,9 +51,12 @@ async def check_version(state: State, raft: ServiceRaft, *, warns: bool = False)
             node, needs = await question
             if needs is None:
                 silent.append(node)
-            elif reason := removing.objection(state, removed, node, needs) or returning.objection(
-                state, readers, node, needs
-            ):
+                continue
+            if returning.objection(state, readers, node, needs):
+                # After a crash, this node may not know yet that it has brought the attribute back already.
+                returned = await _set_aside_on(raft, node, members[node])
+                readers = {name: command for name, command in readers.items() if name not in returned}
+            if reason := removing.objection(state, removed, node, needs) or returning.objection(state, readers, node, needs):
                 raft.fail(Fatal(reason))  # a failed engine takes no snapshot of what this version has applied
                 raise ConfigError(reason)
     finally:
@@ -64,7 +71,16 @@ async def check_version(state: State, raft: ServiceRaft, *, warns: bool = False)
     return silent
 
 
-async def _ask(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> tuple[int, Needs | None]:
+async def _set_aside_on(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> list[str]:
+    """Return the attributes that a member's status shows as set aside, or none if it does not answer."""
+    try:
+        status = msgspec.json.decode(await raft.ask_member(node, address, None), type=_Status)
+    except (RaftError, *UNREADABLE):
+        return []
+    return status.set_aside.attributes if status.set_aside else []
+
+
+async def _ask(raft: ServiceRaft, node: NodeId, address: NodeAddress) -> tuple[NodeId, Needs | None]:
     try:
         return node, msgspec.json.decode(await raft.ask_member(node, address, ASK_NEEDS), type=Needs)
     except (RaftError, *UNREADABLE):
