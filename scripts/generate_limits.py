@@ -74,7 +74,7 @@ LIMITS: Final = {
             f"{admission.CONNECTIONS_MAX:,}, or the open-file limit minus {admission.RESERVED_DESCRIPTORS} if that is less",
             (
                 f"The node closes a connection that sent nothing in its first second, or that has been idle for {admission.IDLE_S:g} s. "
-                "If no such connection exists, the new connection gets status 503."
+                "A stalled reader of a large reply counts as idle. If no such connection exists, the new connection gets status 503."
             ),
         ),
         (

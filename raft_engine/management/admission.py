@@ -76,7 +76,7 @@ class Client(Protocol):
     @property
     def idle_since(self) -> float:
         """The time of the connection's last reply on the event loop's clock. It is infinite while a
-        request is in progress.
+        request is in progress, unless the client has stopped reading a large reply.
         """
 
     def close_idle(self) -> None: ...

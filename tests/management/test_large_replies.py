@@ -203,3 +203,14 @@ async def test_similar_parts_are_never_confused_however_they_are_cut(monkeypatch
             body.release()
             assert b"".join(pieces) == expected
     assert budget.held_bytes == 0
+
+
+@pytest.mark.parametrize(("stalled_s", "status"), [(0, 200), (3600, 503)])
+async def test_only_a_stalled_client_gives_its_connection_to_a_new_one(context, stall, monkeypatch, stalled_s, status):
+    monkeypatch.setattr(admission, "CONNECTIONS_MAX", 1)
+    monkeypatch.setattr(admission, "IDLE_S", 0)
+    monkeypatch.setattr(connection, "STALLED_S", stalled_s)
+    stall(CHANGES)
+    await until(lambda: context.poll_replies.blocked)
+    assert (await stall("/livez").reply()).status == status
+    await until(lambda: bool(context.poll_replies.held_bytes) == bool(stalled_s))

@@ -29,6 +29,7 @@ from raft_engine.management.http.fast_path import DEFERRED, INCOMPLETE, FastPath
 from raft_engine.management.http.flow import Flow
 from raft_engine.management.http.parser import NEVER, ParsingConnection
 from raft_engine.management.http.response_cycle import Cycle
+from raft_engine.management.large_replies import STALLED_S
 from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import DEFAULT_WAIT_S
 from raft_engine.management.request_state import STATE_KEY, RequestState
@@ -132,11 +133,21 @@ class Connection(ParsingConnection):
 
     @property
     def idle_since(self) -> float:
-        """The time since which this connection could be closed without harm, or `NEVER`."""
-        return NEVER if self._partial or self.transport.is_closing() else self.idle_from
+        """The time since which this connection could be closed without harm, or `NEVER`.
+
+        A client that has stalled in a large body counts as idle. Such clients share their memory, so no budget ends them.
+        """
+        if self.transport.is_closing():
+            return NEVER
+        if self.flow.is_pacing:
+            return self.flow.paced_at + STALLED_S if self.flow.write_paused else NEVER
+        return NEVER if self._partial else self.idle_from
 
     def close_idle(self) -> None:
-        self.transport.close()
+        if self.flow.is_pacing:
+            self.abort()  # a close would wait for the client to read
+        else:
+            self.transport.close()
 
     def abort(self) -> None:
         self.socket.abort()
@@ -308,7 +319,7 @@ class Connection(ParsingConnection):
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
         if self.presence.on_leave is not None:  # a waiting poll has its own timer, and there may be thousands
             return
-        if self.flow.is_pacing:  # the client may take its time, until others need the memory
+        if self.flow.is_pacing:  # the client may take its time, until others need the memory or the connection
             return
         overdue = [slot for slot in self._slots if slot.reply is None and slot.started_at < now - DEFAULT_WAIT_S]
         for slot in overdue:

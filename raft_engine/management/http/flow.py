@@ -31,10 +31,12 @@ class Flow(FlowControl):
     Attributes:
         is_deferred: Keeps reading paused, although uvicorn resumes reading for each request and reply.
         is_pacing: Whether a large body is being written.
+        paced_at: When that body last made progress, on the event loop's clock.
     """
 
     is_deferred = False
     is_pacing = False
+    paced_at = 0.0
 
     def __init__(self, lingering: asyncio.Transport, real: asyncio.Transport, on_stalled: Callable[[int], None]) -> None:
         super().__init__(lingering)
@@ -61,6 +63,7 @@ class Flow(FlowControl):
         """
         self._check_is_open()
         self.is_pacing = True
+        self.paced_at = asyncio.get_running_loop().time()
         try:
             self._limit_buffers(0, KERNEL_UNSENT_BYTES)
             yield
@@ -75,6 +78,7 @@ class Flow(FlowControl):
     def write(self, piece: bytes | memoryview) -> bool:
         self._check_is_open()
         self._real.write(piece)
+        self.paced_at = asyncio.get_running_loop().time()
         return not self.write_paused
 
     def _check_is_open(self) -> None:
