@@ -121,7 +121,7 @@ def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None
         headline += f", deleted: {writer.deleted:,}"
     # The plan's steps list all planned changes. If a client has won a race, not all of them were made.
     details = (
-        [raced.line("skipped (changed by a client in the meantime)"), *plan.with_ttl.lines, *plan.remarks]
+        [raced.line("skipped (changed or expired in the meantime)"), *plan.with_ttl.lines, *plan.remarks]
         if raced.count
         else plan.steps
     )

@@ -32,7 +32,6 @@ from raftctl.cluster.observation import Observation
 from raftctl.commands.kv import delete_one
 from raftctl.commands.options import argument, option
 from raftctl.config.paths import path_of
-from raftctl.config.settings import OutputFormat
 from raftctl.credentials.secret_files import check_absent
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
@@ -134,7 +133,7 @@ def _report_deletion(session: Session, writer: KeyWriter, listing: _Listing) -> 
     remarks = _lines({"left (created after the plan)": writer.created, _LEFT_OUT: listing.reserved})
     deleted_by_clients = listing.to_delete.count - writer.deleted - writer.raced.count
     if deleted_by_clients:
-        remarks.append(f"{counted(deleted_by_clients, 'key')} deleted by a client in the meantime")
+        remarks.append(f"{counted(deleted_by_clients, 'key')} deleted by a client or expired in the meantime")
     _report(session, writer, "deleted", remarks, created=writer.created.names, created_count=writer.created.count)
 
 
@@ -339,8 +338,7 @@ def _read_valid_file(stream: BinaryIO, name: str) -> tuple[Iterator[tuple[bytes,
 
 def _warn_of_ignored_data(session: Session, name: str, completeness: Completeness) -> None:
     """Warn of what the file says, but the import will not write."""
-    # A program finds the warnings in the JSON document, and expects only an error on stderr.
-    always = session.settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty()
+    always = session.output.stderr_takes_text
     if ranges := completeness.contradictory:
         noun = "line" if sum(map(len, ranges)) == 1 else "lines"
         numbers = ", ".join(str(one[0]) if len(one) == 1 else f"{one[0]} to {one[-1]}" for one in ranges)
@@ -500,7 +498,7 @@ def _report(session: Session, writer: KeyWriter, verb: str, remarks: list[str], 
     count = writer.written + writer.deleted
     if raced.count:
         session.exit_code = ExitCode.DEGRADED
-    skipped = _lines({"skipped (changed by a client in the meantime)": raced})
+    skipped = _lines({"skipped (changed or expired in the meantime)": raced})
     view = [f"{verb}: {counted(count, 'key')}", *(f"  {line}" for line in skipped + remarks)]
     data = {verb: count, "skipped": raced.names, "skipped_count": raced.count, "changed": count > 0, **fields}
     session.output.show(f"kv-{verb}", data, list(map(session.output.prose, view)), names=[count])

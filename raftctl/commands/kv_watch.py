@@ -70,7 +70,8 @@ def _show_exactly(session: Session, groups: Iterator[Iterator[KeyChange]], count
         for change in changes:
             count -= 1
             if count == 0 and next(changes, None) is not None:
-                session.output.warn(_cut_after(change))  # first, so that the last JSON document has the warning
+                # First, so that the last JSON document has the warning.
+                session.output.warn(_cut_after(change), always=session.output.stderr_takes_text)
             _show(session, change)
             if count == 0:
                 return

@@ -367,11 +367,16 @@ class Output:
         self.status_line.erase()
         return ProgressBar(quiet=quiet, color=self._colors(sys.stderr), title=title, stays=stays)
 
+    @property
+    def stderr_takes_text(self) -> bool:
+        """False for a program that reads JSON. It finds warnings in the document, and expects only an error on stderr."""
+        return self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty()
+
     def say(self, part: Part) -> None:
         """Print text that the user must read before answering. With `-o json`, print the text only if stderr
         is a terminal.
         """
-        if self._settings.output not in {OutputFormat.JSON, OutputFormat.JSONL} or sys.stderr.isatty():
+        if self.stderr_takes_text:
             self._write_stderr(self._drawn(part, sys.stderr))
 
     def warn(self, *parts: Hint, always: bool = False) -> None:

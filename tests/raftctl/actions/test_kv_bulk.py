@@ -83,7 +83,8 @@ def test_the_leader_deletes_a_prefix_up_to_the_revision_that_the_plan_saw(cluste
 def test_a_key_that_a_client_has_deleted_meanwhile_is_counted_apart(cluster, keys, raftctl):
     cluster.answers("/v1/kv", deletion(2), method="DELETE")
     assert (
-        "deleted: 2 keys\n  1 key deleted by a client in the meantime" in raftctl(f"kv delete --prefix a/ {CONFIRMED}").out
+        "deleted: 2 keys\n  1 key deleted by a client or expired in the meantime"
+        in raftctl(f"kv delete --prefix a/ {CONFIRMED}").out
     )
 
 

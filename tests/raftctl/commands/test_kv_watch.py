@@ -78,6 +78,13 @@ def test_without_after_the_count_is_exact_and_a_cut_gets_a_warning(cluster, raft
     assert [warned in warning for warning in json.loads(lines[-1])["warnings"]] == ([True] if warned else [])
 
 
+@pytest.mark.parametrize("options", ["", "--quiet", "-o name", "-o json", "-o jsonl"])
+def test_a_script_learns_of_a_cut_in_every_format(cluster, raftctl, options):
+    cluster.answers(CHANGES, reply(10), reply(12, *BATCH), method="GET")
+    ended = raftctl(f"kv watch --prefix a/ --count 1 {options}")
+    assert ("json" in options, "json" not in options) == ("leaves out" in ended.out, "leaves out" in ended.err)
+
+
 def test_the_end_of_the_time_cuts_no_revision(cluster, raftctl, clock, monkeypatch):
     def late(_request):
         clock.sleep(2)
