@@ -26,11 +26,12 @@ from raft_engine.service.query_watch import QueryWatch
 from raft_engine.service.state_machine import ServedMachine
 from raft_engine.service.write_queue import HandedOverWrites
 from raft_engine.storage.interface import StateMachine
+from raft_engine.types.ids import NodeId
+from raft_engine.types.membership import NodeAddress
 from raft_engine.types.metrics import Alarm, ServerState
 from raft_engine.types.outcomes import NOTHING_EXPECTED, Expectation, Refusal, RefusalCode, WriteOutcome
 
 if TYPE_CHECKING:
-    from raft_engine.server.scrub import Ask
     from raft_engine.service.forwarder import Forwarder
 
 T = TypeVar("T")
@@ -85,7 +86,7 @@ class ServiceRaft(Raft):
         # `ApplicationHost` sets the following attributes before the application gets the handle.
         self.forwarder: Forwarder
         self.look: Look
-        self.ask_member: Ask
+        self.ask_member: Callable[[NodeId, NodeAddress, int | None], Awaitable[bytes]]
         self.queries: QueryWatch
         """Runs the queries of callers that wait for a lock or a queue."""
         self.value_queries: QueryWatch
