@@ -8,7 +8,8 @@ Without a limit on the rate, the size of a chunk follows from how soon the previ
 - Heartbeats wait behind a chunk. So chunks stop growing when their answer takes a heartbeat interval
   longer than the answer to a small chunk, and they shrink when it takes two intervals longer.
 - While no client is served and answers come quickly, several of the largest chunks may be in flight,
-  so that both nodes work at once.
+  so that both nodes work at once. An early copy does that beside clients too: the longer it takes, the more
+  entries its node must fetch while it counts for no quorum.
 
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous chunks
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
@@ -45,7 +46,8 @@ answer is due long before that timeout.
 class Pace:
     """The pacing of one target. Used on the event loop."""
 
-    def __init__(self, config: Config) -> None:
+    def __init__(self, config: Config, *, yields_to_clients: bool = True) -> None:
+        self._yields_to_clients = yields_to_clients
         rate = config.snapshot_send_bytes_per_s
         self._bytes_per_s = rate
         self._heartbeat_s = config.heartbeat_interval_ms / 1000
@@ -87,14 +89,14 @@ class Pace:
     def next_window(self) -> tuple[int, int]:
         """Return the size of the next chunks, and the number of chunks that may be in flight.
 
-        These are several of the largest chunks if the link is quick and the node is idle, and otherwise
+        These are several of the largest chunks if the link is quick and no client has precedence, and otherwise
         one chunk of the adapted size.
         """
         is_quick = self._sent_at is not None and time.monotonic() - self._sent_at < AHEAD_S
         is_unlimited = not self._bytes_per_s
-        is_node_idle = not DEMAND.factor  # the factor is 0 while no client is served
+        must_yield = self._yields_to_clients and DEMAND.factor > 0  # the factor is 0 while no client is served
         allows_large_chunks = self._bytes_max > CHUNK_BYTES_MIN
-        if is_quick and is_unlimited and is_node_idle and allows_large_chunks:
+        if is_quick and is_unlimited and not must_yield and allows_large_chunks:
             return self._bytes_max, CHUNKS_AHEAD
         return self.next_chunk_bytes(), 1
 

@@ -58,6 +58,14 @@ def test_several_large_chunks_are_in_flight_only_on_a_quick_and_idle_node(clock,
     assert window(1.0) == window(SOON_S, factor=1.0) == window(SOON_S, snapshot_send_bytes_per_s=10**9) == 1
 
 
+def test_an_early_copy_has_several_chunks_in_flight_beside_clients(clock, monkeypatch):
+    monkeypatch.setattr(pace_module, "DEMAND", SimpleNamespace(factor=1.0))
+    pace = Pace(Config(), yields_to_clients=False)
+    pace.send_when_due(1, lambda: None)
+    clock.now += SOON_S
+    assert pace.next_window()[1] == pace_module.CHUNKS_AHEAD
+
+
 def test_chunks_are_small_while_answers_come_soon(clock):
     pace = Pace(Config())
     assert CHUNK_BYTES_MIN == pace.next_chunk_bytes()
