@@ -84,7 +84,8 @@ def prove_equal(run: Run, target: int) -> Proof:
     A run that was resumed trusts nothing from before: the target reads its log and its data again.
 
     Raises:
-        CtlError: `digest_mismatch` if the data differs, or the log is damaged; `needs_attention` if no digest could be obtained.
+        CtlError: `digest_mismatch` if the data differs, or the data or the log is damaged;
+            `needs_attention` if no digest could be obtained.
     """
     was_resumed = bool(run.inherited_steps)
     if was_resumed:
@@ -156,12 +157,22 @@ def _compare_at_marker(run: Run, target: int) -> Proof | None:
         other = leader if leader != target else _furthest_voter(run.client.observe(), target)
         digests = digests_at(run, [other, target], marker.log_id.index)
     except CtlError as error:
+        if error.code == "storage_failed":
+            _check_undamaged(run, target, error)
         if error.code not in _NEEDS_NEW_MARKER and not error.outcome_unknown:
             raise
         run.note(f"cannot compare the data yet, after {time.monotonic() - begun:.1f} s: {error.message}")
         return None
     run.state.evidence = _evidence(digests[target])
     return _compare_digests(digests, target, other, leader)
+
+
+def _check_undamaged(run: Run, target: int, failure: CtlError) -> None:
+    """Raise `digest_mismatch` if a read has failed because the target's new data is damaged."""
+    if run.client.status(target).is_damaged:
+        hint = Advice(f"check the disk of node {target}, and then rebuild the node", Command("rejoin-node", target))
+        message = f"the new data of node {target} is damaged: {failure.message}"
+        raise CtlError("digest_mismatch", message, hint=hint) from failure
 
 
 def _evidence(of_target: DigestReply) -> str:

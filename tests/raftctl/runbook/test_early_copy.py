@@ -236,3 +236,12 @@ def test_a_repeated_comparison_replaces_the_copy(cluster, raftctl):
     raftctl(LINE)
     assert [path for path in cluster.paths if path in {COPY, DISCARD, STOP}] == [COPY, DISCARD, COPY, COPY, STOP]
     assert cluster.copy_at_stop == "ready"
+
+
+def test_damage_in_the_new_data_ends_the_run_as_a_mismatch(cluster, raftctl):
+    def damaged(_request):
+        cluster.nodes[3]["alarms"] = [{"code": "state_damaged"}]
+        return problem(500, "storage_failed")
+
+    cluster.answers("/v1/digest", damaged, damaged, method="GET", node=3)
+    raftctl(LINE, code=14)
