@@ -75,7 +75,7 @@ def test_repeated_purge_may_delete_spare_files_unconfirmed():
 def test_rejoins_that_copy_first_survive_faults():
     ended = simulate("--seed", 6, "--rough", "--focus", "early copy", "--focus", "rejoin-node", "--trace")
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert "has a copy of it" in ended.stdout
+    assert "has a copy of it" in ended.stdout or '"evidence": "file_hash"' in ended.stdout  # as text or as JSON
 
 
 @pytest.mark.full
