@@ -233,6 +233,7 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     reader = ExpiringKeys(session, prefix)
     undecided = Keys()
     expiring = Keys()
+    overridden = Keys()
     writer = ExportWriter(write)
     with key_progress(session, "exporting", total if has_bar else 0) as bar:
         page_count = 0
@@ -242,6 +243,9 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
                 _enforce_ttl_known(session)
             undecided.add(*sorted(page.undecided))
             skipped = {one.key for one in page.expiring or ()}
+            if page.limited and "ttl-known" in session.flags.override:  # such an export has every key, on any version
+                overridden.add(*sorted(skipped))
+                skipped.clear()
             expiring.add(*sorted(skipped))
             writer.add((key, value) for key, value, _ in page.rows if not key.startswith(OWN_PREFIX) and key not in skipped)
             bar.update(writer.count, max(total, writer.count), "keys")
@@ -254,6 +258,9 @@ def _export(session: Session, prefix: bytes, write: Callable[[bytes], None], *, 
     elif undecided.count:
         what = "exported as permanent (a node before 0.8 cannot rule out a ttl)"
         session.output.warn(undecided.line(what), always=True)
+    if overridden.count:
+        what = "with a ttl exported as permanent"
+        session.output.warn(overridden.line(what), "to skip such keys, leave out --override ttl-known", always=True)
     # One page is a single read. Several pages show one moment only if nothing was committed meanwhile.
     is_consistent = page_count == 1 or (committed_before is not None and committed_before == _poll_commit_index(session))
     if not is_consistent:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import math
 
+import httpx
 import pytest
+from msgspec import msgpack
 
 from raft_engine.common.ttl_keys import FLAG_KEY, RECORD_PREFIX, TtlRecord, encode_record, record_key
 from raft_engine.storage.backup_format import LeftOut
@@ -140,6 +142,21 @@ def test_an_export_keeps_and_names_an_undecided_key(cluster, earlier, raftctl, m
 def test_a_needless_override_is_accepted(keys, raftctl, tmp_path):
     raftctl(f"kv export --to {tmp_path / 'file'} --override ttl-known")
     raftctl(f"kv import {tmp_path / 'file'} --override ttl-known")
+
+
+def test_with_the_override_a_limited_credential_exports_expiring_keys_too(cluster, keys, raftctl, monkeypatch):
+    answer = cluster._key_value
+
+    def as_limited(request):
+        reply = answer(request)
+        if "expiry" not in request.url.params:
+            return reply
+        page = msgpack.decode(reply.content) | {"limited": True}
+        return httpx.Response(200, content=msgpack.encode(page), headers={"content-type": reply.headers["content-type"]})
+
+    monkeypatch.setattr(cluster, "_key_value", as_limited)
+    assert exported(raftctl, "a/") == ["a/overwritten", "a/plain"]
+    assert exported(raftctl, "a/ --override ttl-known") == ["a/overwritten", "a/plain", "a/renewed"]
 
 
 @pytest.fixture
