@@ -1,4 +1,4 @@
-"""The quick hash, which shows that two nodes have read the same bytes.
+"""The *quick hash*, which shows that two nodes have read the same bytes.
 
 The hash is GMAC (NIST SP 800-38D) with a fixed key. It has 128 bits, and detects accidents, not forgeries. On a
 processor without SHA instructions, SHA-256 would take as long as the digest that this hash saves.

@@ -16,7 +16,7 @@ A *turn* lasts until the thread's digest is finished, or is no longer its choice
 its progress for its next turn.
 
 At the mark that begins a rebuild, only the leader computes SHA-256. A witness reads and verifies as much as at any
-mark, but computes only the quick hash. It is then *offered* both hashes of the leader, and *adopts* the SHA-256 if the
+mark, but computes only the quick hash. It is then offered both hashes of the leader, and adopts the SHA-256 if the
 quick hashes are equal. Otherwise it has no digest at that mark, and neither has the node that will be wiped.
 """
 

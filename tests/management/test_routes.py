@@ -490,6 +490,8 @@ async def test_a_stopped_engine_is_reported_with_how_to_start_it(node, client, r
     body = {"upto": 1, "to": 2, "enable_tick": True, "id": 4, "voters": [1], "data": "", **MEMBERS["1"]}
     body["calls"] = [{"data": ""}]
     body["side"] = "source"
+    if row.path == "/v1/digest/offer":
+        body = {"index": 1, "digest": "ab" * 32, "quick_hash": "cd" * 16}
     wanted = {name: body[name] for name in body if name in (row.request.__struct_fields__)}
     if row.path == "/v1/init":
         node.failure = Stopped("the engine is stopped")
