@@ -279,6 +279,7 @@ def _word_as_upto(session: Session, word: str | None, example: Command) -> str:
 def _to_purge_whole_log(session: Session) -> Advice:
     """Return the second try of a `purge-log` without a limit. A script also gets what a person would be asked for."""
     assert session.typed is not None, "a fix of doctor names its limit"
+    _ = session.settings.endpoints_if_any  # raises if they are invalid, because the command would be printed without them
     options: dict[str, object] = {"upto": "snapshot"}
     if not is_interactive(session.settings):
         options["snapshot"] = True

@@ -101,3 +101,11 @@ def test_a_purge_without_a_limit_works_at_the_second_try(cluster, raftctl, optio
     command = raftctl(f"purge-log --all -o json {options}", code=2).error["hint_commands"][0]
     assert raftctl(*command[1:]).data["changed"]
     assert all(status["purged"] for status in cluster.nodes.values())
+
+
+def test_an_invalid_endpoint_gets_no_purge_of_the_current_context(raftctl, monkeypatch):
+    monkeypatch.setenv("RAFTCTL_ENDPOINT", "http://bob:plum@127.0.0.1:1")
+    error = str(raftctl("purge-log -o json", code=3).error)
+    assert "RAFTCTL_ENDPOINT" in error
+    assert "--yes" not in error
+    assert "plum" not in error
