@@ -64,6 +64,7 @@ class Watch:
     - The node has made no progress at all for `STALL_S`. A long read on the node or its leader counts as progress.
     - The operator gave `--timeout`, and that time has passed since the start.
     - The node has come no closer to the leader for `timeout_s`, for example because its transfer keeps starting over.
+      A long read does not count towards that time, unless it follows such a setback.
 
     So without `--timeout`, a transfer that is merely slow is never ended.
     """
@@ -74,6 +75,8 @@ class Watch:
         self._last_activity_at = self.begun
         self._came_closer_at = self.begun
         self._headway = Headway()
+        self._has_moved_in_vain = False
+        """Whether a position has changed since the node last came closer."""
         self.progress: tuple[int, ...] = ()
         self.snapshot_bytes = 0
         self.rearmed = 0
@@ -83,10 +86,14 @@ class Watch:
         if (replication := observed.replication(node)) is not None:
             self.snapshot_bytes = max(self.snapshot_bytes, replication.snapshot_size_bytes)
         progress = (*observed.progress(node), *more)
-        if progress != self.progress or is_snapshot_being_read(observed, node):
+        is_reading = is_snapshot_being_read(observed, node)
+        has_moved = progress != self.progress
+        if has_moved or is_reading:
             self.progress = progress
             self._last_activity_at = time.monotonic()
-        if self._headway.note(observed, node):
+        has_come_closer = self._headway.note(observed, node)
+        self._has_moved_in_vain = not has_come_closer and (has_moved or self._has_moved_in_vain)
+        if has_come_closer or (is_reading and not self._has_moved_in_vain):
             self._came_closer_at = time.monotonic()
 
     def result(self, replication: Replication | None, until: LogId) -> CatchUp:

@@ -341,22 +341,25 @@ def test_a_comparison_outlasts_its_limit_only_while_the_node_reads(cluster, raft
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("reader", "option", "code"), [(1, "", 0), (3, "", 0), (2, "", 8), (3, "--timeout 1m", 8)])
-def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader, option, code):
-    cluster.restores_for[3] = 60
+@pytest.mark.parametrize(
+    ("reader", "option", "starts_over", "code"),
+    [(1, "", False, 0), (3, "", False, 0), (2, "", False, 8), (3, "--timeout 1m", False, 8), (3, "", True, 8)],
+)
+def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader, option, starts_over, code):
+    cluster.restores_for[3] = 180
     moves = cluster._time_goes_by
 
-    def reads_for_six_minutes() -> None:
+    def reads_for_an_hour() -> None:
         if cluster.restores:  # the rollback has ended the transfer
             cluster.restores_for[3] = 0
         left = cluster.restores_for[3]
         moves()
         if cluster.restores_for[3] < left:
-            clock.now += 6.0
-            cluster.nodes[3]["restoring"]["restored_bytes"] = 0
+            clock.now += 20.0
+            cluster.nodes[3]["restoring"]["restored_bytes"] = left // 3 % 2 if starts_over else 0
             cluster.nodes[reader]["reading"] = True
 
-    cluster._time_goes_by = reads_for_six_minutes
+    cluster._time_goes_by = reads_for_an_hour
     raftctl(f"{LINE} {option}", code=code)
 
 
