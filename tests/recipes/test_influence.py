@@ -192,6 +192,7 @@ UNPROVED = {
     "deque[int]": ["self.own.insert(0, x)", "del self.own[:-100]"],
     "dict[str, int]": [
         "del self.own[s]",
+        "self.own[s] = Event(self.own.get(s)).at + 1",
         "self.own.pop(s)",
         "self.own.pop(plain, None)",
         "self.own[s] += 1",

@@ -35,7 +35,8 @@ def call(op: Operation, callee: Value, arguments: list[Value], keywords: dict[st
     if rule is not None and _accepts(rule, arguments, keywords):
         return rule(op, *arguments, **keywords)
     if isinstance(function, type) and traits.can_construct(function, len(arguments), [*keywords]):
-        return Value(of(function))
+        fields = inspect.signature(function).bind(*arguments, **keywords).arguments
+        return Value(traits.constructed(function, {name: value.type for name, value in fields.items()}))
     if any(function is reflecting for reflecting in (locals, eval, exec)) or (function is vars and not arguments):
         op.findings.is_unproved = True  # these read the variables
     is_method_of_plain_data = all(is_among(value.type, Plain, *REALS, str) for value in (callee, *arguments))

@@ -231,8 +231,9 @@ def _format(op: Operation, own: Value, /, *values: Value, **named: Value) -> Val
 
 def replace_fields(op: Operation, own: Value, /, **changes: Value) -> Value:
     if not all(traits.can_construct(case.cls, 0, [*changes], is_copy=True) for case in own.type):
-        op.unknown()
-    return Value(own.type)
+        return op.unknown(own.type)
+    fields = {name: value.type for name, value in changes.items()}
+    return Value(union(traits.constructed(case.cls, fields) for case in own.type))
 
 
 _RULES: Final[list[tuple[tuple[type, ...], dict[str, Rule]]]] = [

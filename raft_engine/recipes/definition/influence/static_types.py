@@ -52,6 +52,10 @@ class WithFactory:
     """Stands for a defaultdict whose factory may run any code."""
 
 
+class Mistyped:
+    """Stands for a record whose fields may not fit their annotations."""
+
+
 class Unbound:
     """Stands for the value of a variable that has none."""
 

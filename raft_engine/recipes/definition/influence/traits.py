@@ -136,6 +136,23 @@ def can_construct(cls: type, positional: int, keywords: list[str], *, is_copy: b
     return True
 
 
+def constructed(cls: type, fields: dict[str, Type]) -> Type:
+    """Return the type of a record that gets these fields. Python does not check them against their annotations."""
+    is_typed = all(_fits(type_, field_type(cls, name) or types.UNKNOWN) for name, type_ in fields.items())
+    return types.of(cls if is_typed else types.Mistyped)
+
+
+def _fits(type_: Type, declared: Type) -> bool:
+    return all(any(_case_fits(case, wanted) for wanted in declared) for case in type_)
+
+
+def _case_fits(case: types.Case, wanted: types.Case) -> bool:
+    if object in (case.cls, wanted.cls) or (wanted.cls is float and case.cls in REALS):
+        return True
+    parts = (types.union(case.parts),) if wanted.cls is tuple else case.parts
+    return wanted.cls in case.cls.__mro__ and len(parts) == len(wanted.parts) and all(map(_fits, parts, wanted.parts))
+
+
 def returned_by(function: Any) -> Type:
     """Return the type that the annotations of a function, a command or a property promise."""
     if isinstance(function, Method):
