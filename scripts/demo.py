@@ -43,7 +43,8 @@ HTTP = httpx.Client(trust_env=False)
 T = TypeVar("T")
 ENVIRONMENT = {
     **{key: value for key, value in os.environ.items() if not key.startswith("RAFTCTL_")},
-    "RAFTCTL_CONFIG": str(PLACE / "config.toml"),
+    "XDG_CONFIG_HOME": str(PLACE),
+    "RAFTCTL_CONFIG": str(PLACE / "raftctl/config.toml"),
     "RAFTCTL_STATE": str(PLACE / "state"),
     "RAFTCTL_DEV_DIR": str(PLACE / "nodes"),
     "RAFTCTL_TIMEOUT": f"{DEADLINE_S:g}s",

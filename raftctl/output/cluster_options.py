@@ -78,11 +78,10 @@ def _user_of_environment(settings: Settings) -> str | None:
 
 
 def _config_file(settings: Settings) -> Path | None:
-    """Return the configuration file if it was typed, or if RAFTCTL_CONFIG hides a default file with other contexts."""
+    """Return the configuration file, unless it is the default one, or neither of the two exists."""
     with suppress(CtlError):
-        default = default_config_path()
-        hides_default = _is_file(default) and os.path.realpath(config_path()) != os.path.realpath(default)
-        if settings.flags.config is not None or hides_default:
+        files = {Path(os.path.realpath(path)) for path in (config_path(), default_config_path())}
+        if settings.flags.config is not None or (len(files) == 2 and any(map(_is_file, files))):
             return config_path().absolute()
     return None
 

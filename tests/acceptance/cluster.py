@@ -32,6 +32,7 @@ from typing import Any, ClassVar, Self
 import httpx
 
 from tests.acceptance import forked
+from tests.default_config import as_default
 from tests.polling import DEADLINE_S, NotSoError, wait_until
 from tests.ports import free_ports
 
@@ -565,9 +566,8 @@ raft = "{node.raft_address}"
         home.mkdir(exist_ok=True)
         own = {
             "HOME": str(home),
-            "XDG_CONFIG_HOME": str(home / "config"),
             "XDG_STATE_HOME": str(home / "state"),
-            "RAFTCTL_CONFIG": str(self.config),
+            **as_default(self.config),
             "RAFTCTL_STATE": str(home / "state" / "raftctl"),
             "RAFTCTL_DEV_DIR": str(home / "dev"),
             "RAFTCTL_REQUEST_TIMEOUT": "30s",  # no test is about how quick a busy machine is

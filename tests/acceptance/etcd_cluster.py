@@ -26,6 +26,7 @@ from raftctl.client.etcd.protobuf import encode
 from raftctl.client.listening import accepts_connections
 from tests.acceptance import forked
 from tests.acceptance.cluster import DEADLINE_S, wait_until
+from tests.default_config import as_default
 from tests.ports import free_ports, is_free
 
 PROGRAM = shutil.which("etcd", path=os.environ.get("ETCD_BIN")) or shutil.which("etcd")
@@ -72,7 +73,7 @@ def environment(folder: Path) -> dict[str, str]:
     kept |= _STEADY | {"GOMAXPROCS": "1", "GOGC": "400"}  # idle members need less CPU time
     # A status poll waits only 1 s by default. A longer limit than this one would slow the tests with a silent member.
     kept |= {"RAFTCTL_REQUEST_TIMEOUT": "5s", "ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
-    return kept | {"RAFTCTL_CONFIG": str(folder / "config.toml"), "RAFTCTL_STATE": str(folder / "state"), "COLUMNS": "200"}
+    return kept | as_default(folder / "config.toml") | {"RAFTCTL_STATE": str(folder / "state"), "COLUMNS": "200"}
 
 
 class EtcdCluster:

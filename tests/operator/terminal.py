@@ -16,6 +16,7 @@ from raftctl.cli import program
 from raftctl.cli.app import whole_tree
 from raftctl.runbook import lock
 from raftctl.runbook.steps import source_check
+from tests.default_config import as_default
 from tests.operator.kernel import Killed, Process, kernel, sleep
 
 KILLED = -9
@@ -30,6 +31,7 @@ class Desk:
         self.home = root / name
         self.home.mkdir()
         self.config, self.state = self.home / "config.toml", self.home / "state"
+        self.variables = as_default(self.config) | {"RAFTCTL_STATE": str(self.state)}
 
 
 class _Output(io.TextIOWrapper):
@@ -86,7 +88,7 @@ class Terminal(Process):
 
     def attach(self):
         sys.stdin, sys.stdout, sys.stderr = self._streams
-        os.environ["RAFTCTL_CONFIG"], os.environ["RAFTCTL_STATE"] = str(self.desk.config), str(self.desk.state)
+        os.environ.update(self.desk.variables)
 
     def detach(self):
         self._streams = (sys.stdin, sys.stdout, sys.stderr)

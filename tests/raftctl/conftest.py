@@ -20,6 +20,7 @@ from raftctl.cli import program
 from raftctl.client import parallel, progress
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
+from raftctl.output import cluster_options
 from raftctl.runbook import lock
 from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.steps import catch_up, digest_proof
@@ -149,6 +150,7 @@ def raftctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     endpoints = json.dumps([url(node) for node in (1, 2, 3)])
     config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {endpoints}\n', "utf-8")
     monkeypatch.setenv("RAFTCTL_CONFIG", str(config))
+    monkeypatch.setattr(cluster_options, "default_config_path", lambda: config)  # as for most users, hints name no file
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "state"))
     monkeypatch.setenv("RAFTCTL_DEV_DIR", str(tmp_path / "dev"))
     for name in ("RAFTCTL_CONTEXT", "RAFTCTL_ENDPOINT", "RAFTCTL_TOKEN", "RAFTCTL_OUTPUT", "RAFTCTL_TIMEOUT"):

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tests.campaigns.damage.programs import Program
+from tests.default_config import as_default
 from tests.polling import DEADLINE_S, wait_until
 from tests.ports import free_ports
 
@@ -163,7 +164,7 @@ class Cluster:
         self._runs += 1
         environment = {
             "HOME": str(self.root),
-            "RAFTCTL_CONFIG": str(self.root / "raftctl.toml"),
+            **as_default(self.root / "raftctl.toml"),
             "RAFTCTL_STATE": str(self.root / "state"),
             "RAFTCTL_REQUEST_TIMEOUT": "30s",
             "RAFTCTL_TIMEOUT": f"{DEADLINE_S / 2:g}s",

@@ -7,7 +7,9 @@ import shlex
 import pytest
 
 from raftctl.advice import Command
+from raftctl.config.paths import default_config_path
 from raftctl.config.settings import Engine, Flags, Settings
+from raftctl.output import cluster_options
 from raftctl.output.render import Output
 from tests.raftctl.fake_cluster import url
 
@@ -42,12 +44,13 @@ def test_the_second_try_needs_no_variable(cluster, raftctl, monkeypatch, name, v
     assert cluster.leader == 2
 
 
-def test_a_file_that_hides_the_default_configuration_is_named(cluster, raftctl, monkeypatch, tmp_path):
+def test_a_configuration_file_is_named_for_a_user_who_has_another(cluster, raftctl, monkeypatch, tmp_path):
+    monkeypatch.setattr(cluster_options, "default_config_path", default_config_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    command = raftctl(TRANSFER, code=2).error["hint_commands"][0]
     default = tmp_path / "raftctl/config.toml"
     default.parent.mkdir()
     default.write_text(ELSEWHERE)
-    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    command = raftctl(TRANSFER, code=2).error["hint_commands"][0]
     monkeypatch.delenv("RAFTCTL_CONFIG")
     raftctl(*command[1:])
     assert cluster.leader == 2
