@@ -1,7 +1,7 @@
 """The order in which voters are preferred as the next leader, when no operator has named one.
 
 The leader applies this order when it hands over by itself (`core/succession.py`). raftctl applies
-the same order when a plan must name the target, and on etcd.
+the same order among the voters whose disks and links are equally good.
 
 Rules:
 1. A voter that is ready is preferred to any other. It is ready if it receives entries and lacks only a few.

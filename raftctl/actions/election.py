@@ -12,6 +12,7 @@ from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.forced_election import HANDOVERS, force_election
 from raftctl.actions.triggers import already_leads, explaining_blank, foreseen, reachable_status
 from raftctl.advice import Advice, Command, Hint, see
+from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.preferred_leader import Preference
 from raftctl.checks.recovery_advice import no_leader, voters_up
 from raftctl.checks.trigger_rules import elect_rules, force_rules, how_to_elect, transfer_rules, why_catching_up
@@ -232,5 +233,6 @@ def _without_leader(observed: Observation, loser: int) -> Advice:
         return Advice(doubt, see("doctor"))
     winners = [one.node for one in candidates(observed) if one.can_win]
     if winners and loser not in winners:
-        return Advice(f"node {winners[0]} has a newer log; to elect it", Command("trigger elect", node=winners[0]))
+        best = best_successor(observed, winners)
+        return Advice(f"node {best} has a newer log; to elect it", Command("trigger elect", node=best))
     return Advice("check the disks of the voters, and the links between them", see("doctor"))

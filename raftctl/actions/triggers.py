@@ -18,9 +18,9 @@ from raftctl.actions import requests
 from raftctl.actions.action import Action, LeftOut, expectation, wait_s
 from raftctl.advice import Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding, held_lock
+from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.recovery_advice import no_leader
 from raftctl.checks.trigger_rules import (
-    best_successor,
     check_member,
     ended_drains,
     foreseen_refusals,
@@ -33,6 +33,7 @@ from raftctl.checks.trigger_rules import (
     why_unfit,
     without_data,
 )
+from raftctl.client.links import with_links_for_handover
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.cluster.states import Role
@@ -127,6 +128,8 @@ def snapshot(session: Session, observed: Observation, node: int) -> Action:
 def transfer_leader(session: Session, observed: Observation, to: int | None) -> Action:
     """Transfer leadership. If `to` is None, choose the best of the other voters that are up."""
     leader = leader_of(session, observed)
+    if to is None or (observed.is_up(to) and not observed.leads(to)):
+        observed = with_links_for_handover(session.client, observed, session.deadline)
     if to is None:
         leader_id = leader.node_id if leader is not None else 0  # no node has the id 0
         others = observed.up_without(leader_id)

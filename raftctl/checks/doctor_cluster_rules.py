@@ -16,6 +16,7 @@ from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import link_obstacles
 from raftctl.checks.doctor_machine_rules import still_serving
 from raftctl.checks.doctor_settings_rules import are_services
+from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.limits import CLOCK_SKEW_S_MAX
 from raftctl.checks.member_rules import config_settled
 from raftctl.checks.preferred_leader import preference
@@ -89,7 +90,7 @@ def _without_leader(observed: Observation, broken_links: Collection[tuple[int, i
     if broken_links:
         return _with_broken_links(observed, broken_links, sure_winners, moved)
     evidence = f"{leaderless}; {node_list(sure_winners)} could win an election"
-    return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=sure_winners[0]))
+    return Diagnosis(Severity.BAD, evidence, Command("trigger elect", node=best_successor(observed, sure_winners)))
 
 
 def _with_broken_links(
@@ -110,7 +111,7 @@ def _with_broken_links(
     repair = f"check the links to {listed(addresses)}: {link_obstacles(observed, *addresses)}"
     if not winners:
         return Diagnosis(Severity.BAD, f"{evidence}, so no node could win an election", repair)
-    fix = Advice(repair, "to elect a leader meanwhile", Command("trigger elect", node=winners[0]))
+    fix = Advice(repair, "to elect a leader meanwhile", Command("trigger elect", node=best_successor(observed, winners)))
     return Diagnosis(Severity.BAD, f"{evidence}; {node_list(winners)} could still win an election", fix)
 
 

@@ -23,6 +23,7 @@ from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Plac
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import to_check_dns, to_check_link
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
+from raftctl.checks.leader_fitness import space_needed_bytes
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import permission_expiry
 from raftctl.checks.recovery_advice import (
@@ -539,20 +540,13 @@ def _campaigning(facts: DoctorInput) -> list[int]:
 
 
 def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report nodes that are short of disk space.
-
-    A new snapshot needs space in addition to the snapshot that it replaces, unless it is a checkpoint, which
-    refers to the database instead of copying it.
-    """
+    """Report nodes that are short of disk space."""
     for status in facts.now.statuses:
         if status.free_bytes is None:
             continue
-        uses_checkpoints = status.snapshot_is_point
-        needed = SPACE_RESERVE_BYTES
-        if not uses_checkpoints:
-            needed += status.data_bytes or 0
+        needed = space_needed_bytes(status)
         if status.free_bytes < needed:
-            consumer = "its log" if uses_checkpoints else "a snapshot"
+            consumer = "its log" if status.snapshot_is_point else "a snapshot"
             evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {consumer} needs {human_bytes(needed)}"
             severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
             yield Diagnosis(severity, evidence, _free_space_hint(status), node=status.node_id)

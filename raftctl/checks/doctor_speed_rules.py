@@ -12,6 +12,7 @@ from typing import Final
 from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import Advice, Command
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
+from raftctl.checks.leader_fitness import why_unfit_to_lead
 from raftctl.checks.limits import SYNC_MS_SLOW
 from raftctl.cluster import pods
 from raftctl.cluster.observation import Observation
@@ -45,8 +46,7 @@ def _relief_for_leader(facts: DoctorInput, syncs_ms: Mapping[int, float]) -> Adv
     """Return what helps until a leader has a faster disk: a faster leader, or else timeouts that suit the disks."""
     voter_syncs_ms = {node: sync_ms for node, sync_ms in syncs_ms.items() if node in facts.now.membership.voters}
     measured_voters = [node for node in _voters_keeping_up(facts.now) if node in voter_syncs_ms]
-    fast_voters = [node for node in measured_voters if voter_syncs_ms[node] < SYNC_MS_SLOW]
-    successors = [node for node in fast_voters if node not in facts.now.drained]
+    successors = [node for node in measured_voters if not why_unfit_to_lead(facts.now, node)]
     if successors:
         fastest = min(successors, key=lambda node: voter_syncs_ms[node])
         return Advice("until then", Command("trigger transfer-leader", to=fastest))

@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.run_record import RunSummary
-from raftctl.checks.limits import SYNC_MS_SLOW
-from raftctl.checks.trigger_rules import best_successor, has_working_leader
-from raftctl.cluster.models import NodeStatus, index_of
+from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
+from raftctl.checks.trigger_rules import has_working_leader
 from raftctl.cluster.observation import Observation
-from raftctl.text import human_ms, printable
+from raftctl.text import printable
 
 
 class Preference(NamedTuple):
@@ -45,7 +43,7 @@ def preference(observed: Observation, run: RunSummary | None) -> Preference | No
     outranking = {status.node_id: status for status in voters if status.leader_priority > leader.leader_priority}
     if not outranking:
         return None
-    if fit := [node for node, status in outranking.items() if not _why_unfit(observed, status)]:
+    if fit := [node for node in outranking if not why_unfit_to_lead(observed, node)]:
         chosen = outranking[best_successor(observed, fit)]
     else:
         chosen = max(outranking.values(), key=lambda status: status.leader_priority)
@@ -53,7 +51,7 @@ def preference(observed: Observation, run: RunSummary | None) -> Preference | No
         f"node {leader.node_id} leads with priority {leader.leader_priority}, "
         f"but node {chosen.node_id} has priority {chosen.leader_priority}"
     )
-    return Preference(chosen.node_id, comparison, _why_not_now(observed, run) or _why_unfit(observed, chosen))
+    return Preference(chosen.node_id, comparison, _why_not_now(observed, run) or why_unfit_to_lead(observed, chosen.node_id))
 
 
 def _why_not_now(observed: Observation, run: RunSummary | None) -> str:
@@ -63,34 +61,3 @@ def _why_not_now(observed: Observation, run: RunSummary | None) -> str:
     if len(observed.membership.configs) > 1 or not observed.membership.committed:
         return "the members are being changed"
     return "" if has_working_leader(observed) else "the cluster takes no writes"
-
-
-def _why_unfit(observed: Observation, status: NodeStatus) -> str:
-    """Return why a voter might lead worse than the present leader, or ""."""
-    node = status.node_id
-    if absence := observed.absence(node):
-        return f"node {node} {absence}"
-    if fault := _own_fault(status):
-        return f"node {node} {fault}"
-    if behind := observed.why_behind(node, LAG_MAX):
-        return behind
-    return "" if observed.is_prompt(node) else f"node {node} is slow to answer the leader"
-
-
-def _own_fault(status: NodeStatus) -> str:
-    """Return what a node's own status says against its leading, as the text that follows its name, or ""."""
-    switches = status.runtime_config
-    if not switches.enable_elect:
-        return "is drained"
-    if not switches.enable_tick or not switches.enable_heartbeat:
-        return "would send no heartbeats"
-    if status.is_damaged:
-        return f"has {status.data_fault} data"
-    if status.out_of_service:
-        return "is out of service"
-    if status.stalled_recently:
-        return "has lately had a stalled disk"
-    if status.sync_ms is not None and status.sync_ms >= SYNC_MS_SLOW:
-        return f"takes {human_ms(status.sync_ms)} to sync its log"
-    unapplied = index_of(status.committed) - index_of(status.applied)
-    return f"has yet to apply {unapplied} entries" if unapplied > LAG_MAX else ""

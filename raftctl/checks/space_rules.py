@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, finding
+from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.cluster.models import KeyValueCounts, NodeStatus
 from raftctl.cluster.observation import Observation
@@ -80,7 +81,8 @@ def _shortage_of_leader(observed: Observation, leader: NodeStatus, target: int, 
     voters_up = [one for one in observed.statuses if one.node_id in observed.up_without(target)]
     with_space = [one.node_id for one in voters_up if one.free_bytes is not None and one.free_bytes >= needed]
     if with_space:
-        hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=with_space[0]))
+        successor = best_successor(observed, with_space)
+        hint = Advice(hint, "or let a node with space lead", Command("trigger transfer-leader", to=successor))
     return _space(False, f"{human_bytes(free)} free on node {leader.node_id}, which sends the data", needed, hint)
 
 

@@ -5,13 +5,13 @@ The module also words what a start or restart means for a drained node.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from typing import Final
 
 from raft_engine.common.limits import LAG_MAX
-from raft_engine.common.succession import rank
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding, warning
+from raftctl.checks.leader_fitness import lasting_fault
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import TO_GROW, for_new_incarnation, no_leader, to_add_again, voters_up
 from raftctl.cluster.majority import majority
@@ -55,29 +55,6 @@ def has_leader(observed: Observation) -> Finding:
     return finding("one-leader", False, measured, "a leader", hint=hint)
 
 
-def best_successor(observed: Observation, voters: Iterable[int]) -> int:
-    """Return the voter that should lead next: preferably one that is caught up, intact and not drained, with
-    the highest priority and then the least lag.
-    """
-
-    def order(node: int) -> tuple[object, ...]:
-        status = observed.status(node)
-        is_lag_unknown = observed.replication(node) is None  # as for every node while there is no leader
-        is_ready = is_lag_unknown or not observed.why_behind(node, LAG_MAX)
-        fitness = status.fitness if status is not None else 0
-        return rank(node, is_ready, fitness, lag=observed.lag(node) or 0, priority=_priority_in_effect(observed, node))
-
-    return min(voters, key=order)
-
-
-def _priority_in_effect(observed: Observation, node: int) -> int:
-    """Return the priority of a voter, or 0 if the voter is not prompt or has lately stalled."""
-    status = observed.status(node)
-    if status is None or status.stalled_recently or not observed.is_prompt(node):
-        return 0
-    return status.leader_priority
-
-
 def no_successor(observed: Observation) -> CtlError:
     """Return the refusal to replace a leader, if no other voter is up."""
     message = "no other voter is up to take over leadership"
@@ -105,7 +82,7 @@ def transfer_rules(observed: Observation, to: int) -> list[Finding]:
     replication = observed.replication(to)
     if replication is not None and reachable.verdict is Verdict.OK:  # the lag of an unreachable node means nothing
         findings.append(_target_caught_up(observed, to, replication))
-    return findings + _damage_warning(observed, to)
+    return findings + _damage_warning(observed, to) + _fitness_warning(observed, to)
 
 
 def _target_caught_up(observed: Observation, to: int, replication: Replication) -> Finding:
@@ -133,6 +110,11 @@ def _damage_warning(observed: Observation, to: int) -> list[Finding]:
         return []
     measured = f"node {to} has {status.data_fault} data, so it will hand over to an intact voter; no node can be rebuilt while it leads"
     return [warning("target-whole", measured, "intact data")]
+
+
+def _fitness_warning(observed: Observation, to: int) -> list[Finding]:
+    fault = lasting_fault(observed, to)
+    return [warning("target-fit", fault, "a voter that is fit to lead")] if fault and not observed.leads(to) else []
 
 
 def _target_reachable(observed: Observation, to: int) -> Finding:
@@ -187,7 +169,7 @@ def elect_rules(observed: Observation, node: int, *, waits: bool = False) -> lis
     findings = [_target_voter(observed, node)]
     if status is not None and not waits:
         findings.append(_not_recovering(status))
-    return findings + quorum_warning(observed)
+    return findings + quorum_warning(observed) + _fitness_warning(observed, node)
 
 
 def _not_recovering(status: NodeStatus) -> Finding:

@@ -128,7 +128,7 @@ class HttpClusterClient:
         return self._get_each(nodes, "/v1/settings", models.NodeSettings)
 
     def unreached_peers(self, nodes: Sequence[int]) -> Mapping[int, set[int]]:
-        replies = self._get_each(nodes, "/v1/cluster", models.Peers)
+        replies = self._get_each(nodes, "/v1/cluster", models.Peers, wait_s=2.0)  # a node waits that long for a peer
         return {node: one.unreached for node, one in replies.items() if isinstance(one, models.Peers)}
 
     def lacks_role(self, nodes: Sequence[int], role: str) -> Mapping[int, CtlError]:

@@ -199,12 +199,14 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         balancers: The endpoints that have led to more than one node.
         went_back_from: A revision of etcd that was seen before, and whose data the answering members lack.
             The value is 0 if there is no such revision.
+        broken_links: The links between members that fail, as (source, target), or None if they were not probed.
     """
 
     nodes: tuple[NodeReport, ...]
     is_etcd: bool = False
     balancers: tuple[str, ...] = ()
     went_back_from: int = 0
+    broken_links: frozenset[tuple[int, int]] | None = None
 
     @functools.cached_property
     def statuses(self) -> list[NodeStatus]:
@@ -360,6 +362,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Return the poll as if a node had not answered."""
         nodes = (msgspec.structs.replace(one, status=None) if one.node_id == node_id else one for one in self.nodes)
         return Observation(nodes=tuple(nodes), is_etcd=self.is_etcd, balancers=self.balancers)
+
+    def with_broken_links(self, links: frozenset[tuple[int, int]] | None) -> Observation:
+        return msgspec.structs.replace(self, broken_links=links)
 
     def with_leader(self, **fields: object) -> Observation:
         """Return the poll as if the leader had reported these fields."""

@@ -33,6 +33,7 @@ from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
 from raftctl.client.interface import find_key
+from raftctl.client.links import with_links
 from raftctl.client.tls import certificates_due_for_renewal
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.history import revoked_names
@@ -171,6 +172,10 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
     lock = visible_lock(session, now) if run is not None and run.running else None
     unfinished, half_restored = _unfinished(session, now)
 
+    if has_two_polls:
+        now = with_links(session.client, now)
+    voters = set(now.membership.voters)
+
     return DoctorInput(
         before=before,
         now=now,
@@ -193,7 +198,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         etcd=vitals_of(session, now, only_judged=only_judged) if now.is_etcd else Vitals(),
         run=run,
         lock_left_s=lock.left_s if lock is not None else None,
-        broken_links=_broken_links(session, now) if has_two_polls else (),
+        broken_links={link for link in now.broken_links or () if voters.issuperset(link)},
         backup_problem=_backup_problem(session, now),
         has_expiring_keys=_has_expiring_keys(session, now),
         settings=node_settings,
@@ -229,23 +234,6 @@ def _leftovers(session: Session, observed: Observation) -> Leftovers:
         except CtlError as error:
             session.output.warn(f"removed nodes were not checked: {error.message}")
     return Leftovers()
-
-
-def _broken_links(session: Session, observed: Observation) -> set[tuple[int, int]]:
-    """Return the links between voters, as (source, target), that fail twice. A busy machine may miss one reply."""
-    voters = [node for node in observed.membership.voters if observed.is_up(node) and observed.moved_from(node) is None]
-    # Old nodes probe only the management addresses, which proves nothing about the links that elections use.
-    old_nodes = {status.node_id for status in observed.statuses if not status.probes_raft_addresses}
-    links = {(source, target) for source, target in itertools.permutations(voters, 2) if source not in old_nodes}
-    failed_once = _failing_links(session, links)
-    return _failing_links(session, failed_once)
-
-
-def _failing_links(session: Session, links: set[tuple[int, int]]) -> set[tuple[int, int]]:
-    """Have the source of each link probe its peers, and return the links whose target it does not reach."""
-    sources = sorted({source for source, _target in links})
-    unreached = session.client.unreached_peers(sources)
-    return {(source, target) for source, target in links if target in unreached.get(source, ())}
 
 
 def _latest_certificates(path: Path, observed: Observation) -> dict[int, tuple[str, Path]]:

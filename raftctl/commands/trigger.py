@@ -14,9 +14,11 @@ from raftctl.actions.etcd import election as etcd_election
 from raftctl.actions.perform import default_node_with_warning, offer_to_script, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
+from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.preferred_leader import preference
 from raftctl.checks.recovery_advice import no_leader
-from raftctl.checks.trigger_rules import best_successor, no_successor, why_unfit
+from raftctl.checks.trigger_rules import no_successor, why_unfit
+from raftctl.client.links import with_links, with_links_for_handover
 from raftctl.cluster.models import BEFORE_LOG, LogId, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.command_table import instead_on_etcd, unsupported_options
@@ -66,15 +68,15 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
         if observed.leader is not None:
             _follow_priorities(session, observed)
             return
+    if replaces or pre_vote is False:
+        observed = with_links_for_handover(session.client, observed, session.deadline)
     chosen = node or default_node_with_warning(session, observed, _candidate(observed, replaces=replaces))
     if not replaces and not pre_vote:
         _offer_force_on_raft(session, observed, node, campaigns_at_once=pre_vote is False)
-    if observed.leads(chosen):
-        _warn_of_leading(session, observed, chosen)
-    elif chosen in observed.drained:
-        session.output.warn(f"node {chosen} is drained, but that does not prevent its election")
+    _warn_of_candidate(session, observed, chosen)
 
     def plan(latest: Observation) -> Action:
+        latest = latest.with_broken_links(observed.broken_links)
         if pre_vote is False:  # --no-pre-vote campaigns at once, even with --force
             return election.elect(session, latest, node=chosen, pre_vote=False, hands_over=False)
         if replaces:  # try a handover, and campaign if that fails
@@ -85,11 +87,22 @@ def _elect_on_raft(session: Session, node: int | None, *, force: bool, pre_vote:
     perform(session, [settled_plan(session, observe_again, plan, first=observed)])
 
 
+def _warn_of_candidate(session: Session, observed: Observation, node: int) -> None:
+    if observed.leads(node):
+        _warn_of_leading(session, observed, node)
+    elif node in observed.drained:
+        session.output.warn(f"node {node} is drained, but that does not prevent its election")
+
+
 def _follow_priorities(session: Session, observed: Observation) -> None:
     """Transfer leadership to a fit voter that outranks the leader. Otherwise keep the leader, and say why."""
     from raftctl.runbook.lock import current_run  # noqa: PLC0415 (it loads the runbooks)
 
-    preferred = preference(observed, current_run(session, observed))
+    run = current_run(session, observed)
+    preferred = preference(observed, run)
+    if preferred is not None and not preferred.obstacle:  # the links are probed only if they decide
+        observed = with_links(session.client, observed)
+        preferred = preference(observed, run)
     if preferred is None:
         if not session.flags.yes:  # with --yes, as from cron, keeping the preferred leader is the whole job
             _offer_force_on_raft(session, observed, None, campaigns_at_once=False)
@@ -145,6 +158,7 @@ def _elect_on_etcd(session: Session, node: int | None, *, force: bool, pre_vote:
             error.add_hint(etcd_election.NO_SUCH_CALL, first=True)
         raise
     etcd_election.check_leader(session, observed)
+    observed = with_links_for_handover(session.client, observed, session.deadline)
     replaces = force or is_interactive(session.settings)
     if not replaces:
         _offer_force(session, observed, node, partial(etcd_election.elect, session, observed, replaces=True))
@@ -164,7 +178,8 @@ def _warn_of_leading(session: Session, observed: Observation, leader: int) -> No
     hint = Advice()
     others = observed.up_without(leader)
     if others and not session.output.second_try:
-        hint = Advice("to elect another voter", _with_dry_run(session, Command("trigger elect", node=others[0], force=True)))
+        elect_other = Command("trigger elect", node=best_successor(observed, others), force=True)
+        hint = Advice("to elect another voter", _with_dry_run(session, elect_other))
     session.output.warn(f"node {leader} is already the leader, so no election is started", hint)
 
 
@@ -433,7 +448,8 @@ def _likeliest_winner(observed: Observation) -> int:
         why, hint = no_leader(observed)
         raise CtlError("no_leader", why, hint=hint)
 
-    def chance(voter: NodeStatus) -> tuple[bool, LogId, int]:
-        return observed.is_up(voter.node_id), voter.last_log or BEFORE_LOG, -voter.fitness  # a lower fitness is better
+    def chance(voter: NodeStatus) -> tuple[bool, LogId]:
+        return observed.is_up(voter.node_id), voter.last_log or BEFORE_LOG
 
-    return max(voters, key=chance).node_id
+    best_chance = max(map(chance, voters))
+    return best_successor(observed, [voter.node_id for voter in voters if chance(voter) == best_chance])

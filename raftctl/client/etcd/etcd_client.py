@@ -20,7 +20,7 @@ import msgspec
 from raft_engine.common.backup_record import RECORD_KEY
 from raftctl.advice import Advice, see
 from raftctl.checks.etcd.space import CAUGHT_UP_LAG
-from raftctl.checks.trigger_rules import best_successor
+from raftctl.checks.leader_fitness import best_successor
 from raftctl.client.etcd import messages
 from raftctl.client.etcd.alarms import ALARM_NAMES, node_and_code
 from raftctl.client.etcd.channel import Channels
@@ -29,6 +29,7 @@ from raftctl.client.etcd.naming import for_unstarted, initial_cluster_of, option
 from raftctl.client.etcd.polling import Poller
 from raftctl.client.etcd.protobuf import blobs, decode, encode
 from raftctl.client.etcd.usage import usage_of
+from raftctl.client.links import with_links
 from raftctl.client.parallel import ask_each
 from raftctl.client.progress import ProgressSampler, await_last_entry
 from raftctl.client.server_sent_events import RawEvent
@@ -463,6 +464,7 @@ class EtcdClient:
         others = observed.up_without(node)
         if leader.node_id != node or not others:
             return
+        observed = with_links(self, observed)
         self.transfer_leader(best_successor(observed, others), expect=None, wait_s=self._call_s)
         wait_for_retry = poll(_ELECTED_S)
         while self.observe().leader_id in {None, node}:

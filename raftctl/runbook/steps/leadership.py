@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftctl.checks.trigger_rules import best_successor
+from raftctl.checks.leader_fitness import best_successor
+from raftctl.client.links import with_links_for_handover
 from raftctl.cluster.majority import in_every_majority
 from raftctl.cluster.models import Address, BarrierReply, Expect, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -58,9 +59,10 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
         timeout_s: The time limit for the target to apply its log.
     """
     has_requested_transfer = False
+    broken_links: frozenset[tuple[int, int]] | None = None
 
     def transfer(observed: Observation) -> None:
-        nonlocal has_requested_transfer
+        nonlocal has_requested_transfer, broken_links
         leader = leader_of(observed)
         voters = observed.membership.voters
         heirs = [node for node, one in observed.targets.items() if node in voters and one.state == Flow.REPLICATE]
@@ -68,6 +70,9 @@ def hand_over(run: Run, target: int, timeout_s: float = BARRIER_WAIT_S) -> HandO
             return  # a new leader has not heard from the other voters yet
         if not heirs:
             raise CtlError("target_unreachable", "no other voter can take over leadership")
+        if len(heirs) > 1:  # a retry does not probe the links again
+            observed = with_links_for_handover(run.client, observed.with_broken_links(broken_links), run.session.deadline)
+            broken_links = observed.broken_links
         has_requested_transfer = True
         expect = Expect(term=leader.term, leader=leader.node_id)
         run.client.transfer_leader(best_successor(observed, heirs), expect=expect, wait_s=BARRIER_WAIT_S)

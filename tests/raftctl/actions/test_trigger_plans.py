@@ -15,7 +15,8 @@ from raftctl.actions.action import WAIT_S, Action
 from raftctl.actions.purge import purge_log
 from raftctl.advice import Command
 from raftctl.checks.findings import Finding, refusal
-from raftctl.checks.trigger_rules import best_successor, has_working_leader, how_to_elect, why_catching_up, without_data
+from raftctl.checks.leader_fitness import best_successor
+from raftctl.checks.trigger_rules import has_working_leader, how_to_elect, why_catching_up, without_data
 from raftctl.cluster.models import ActionReply, NodeStatus
 from raftctl.cluster.observation import NO_TIME, NodeError, NodeReport, Observation
 from raftctl.config.settings import Flags
@@ -475,7 +476,7 @@ def test_a_report_says_what_was_asked_only_if_the_node_was_sent_a_lower_limit(sn
 
 
 def transfer(observed: Observation, to: int | None = 2) -> Action:
-    return triggers.transfer_leader(session(dry_run=True), observed, to)
+    return triggers.transfer_leader(session(dry_run=True), observed.with_broken_links(frozenset()), to)
 
 
 def test_a_transfer_names_the_leader_that_hands_over():

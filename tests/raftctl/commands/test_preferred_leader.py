@@ -23,7 +23,19 @@ def alarm(code):
     return {"alarms": [{"code": code, "detail": "because"}]}
 
 
+def cut(cluster, source, target, probes=2):
+    body = {"members": {str(target): {"error": {"code": "timed_out"}}}}
+    cluster.answers("/v1/cluster", *(httpx.Response(200, json=body) for _ in range(probes)), method="GET", node=source)
+
+
+FAULTS = {
+    "full": lambda w: w.nodes[3].update(free_bytes=300_000),
+    "without a link to a member": lambda w: cut(w, 3, 1),
+    "without a link from a member": lambda w: cut(w, 1, 3),
+}
 UNFIT = {
+    **FAULTS,
+    "cut off from a follower": lambda w: cut(w, 2, 3),
     "drained": lambda w: w.nodes[3]["runtime_config"].update(enable_elect=False),
     "without heartbeats": lambda w: w.nodes[3]["runtime_config"].update(enable_heartbeat=False),
     "damaged": lambda w: w.nodes[3].update(alarm("state_damaged")),
@@ -66,6 +78,43 @@ def test_elect_takes_the_next_voter_that_outranks_the_leader(cluster, raftctl):
     UNFIT["drained"](cluster)
     raftctl("trigger elect --yes")
     assert cluster.leader == 2
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("line", ["trigger transfer-leader", "trigger elect --force", "drain 1"])
+def test_a_handover_prefers_a_fit_voter_to_a_priority(cluster, raftctl, line, fault):
+    FAULTS[fault](cluster)
+    raftctl(f"{line} --yes --confirm demo")
+    assert cluster.leader == 2
+
+
+def test_a_handover_takes_the_lesser_fault_if_no_voter_is_fit(cluster, raftctl):
+    FAULTS["full"](cluster)
+    cut(cluster, 2, 1)
+    raftctl("trigger transfer-leader --yes")
+    assert cluster.leader == 2
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("line", ["transfer-leader --to 3", "elect --force --node 3"])
+def test_a_named_target_only_gets_a_warning(cluster, raftctl, line, fault):
+    FAULTS[fault](cluster)
+    assert "target-fit" in raftctl(f"trigger {line} --yes --confirm demo").err
+    assert cluster.leader == 3
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_doctor_names_the_fault_of_the_preferred_voter(cluster, raftctl, fault):
+    FAULTS[fault](cluster)
+    findings = raftctl("doctor -o json", code=None).data["findings"]
+    [found] = [one for one in findings if one["rule"] == "preferred-leader"]
+    assert "; node 3 has" in found["evidence"]
+
+
+def test_one_lost_probe_is_no_broken_link(cluster, raftctl):
+    cut(cluster, 3, 2, probes=1)
+    raftctl("trigger elect --yes")
+    assert cluster.leader == 3
 
 
 def test_an_equal_priority_moves_nothing(cluster, raftctl):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftctl.client.etcd.protobuf import encode
+from raftctl.cluster.etcd_vitals import Metrics
 from raftctl.errors import CtlError
 
 pytestmark = pytest.mark.usefixtures("among_fakes")
@@ -19,6 +20,7 @@ class Members:
         self.down = set()
         self.login_error = None
         self.lagging = None
+        self.active_peers = {}
         self.obeys = True
         self.requests = []
 
@@ -28,6 +30,9 @@ class Members:
 
     def close(self):
         pass
+
+    def metrics(self, url, _within_s):
+        return Metrics(active_peers=self.active_peers.get(url))
 
     def read(self, url, method, request=b"", *, within_s):
         node = int(url.removeprefix("http://m")[0])
@@ -144,3 +149,9 @@ def test_without_a_leader_etcd_has_no_such_call(raftctl, members, down, line, co
     result = raftctl(line, code=code)
     assert "has no call" in result.out + result.err
     assert members.requests == []
+
+
+def test_a_member_with_a_broken_link_is_passed_over(members, raftctl):
+    members.active_peers["http://m2:2379"] = ["1", "3"]  # without the learner
+    raftctl("trigger elect --force --yes")
+    assert members.leader == 3
