@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from raft_engine.recipes.definition.influence import instructions
+from raft_engine import Replicated, command
+from raft_engine.recipes.definition.influence import instructions, proof
 from raft_engine.recipes.versions.removing import commands_reading
 from tests.recipes.judged import VALUES, checked, has_equal_outcomes, is_harmless, machine
 from tests.recipes.versions import TEMPLATE
@@ -267,6 +268,63 @@ def test_a_global_name_is_judged_by_its_object():
 )
 def test_other_methods_count(member, harmless):
     assert harmless == is_harmless(machine("list[int]", "self.own.append(x)\nself.helper()\nself.own.pop()", member))
+
+
+class Quota:
+    def __init__(self, app):
+        self.app = app
+
+    def left(self):
+        return 3 - self.app.own
+
+    def unrelated(self):
+        return self.app.other
+
+
+@pytest.mark.parametrize(
+    ("result", "member", "harmless"),
+    [
+        ("getattr(self, 'own')", "", False),
+        ("getattr(self, s)", "", False),
+        ("vars(self)[s]", "", False),
+        ("self.__dict__['own']", "", False),
+        ("'{0.own}'.format(self)", "", False),
+        ("self.read()", "def read(self):\n match self:\n  case Base(own=1): return 1", False),
+        ("copy.copy(self).own", "", False),
+        ("self.read(self)", "def read(self, app): return app.own", False),
+        ("plain.own", "", True),
+        ("Quota(self).left()", "", False),
+        ("self.RULES[s](self)", "RULES = {'a': lambda app: app.own}", False),
+        ("len(self)", "def __len__(self): return self.own", False),
+        ("self.read(self)", "@staticmethod\ndef read(app): return app.own", False),
+        ("self.read()", "read = functools.partialmethod(lambda self, n: self.own + n, 1)", False),
+        ("getattr(self, 'other', 0)", "", True),
+        ("Quota(self).unrelated()", "", True),
+        ("super().price(sum(self.other + x for _ in xs))", "def __len__(self): return self.own", True),
+    ],
+)
+def test_an_indirect_read(result, member, harmless):
+    members = f"{member}\n@command\ndef count(self): self.own += 1"
+    assert harmless == is_harmless(machine("int", f"return {result}", members, Quota=Quota))
+
+
+def test_reflection_does_not_block_the_removal_of_a_retired_attribute():
+    assert is_harmless(machine("int", "return getattr(self, s)"))
+
+
+def test_a_failure_of_the_analysis_proves_nothing_and_stops_nothing(monkeypatch):
+    class App(Replicated):
+        count: int = 0
+        retired: int = 0
+
+        @command
+        def add(self) -> None:
+            self.count += 1
+
+    monkeypatch.setattr(proof, "hints_of", lambda _: checked(-1))
+    state = App().raft_state
+    assert state.full_program
+    assert {"count": ["add"]} == commands_reading(state, ["count", "retired"])
 
 
 def test_an_assignment_that_the_class_intercepts_is_not_proved():

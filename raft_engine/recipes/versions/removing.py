@@ -27,6 +27,7 @@ from raft_engine.errors import Rejected
 from raft_engine.recipes.definition.influence.proof import affected_commands
 from raft_engine.recipes.definition.influence.subject import Subject
 from raft_engine.recipes.definition.program import Program
+from raft_engine.recipes.definition.uses import used_by_commands
 from raft_engine.recipes.stored.state import State
 from raft_engine.recipes.versions.set_aside import hidden_from_queries
 from raft_engine.types.deploys import Needs
@@ -73,16 +74,21 @@ def needed_from_others(state: State, members: Collection[int]) -> dict[str, list
 
 def commands_reading(state: State, names: Collection[str]) -> dict[str, list[str]]:
     """Return the commands in which each of these attributes is not proved harmless, if there are any."""
-    all_commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
-    by_attribute = {}
-    for name in sorted(names):
+    return {name: commands for name in sorted(names) if (commands := _affected_by(state, name))}
+
+
+def _affected_by(state: State, name: str) -> list[str]:
+    commands = sorted(state.interface.changes)  # a mapping whose keys are the names of the commands
+    try:
         subject = Subject(state.machine, state.types, state.tracker.used, name, state.tracker.first_value(name))
         key = name, subject.summary, len(state.tracker.used)
         if key not in state.affected_commands:
-            state.affected_commands[key] = affected_commands(subject, all_commands)
-        if commands := state.affected_commands[key]:
-            by_attribute[name] = commands
-    return by_attribute
+            state.affected_commands[key] = affected_commands(subject, commands)
+        return state.affected_commands[key]
+    except Exception:  # the inspection of the application's objects may raise anything, which must not stop the node
+        logger.warning("the use of %s cannot be analysed", name, exc_info=True)
+        uses = {command: used_by_commands(state.machine.__class__, command, deep=True) for command in commands}
+        return [command for command, used in uses.items() if name in used.loaded | used.assigned]
 
 
 def removed_attributes(state: State, members: Collection[int]) -> set[str]:

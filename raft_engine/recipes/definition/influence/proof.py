@@ -20,7 +20,8 @@ not fail, run the application's code, or change anything but the attribute and l
 
 **Assumptions.** A value of unknown origin fits its annotation, or else has the type that it has at present. Global names
 keep their objects. Loops end, numbers do not overflow, and decimals are finite. The attribute shares a collection with
-other data only if a command visibly stores it there. Reads through `getattr` or a helper object are not seen.
+other data only if a command visibly stores it there. Reads by reflection or in a helper object count only while
+a command visibly uses the attribute, and only if names or annotations lead to the helper (indirect.py).
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ from raft_engine.recipes.definition.influence import static_types as types
 from raft_engine.recipes.definition.influence.flow import examine
 from raft_engine.recipes.definition.influence.frames import Value
 from raft_engine.recipes.definition.influence.graph import graph_of
+from raft_engine.recipes.definition.influence.indirect import may_read_indirectly, passes_on
 from raft_engine.recipes.definition.influence.instructions import UnknownCodeError, attribute_names
 from raft_engine.recipes.definition.influence.subject import Subject
 from raft_engine.recipes.definition.uses import application_members, receivers_of, used_by_commands, used_in
@@ -60,11 +62,26 @@ class _Reached:
 
 def affected_commands(subject: Subject, commands: Collection[str]) -> list[str]:
     """Return those of a class's commands in which the attribute is not proved harmless."""
+    indirect = _indirect_readers(subject, commands)
     while True:  # what one command stores can spoil the proof for another
         before = subject.summary
-        affected = [command for command in commands if not _is_harmless(subject, command)]
+        affected = [command for command in commands if not _is_harmless(subject, command) or command in indirect]
         if subject.summary == before:
             return affected
+
+
+def _is_in_use(subject: Subject) -> bool:
+    """Return whether a command visibly uses the attribute. Otherwise a mere suspicion would block a retirement."""
+    uses = used_by_commands(subject.machine.__class__, deep=True)
+    return subject.name in uses.loaded | uses.assigned
+
+
+def _indirect_readers(subject: Subject, commands: Collection[str]) -> list[str]:
+    cls = subject.machine.__class__
+    if not _is_in_use(subject):
+        return []
+    followed = {command: {one.function: one.self_name for one in _reached(cls, command)} for command in commands}
+    return [command for command in commands if may_read_indirectly(subject, followed[command])]
 
 
 def _is_harmless(subject: Subject, command: str) -> bool:
@@ -74,6 +91,9 @@ def _is_harmless(subject: Subject, command: str) -> bool:
     findings = [examine(subject, one.function, _parameters(one), is_sole_user=is_sole_user) for one in users]
     if any(found.uses_attribute for found in findings):
         return not any(found.is_unproved for found in findings)
+    is_suspected = any(found.is_unproved for found in findings) and _is_in_use(subject)
+    if is_suspected and any(passes_on(one.function.__code__, one.self_name) for one in _reached(cls, command)):
+        return False  # the object may have come back under another name
     # The name may belong to other objects alone. That must not block the second deploy of a retirement.
     all_uses = [used_by_commands(cls, command, deep=True), *(used_in(one.function.__code__, one.self_name) for one in users)]
     return not any(subject.name in uses.loaded | uses.assigned for uses in all_uses)
