@@ -182,6 +182,8 @@ _RULES: Final[dict[object, Rule]] = {
     ),
     **dict.fromkeys((math.gcd, math.lcm), _on_integers),
     len: _len,
+    ord: lambda op, _, /: op.unknown(of(int)),
+    pow: lambda op, base, power, /: operators.RULES["calculate"](dataclasses.replace(op, argument="**"), base, power),
     sum: _sum,
     next: _next,
     abs: operators.negate,

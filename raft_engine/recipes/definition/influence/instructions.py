@@ -66,6 +66,7 @@ _FIXED: Final = _table(
         "POP_TOP POP_EXCEPT": [_POP],
         "UNARY_NOT": [_NOT],
         "UNARY_NEGATIVE": [Step("negate", 1)],
+        "UNARY_INVERT": [Step("invert", 1)],
         "BINARY_SUBSCR": [Step("get_item", 2)],
         "STORE_SUBSCR": [Step("set_item", 3), _POP],
         "DELETE_SUBSCR": [Step("delete_item", 2), _POP],
@@ -88,7 +89,7 @@ _FIXED: Final = _table(
         "YIELD_VALUE": [Step("yield", 1), _NULL],
         "RERAISE": [Step("raise", 1)],
         # The argument of "unknown" is the number of its results. The attribute must not reach these steps.
-        "UNARY_INVERT UNARY_POSITIVE INTRINSIC_UNARY_POSITIVE INTRINSIC_STOPITERATION_ERROR": [Step("unknown", 1, 1)],
+        "UNARY_POSITIVE INTRINSIC_UNARY_POSITIVE INTRINSIC_STOPITERATION_ERROR": [Step("unknown", 1, 1)],
         "PUSH_EXC_INFO BEFORE_WITH LOAD_SPECIAL": [Step("unknown", 1, 2)],
         "GET_LEN MATCH_MAPPING MATCH_SEQUENCE IMPORT_FROM WITH_EXCEPT_START": [_COPY, Step("unknown", 1, 1)],
         "CHECK_EXC_MATCH": [Step("unknown", 2, 2)],

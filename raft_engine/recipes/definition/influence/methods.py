@@ -252,9 +252,10 @@ _RULES: Final[list[tuple[tuple[type, ...], dict[str, Rule]]]] = [
     ((dict, OrderedDict, defaultdict), {"update": _update_dict}),
     ((OrderedDict,), {"move_to_end": _move_to_end}),
     ((Counter,), {"update": _update_counter, "subtract": _update_counter, "most_common": _most_common}),
-    ((str,), dict.fromkeys(("lower", "upper", "casefold", "title"), _on_texts(str, 0))),
+    ((str,), dict.fromkeys(("lower", "upper", "casefold", "title", "capitalize", "swapcase"), _on_texts(str, 0))),
     ((str,), dict.fromkeys(("strip", "lstrip", "rstrip"), _on_texts(str, 0, 1))),
     ((str,), dict.fromkeys(("startswith", "endswith"), _on_texts(bool, 1))),
+    ((str,), {"encode": lambda op, /, *_, **__: op.unknown(of(bytes))}),
     ((str,), {"count": _on_texts(int, 1), "replace": _on_texts(str, 2), "join": _join, "split": _split, "format": _format}),
 ]
 

@@ -394,6 +394,7 @@ RULES: Final[dict[str, Callable[..., Value]]] = {
     "contains": _contains,
     "compare": _compare,
     "negate": negate,
+    "invert": lambda op, value: Value(of(int)) if is_among(value.type, int) else op.unknown(),
     "calculate": _calculate,
     "format": to_text,
     "string": lambda *_: Value(of(str)),
