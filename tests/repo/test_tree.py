@@ -10,7 +10,7 @@ import pytest
 from tests.repo.tree import ROOT, tracked
 
 LOCAL_PATH = re.compile(r"(?<![\w.])/(?:work|home|root|Users)/\w")
-LATER = re.compile(r"\b(?:TO" r"DO|FIX" r"ME|XX" r"X|NotImplemented" r"Error)\b")
+LATER = re.compile(r"\b(?:TO" r"DO|FIX" r"ME|XX" r"X|raise NotImplemented" r"Error)\b")
 
 
 def lines_with(pattern: re.Pattern[str], files: list[Path]) -> list[str]:

@@ -868,13 +868,14 @@ POINTS = (
         "            self._kept.append(meta)\n",
         "after a power failure no snapshot covers the purged entries",
     ),
-    bug(
+    Mutant(
         "received_file_is_not_synced",
-        _CRASH_POINTS,
-        "storage.snapshot_files",
-        "            self._files.fsync(receiving.descriptor)\n",
-        "",
         "a power failure leaves a torn database in place of the old one",
+        tuple(
+            Edit("raft_engine.storage.snapshot_files", f"{indent}self._files.fsync(receiving.descriptor)\n", "")
+            for indent in (" " * 24, " " * 12)  # before the file is verified, and before it is adopted
+        ),
+        _CRASH_POINTS,
     ),
     bug(
         "point_before_the_name_of_its_file",
