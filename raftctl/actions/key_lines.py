@@ -48,6 +48,7 @@ _FORM: Final = Advice(
     "for data in base64, name the fields key_base64 and value_base64",
     "to convert an array: jq -c '.[]' FILE",
 )
+_INDENTED_DOCUMENT: Final = re.compile(r'\{\n\s*"schema": "raftctl/')
 _FOREIGN_FIELD: Final = re.compile(r'"(flags|header|create_revision|mod_revision)"\s*:')
 _UNCONVERTED: Final = f"import the output of {CONSUL} or {ETCD} as it is, so that its base64 is decoded"
 """The hint for a line that was taken from such a file. Whether its value is still in base64 cannot be known."""
@@ -173,6 +174,9 @@ def read_sorted(stream: BinaryIO, name: str, seen: Completeness | None = None) -
     try:
         database.execute("CREATE TABLE lines(key BLOB PRIMARY KEY, number INTEGER, value BLOB)")
         head = _head(lines)
+        if _INDENTED_DOCUMENT.match("".join(head)):
+            hint = Advice("to import a listing, save it with", Command("kv list", o="jsonl"))
+            raise usage(f"{name} is one document of raftctl, not a line for each key; nothing was written", hint)
         if source := source_of("".join(head)):
             place = _Place(name, "entry")
             items = _items_of_export(read_export(source, chain(head, lines), name), place, seen)

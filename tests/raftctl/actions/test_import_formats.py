@@ -128,3 +128,11 @@ def test_a_wrong_entry_is_named(run_import):
 def test_a_foreign_export_has_a_size_limit(run_import, monkeypatch):
     monkeypatch.setattr(foreign_exports, "CHARACTERS_MAX", 100)
     assert "more than 100" in run_import(of_etcd(ITEMS), code=2).err
+
+
+def test_a_listing_in_one_document_gets_the_command_that_saves_lines(cluster, raftctl, tmp_path):
+    cluster.keys = {b"a": (b"one", 7)}
+    file = tmp_path / "listing.json"
+    file.write_text(raftctl("kv list -o json").out)
+    error = raftctl(f"kv import {file} --yes -o json", code=2).error
+    assert error["hint_commands"] == [["raftctl", "kv", "list", "-o", "jsonl"]]
