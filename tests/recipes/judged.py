@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import copy
 import dataclasses
+import datetime as dt
 import decimal
 import enum
 import functools
@@ -109,7 +110,14 @@ VALUES = {
     "Event = Event(0)": [Event(0), Event(-2, "a")],
 }
 """Some values of the attribute, by its declaration."""
-_NAMES = {**vars(collections), **globals(), "Decimal": decimal.Decimal, "command": command, "wraps": functools.wraps}
+_NAMES = {
+    **vars(collections),
+    **globals(),
+    "Decimal": decimal.Decimal,
+    "date": dt.date,
+    "command": command,
+    "wraps": functools.wraps,
+}
 
 
 def machine(declaration, body, members="", **names):

@@ -20,6 +20,11 @@ HARMLESS = {
     "int": [
         "self.own += 1",
         "self.own += plain",
+        "self.own += super().price(x) + Base.price(self, x)",
+        "self.own += sum(map(len, s.splitlines())) + sum(filter(None, xs))",
+        "self.own += sum(map(self.price, xs)) + sum(map(lambda y: 6 // y, xs))",
+        "self.own += divmod(7, x)[0] + s.index('a') + x.bit_length() + math.isqrt(x) + 2**x",
+        "self.own += (date(2000, 1, x) - date.fromisoformat(s)).days + int.from_bytes(s.encode())",
         "self.own = ~self.own & ~x",
         "self.own += pow(x, 2) + ord(s)",
         "self.own += self.price(x) * self.table[s] // x",
@@ -105,6 +110,7 @@ HARMLESS = {
     "Event = Event(0)": ["self.own = dataclasses.replace(self.own, at=self.own.at + 1)"],
     "Point = Point(0)": ["self.own = Point(self.own.at + 1)", "self.own = self.own._replace(at=x)"],
     "Entry = Entry(0)": ["self.own = Entry(at=self.own.at + 1)"],
+    "list[str] = ['a']": ["self.own.sort(key=str.lower)", "self.own = [t for t in self.own if t.endswith(('a', s))]"],
     "bytes": ["self.own += s.capitalize().encode()"],
     "Decimal": ["self.own += Decimal('0.1') * x"],
     "Counter[Colour]": ["self.own[Colour.RED] += 1"],
@@ -132,6 +138,18 @@ UNPROVED = {
         "if 1 / self.own > 2:\n self.own = 1",
         "if self.own:\n self.own = 1 // e.at",
         "if self.own:\n self.own += plain",
+        "self.own = super().price(self.own)",
+        "self.own = Base.price(self, self.own)",
+        "self.own = sum(map(checked, [self.own]))",
+        "self.own = sum(map(lambda y: y // self.own, xs))",
+        "self.own = sum(filter(checked, [self.own]))",
+        "t = 1\nm = map(lambda y: t, xs)\nt = None\nt = next(m)\nif self.own:\n self.own += t",
+        "self.own = divmod(x, self.own)[0]",
+        "self.own = math.isqrt(self.own)",
+        "self.own = len(str.lower(self.own))",
+        "self.own = str(self.own).index(s)",
+        "self.own = str(self.own).startswith(('1', x))",
+        "self.own |= 2**x",
         "if self.own:\n t = 1\nself.own = t",
         "t = 0\nif self.own:\n t = 1\nself.other = t",
         "t = x\nif self.own:\n t = 1\n1 / t",
@@ -250,6 +268,12 @@ def test_an_early_return_counts_only_if_it_skips_other_changes():
     code = "if x in self.own:\n return\nself.own.add(x)"
     assert is_harmless(machine("set[int]", code))
     assert not is_harmless(machine("set[int]", code + "\nself.other += 1"))
+
+
+def test_super_is_judged_by_the_method_of_the_parent():
+    override = "def price(self, x) -> str: return ''"
+    assert is_harmless(machine("int", "self.own += super().price(x)", override))
+    assert not is_harmless(machine("str", "self.own += super().price(x)", override))
 
 
 def test_a_global_name_is_judged_by_its_object():

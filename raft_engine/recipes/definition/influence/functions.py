@@ -7,11 +7,12 @@ import inspect
 import math
 from collections import Counter, OrderedDict, defaultdict, deque
 from decimal import Decimal
+from types import CodeType
 from typing import Final
 
 import msgspec
 
-from raft_engine.recipes.definition.influence import methods, operators, traits
+from raft_engine.recipes.definition.influence import methods, operators, results, traits
 from raft_engine.recipes.definition.influence import static_types as types
 from raft_engine.recipes.definition.influence.frames import OWN, OWN_ITERATOR, OWN_LENGTH, OWN_METHOD, Fact, Value, known
 from raft_engine.recipes.definition.influence.methods import NONE, ZERO, Rule
@@ -30,6 +31,8 @@ def call(op: Operation, callee: Value, arguments: list[Value], keywords: dict[st
         op.operands.append(receiver)
         arguments = [receiver, *arguments]
         rule = methods.rule_for(receiver.type, function.name)
+    elif isinstance(function, operators.TextMethod) and arguments and arguments[0].type == of(str):
+        rule = methods.rule_for(of(str), function.name)
     else:
         rule = next((rule for listed, rule in _RULES.items() if listed is function), None)
     if rule is not None and _accepts(rule, arguments, keywords):
@@ -39,6 +42,10 @@ def call(op: Operation, callee: Value, arguments: list[Value], keywords: dict[st
         return Value(traits.constructed(function, {name: value.type for name, value in fields.items()}))
     if any(function is reflecting for reflecting in (locals, eval, exec)) or (function is vars and not arguments):
         op.findings.is_unproved = True  # these read the variables
+    if isinstance(function, operators.BuiltInMethod | operators.TextMethod) and arguments:
+        return op.unknown(results.of_method(arguments[0].type, function.name))
+    if (result := results.of_function(function)) and "cls" not in keywords:  # an encoder for JSON may return anything
+        return op.unknown(result)
     is_method_of_plain_data = all(is_among(value.type, Plain, *REALS, str) for value in (callee, *arguments))
     return op.unknown(of(Plain) if is_method_of_plain_data else traits.returned_by(function))
 
@@ -145,6 +152,26 @@ def _zip(op: Operation, first: Value, /, *others: Value, strict: Value = ZERO) -
     )
 
 
+def _map(op: Operation, function: Value, iterable: Value, /) -> Value:
+    if isinstance(function.constant, CodeType) and function.constant.co_freevars:
+        return op.unknown()  # the variables may have other types by the time that it runs
+    item = op.call_key(op, function, Value(types.shared(types.items_of(iterable.type)), iterable.is_derived))
+    return op.unknown(of(types.AnyIterator, types.shared(item)))
+
+
+def _divmod(op: Operation, left: Value, right: Value, /) -> Value:
+    both = left.type | right.type
+    part = operators.number_type(both)
+    return op.unknown(of(Row, part, part) if is_among(both, *REALS, Decimal) else types.UNKNOWN)
+
+
+def _super(op: Operation, cls: Value, instance: Value, /) -> Value:
+    classes = type(op.subject.machine).__mro__
+    if instance.type != of(types.Machine) or cls.constant not in classes:
+        return op.unknown()
+    return op.unknown()._replace(constant=operators.Parents(classes[classes.index(cls.constant) + 1 :]))
+
+
 def _reversed(op: Operation, sequence: Value, /) -> Value:
     op.needs(is_among(sequence.type, *types.SEQUENCES, *types.MAPPINGS, types.View))
     return operators.iterate(op, sequence)
@@ -175,14 +202,17 @@ _RULES: Final[dict[object, Rule]] = {
     **dict.fromkeys((int, math.floor, math.ceil, math.trunc), _to_int),
     **dict.fromkeys((str, repr), lambda op, value, /: operators.to_text(op, value)),
     **dict.fromkeys((any, all), lambda op, items, /: _to_bool(op, Value(op.items(items)))),
-    **dict.fromkeys((math.sqrt, math.log, math.log2, math.log10, math.exp), lambda op, /, *_: op.unknown(of(float))),
     **dict.fromkeys((math.fabs, math.atan, math.tanh), _to_float_of_number),
     **dict.fromkeys(
         (math.isnan, math.isinf, math.isfinite), lambda op, value, /: _to_bool(op, _to_float_of_number(op, value))
     ),
     **dict.fromkeys((math.gcd, math.lcm), _on_integers),
     len: _len,
-    ord: lambda op, _, /: op.unknown(of(int)),
+    super: _super,
+    map: _map,
+    filter: lambda op, _, items, /: op.unknown(of(types.AnyIterator, types.shared(types.items_of(items.type)))),
+    divmod: _divmod,
+    math.prod: lambda op, items, /: op.unknown(_sum(op, items).type),
     pow: lambda op, base, power, /: operators.RULES["calculate"](dataclasses.replace(op, argument="**"), base, power),
     sum: _sum,
     next: _next,

@@ -227,7 +227,7 @@ def _with_argument(one: dis.Instruction) -> list[Step]:  # noqa: C901, PLR0912 (
         case "LOAD_ATTR" | "LOAD_METHOD":
             return [Step("get_attribute", 1, value)] + [_NULL] * effect
         case "LOAD_SUPER_ATTR":
-            return [Step("unknown", 3, 1), Step("get_attribute", 1, value)] + [_NULL] * (effect + 2)
+            return [Step("call", 3, ()), Step("get_attribute", 1, value)] + [_NULL] * (effect + 2)
         case "STORE_ATTR":
             return [Step("set_attribute", 2, value), _POP]
         case "DELETE_ATTR":

@@ -215,6 +215,11 @@ def _on_texts(result: type, *counts: int) -> Rule:
     return rule
 
 
+def _has_affix(op: Operation, _own: Value, affixes: Value, /) -> Value:
+    op.needs(is_among(affixes.type, str, tuple, Row) and is_among(types.items_of(affixes.type), str))
+    return Value(of(bool))
+
+
 def _format(op: Operation, own: Value, /, *values: Value, **named: Value) -> Value:
     try:
         fields = [field[1:] for field in string.Formatter().parse(own.constant) if field[1] is not None]
@@ -254,8 +259,7 @@ _RULES: Final[list[tuple[tuple[type, ...], dict[str, Rule]]]] = [
     ((Counter,), {"update": _update_counter, "subtract": _update_counter, "most_common": _most_common}),
     ((str,), dict.fromkeys(("lower", "upper", "casefold", "title", "capitalize", "swapcase"), _on_texts(str, 0))),
     ((str,), dict.fromkeys(("strip", "lstrip", "rstrip"), _on_texts(str, 0, 1))),
-    ((str,), dict.fromkeys(("startswith", "endswith"), _on_texts(bool, 1))),
-    ((str,), {"encode": lambda op, /, *_, **__: op.unknown(of(bytes))}),
+    ((str,), dict.fromkeys(("startswith", "endswith"), _has_affix)),
     ((str,), {"count": _on_texts(int, 1), "replace": _on_texts(str, 2), "join": _join, "split": _split, "format": _format}),
 ]
 

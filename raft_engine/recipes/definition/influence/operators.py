@@ -8,11 +8,11 @@ from collections.abc import Callable
 from datetime import timedelta
 from decimal import Decimal
 from enum import Enum
-from types import MethodType, ModuleType, NoneType
+from types import FunctionType, MethodDescriptorType, MethodType, ModuleType, NoneType
 from typing import Any, Final, NamedTuple
 
+from raft_engine.recipes.definition.influence import results, traits
 from raft_engine.recipes.definition.influence import static_types as types
-from raft_engine.recipes.definition.influence import traits
 from raft_engine.recipes.definition.influence.frames import OWN, OWN_ITERATOR, OWN_LENGTH, OWN_METHOD, Fact, Value, known
 from raft_engine.recipes.definition.influence.operation import Operation
 from raft_engine.recipes.definition.influence.static_types import (
@@ -43,6 +43,18 @@ class BuiltInMethod(NamedTuple):
 
     name: str
     receiver_constant: Any
+
+
+class TextMethod(NamedTuple):
+    """The `Value.constant` of an unbound method such as `str.lower`."""
+
+    name: str
+
+
+class Parents(NamedTuple):
+    """The `Value.constant` of `super()`, with the classes in which it searches."""
+
+    classes: tuple[type, ...]
 
 
 class _SliceOfIntegers:
@@ -76,12 +88,10 @@ def _get_attribute(op: Operation, owner: Value) -> Value:
     if owner.type == of(Machine):
         other = subject.other_attribute(name)
         return other._replace(source=source) if other else _member(op, type(subject.machine), name)
-    if isinstance(owner.constant, type) and issubclass(owner.constant, Enum) and name in owner.constant.__members__:
-        return known(owner.constant[name])
+    if isinstance(owner.constant, Parents):
+        return _member(op, next((cls for cls in owner.constant.classes if name in vars(cls)), object), name)
     if isinstance(owner.constant, ModuleType | type):
-        member = inspect.getattr_static(owner.constant, name, ABSENT)
-        is_data = isinstance(owner.constant, ModuleType) or not hasattr(member, "__get__")
-        return known(member) if member is not ABSENT and is_data else op.unknown()
+        return _static_member(op, owner.constant, name)
     if all(_has_built_in_method(case.cls, name) for case in owner.type):
         return Value(
             of(MethodType, owner.type),
@@ -97,6 +107,20 @@ def _get_attribute(op: Operation, owner: Value) -> Value:
     if fields and all(fields):
         return Value(union(filter(None, fields)), source=source)
     return _member(op, classes[0], name) if len(classes) == 1 else op.unknown()
+
+
+def _static_member(op: Operation, owner: ModuleType | type, name: str) -> Value:
+    if isinstance(owner, type) and issubclass(owner, Enum) and name in owner.__members__:
+        return known(owner[name])
+    member = inspect.getattr_static(owner, name, ABSENT)
+    if member is not ABSENT and (isinstance(owner, ModuleType) or not hasattr(member, "__get__")):
+        return known(member)
+    if owner is str and isinstance(member, MethodDescriptorType):
+        return Value(of(MethodDescriptorType), constant=TextMethod(name))
+    unknown = op.unknown()
+    is_listed = results.of_function(member) and name in vars(owner)  # an inherited constructor would make the subclass
+    is_written = isinstance(member, FunctionType | staticmethod | classmethod)
+    return unknown._replace(constant=member) if is_listed or is_written else unknown
 
 
 def _has_built_in_method(cls: type, name: str) -> bool:
@@ -300,7 +324,9 @@ def _combine(op: Operation, sign: str, left: Value, right: Value) -> Value:
         op.change(left, op.items(right, takes_all=True), grows=True, shrinks=may_be(left.type, deque))
         return Value(left.type)
     if not _combines_collections(sign, both):
-        return op.unknown(of(Plain) if is_among(both, *REALS, str, Plain) else types.UNKNOWN)
+        return op.unknown(
+            of(Plain) if is_among(both, *REALS, str, Plain) else results.of_operator(left.type, sign, right.type)
+        )
     if sign != op.argument and may_be(left.type, *MUTABLE):
         parts = op.pairs(right) if is_among(both, *MAPPINGS) else (op.items(right),)
         op.change(left, *parts, grows=True, shrinks=True)
@@ -342,7 +368,7 @@ def _arithmetic(op: Operation, sign: str, left: Value, right: Value) -> Value:
         return Value(of(int))
     if sign == "**" and type(right.constant) is int and right.constant > 0:
         return Value(number_type(both))
-    return op.unknown()
+    return op.unknown(results.of_operator(left.type, sign, right.type))
 
 
 # -- literals --------------------------------------------------------------------------------------

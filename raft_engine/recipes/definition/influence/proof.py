@@ -16,7 +16,7 @@ not fail, run the application's code, or change anything but the attribute and l
     instructions.py, graph.py                 turn a function into steps that are the same on every Python
     flow.py, frames.py                        follow values through the stack, variables and branches
     operators.py, methods.py, functions.py    have the rules for single steps, which build on operation.py
-    static_types.py, traits.py, subject.py    know the types
+    static_types.py, traits.py, subject.py    know the types, and results.py those that the standard library returns
 
 **Assumptions.** A value of unknown origin fits its annotation, or else has the type that it has at present. Global names
 keep their objects. Loops end, numbers do not overflow, and decimals are finite. The attribute shares a collection with

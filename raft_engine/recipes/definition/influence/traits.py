@@ -21,6 +21,11 @@ from raft_engine.recipes.values.annotations import hints_of
 ATOMS: Final = (NoneType, *REALS, str, bytes, Decimal, UUID, date, datetime, timedelta)
 _ORDERED: Final = (REALS, (*INTEGERS, Decimal), (str,), (bytes,), (UUID,), (date,), (timedelta,))
 """The classes that can be compared with each other. Two datetimes cannot, if only one has a time zone."""
+_INTEGER_FIELDS: Final[dict[type, tuple[str, ...]]] = {
+    date: ("year", "month", "day"),
+    datetime: ("year", "month", "day", "hour", "minute", "second", "microsecond"),
+    timedelta: ("days", "seconds", "microseconds"),
+}
 
 
 def can_test(type_: Type) -> bool:
@@ -100,6 +105,8 @@ def field_type(cls: type, name: str) -> Type | None:
     """Return the type of a field that can be read without running code, or None if there is no such field."""
     if issubclass(cls, Enum) and name in ("name", "value") and inspect.getattr_static(cls, name) is vars(Enum)[name]:
         return types.shared(types.union(types.from_object(getattr(member, name)) for member in cls)) or None
+    if name in _INTEGER_FIELDS.get(cls, ()):
+        return types.of(int)
     hints = hints_of(cls)
     if name not in hints:
         return None
