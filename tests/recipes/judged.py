@@ -9,6 +9,7 @@ import datetime as dt
 import decimal
 import enum
 import functools
+import hashlib
 import math
 import textwrap
 import typing
@@ -51,6 +52,23 @@ class Entry(msgspec.Struct):
 
 class Colour(enum.Enum):
     RED = 1
+
+
+class Level(enum.IntEnum):
+    NONE = 0
+    HIGH = 2
+
+
+class Debit(enum.IntEnum):
+    ONE = 1
+
+    def __radd__(self, other):
+        return checked(other - 1)
+
+
+class Order(typing.TypedDict):
+    count: int
+    discount: int | None
 
 
 class Bounded(list):
@@ -115,15 +133,16 @@ _NAMES = {
     **globals(),
     "Decimal": decimal.Decimal,
     "date": dt.date,
+    "sha256": hashlib.sha256,
     "command": command,
     "wraps": functools.wraps,
 }
 
 
-def machine(declaration, body, members="", **names):
+def machine(declaration, body, members="", parameters=PARAMETERS, **names):
     """Return an object whose command `run` has this body. A declaration is an annotation, or `= value`, or both."""
     own = f"own {declaration}" if declaration.startswith("=") else f"own: {declaration}"
-    inside = f"{own}\n{members}\n@command\ndef run(self, {PARAMETERS}):\n{textwrap.indent(body, ' ')}"
+    inside = f"{own}\n{members}\n@command\ndef run(self, {parameters}):\n{textwrap.indent(body, ' ')}"
     names = _NAMES | names
     with warnings.catch_warnings(action="ignore", category=SyntaxWarning):
         exec(compile(f"class App(Base):\n{textwrap.indent(inside, ' ')}", "app", "exec", dont_inherit=True), names)

@@ -20,6 +20,9 @@ HARMLESS = {
     "int": [
         "self.own += 1",
         "self.own += plain",
+        "self.own += Level(x)",
+        "self.own = +self.own + +x",
+        "self.own += max(*xs) + min(x, *xs)",
         "self.own += super().price(x) + Base.price(self, x)",
         "self.own += sum(map(len, s.splitlines())) + sum(filter(None, xs))",
         "self.own += sum(map(self.price, xs)) + sum(map(lambda y: 6 // y, xs))",
@@ -57,9 +60,15 @@ HARMLESS = {
         "if self.own is None or x > self.own:\n self.own = x",
         "self.own = (self.own or 0) + 1",
     ],
-    "str": ["self.own = f'{self.own!r:>3}, {e.score()}'", "self.own = '{} {:3}'.format(self.own, x).strip()[-9:]"],
+    "str": [
+        "self.own += hashlib.sha256(s.encode()).hexdigest()",
+        "self.own = f'{self.own!r:>3}, {e.score()}'",
+        "self.own = '{} {:3}'.format(self.own, x).strip()[-9:]",
+    ],
     "list[int]": [
         "if len(self.own) > 100:\n del self.own[0]",
+        "if x in self.own:\n self.own.pop(self.own.index(x))",
+        "if self.own.count(x):\n self.own.remove(x)",
         "if len(self.own) > self.size_max:\n self.own.pop(0)",
         "self.own.append(x)\nif len(self.own) > self.limit:\n self.own.pop(0)",
         "if len(self.own) > LIMIT:\n self.own = self.own[1:]",
@@ -86,7 +95,12 @@ HARMLESS = {
         "if x and len(self.own) > 2:\n self.own.popleft()",
         "while self.own and self.own[0] < self.now_ms - 1:\n self.own.popleft()",
     ],
-    "set[int]": ["self.own.add(x)", "self.own |= {x}", "self.own = self.own.union(xs) - {1, 2, 3}"],
+    "set[int]": [
+        "self.own.add(x)",
+        "self.own |= {x}",
+        "self.own = self.own.union(map(checked, xs))",
+        "self.own = self.own.union(xs) - {1, 2, 3}",
+    ],
     "tuple[str, ...]": ["self.own = tuple(y.lower() for y in self.own)", "self.own += (s,)"],
     "dict[str, int]": [
         "if len(self.own) > 2:\n del self.own[next(iter(self.own))]",
@@ -150,6 +164,13 @@ UNPROVED = {
         "self.own = str(self.own).index(s)",
         "self.own = str(self.own).startswith(('1', x))",
         "self.own |= 2**x",
+        "self.own += Debit.ONE",
+        "if self.own:\n self.own //= Level.NONE",
+        "self.own = max(*[1] * self.own)",
+        "if self.own:\n self.own = max(*xs)",
+        "if self.own:\n self.own = +s",
+        "self.own += max(*[''], default=None)",
+        "t = self.own\nself.other = sum(map(eval, ['t']))",
         "if self.own:\n t = 1\nself.own = t",
         "t = 0\nif self.own:\n t = 1\nself.other = t",
         "t = x\nif self.own:\n t = 1\n1 / t",
@@ -183,9 +204,22 @@ UNPROVED = {
     ],
     "float": ["self.own = round(self.own)"],
     "int | None": ["self.own += 1", "self.own = max(self.own, x)"],
-    "str": ["self.own = self.own.format(x)", "self.own = str(int(self.own) + 1)", "self.own %= x"],
+    "str": [
+        "self.own = self.own.format(x)",
+        "self.own = str(int(self.own) + 1)",
+        "self.own %= x",
+        "self.own = sha256(self.own.encode()).hexdigest()",
+    ],
     "list[int]": [
         "assert len(self.own) < 100",
+        "self.own.pop(self.own.index(x))",
+        "if self.own:\n self.own.pop(xs.index(x))",
+        "if x in self.own:\n self.own.pop(self.own.index(x) + 1)",
+        "if x in self.own:\n self.own.pop(self.own.index(x) if s else 5)",
+        "if x in self.own:\n t = self.own.index(x)\n del self.own[t]\n del self.own[t]",
+        "if x in self.own:\n self.own.append(xs[self.own.index(x)])",
+        "if xs.count(x):\n self.own.remove(x)",
+        "t = self.own.count(x)\nself.own.clear()\nif t:\n self.own.remove(x)",
         "self.own.append(x)\nif len(self.own) > 100:\n return 'full'",
         "if len(self.own) > 100:\n self.numbers.append(self.own.pop(0))",
         "if len(self.own) > 100:\n xs.clear()",
@@ -212,6 +246,7 @@ UNPROVED = {
         "self.own.append(x)\nself.own = self.numbers = []",
     ],
     "list[Event]": ["self.own.sort()", "if self.own:\n self.own[0].at += 1", "if self.own:\n self.own.append(Event())"],
+    "set[int]": ["self.own = self.own.intersection(map(checked, xs))", "self.own = self.own.union(map(checked, self.own))"],
     "deque[int]": ["self.own.insert(0, x)", "del self.own[:-100]"],
     "dict[str, int]": [
         "del self.own[s]",
@@ -268,6 +303,17 @@ def test_an_early_return_counts_only_if_it_skips_other_changes():
     code = "if x in self.own:\n return\nself.own.add(x)"
     assert is_harmless(machine("set[int]", code))
     assert not is_harmless(machine("set[int]", code + "\nself.other += 1"))
+
+
+def test_a_field_of_a_typed_dict_is_judged_by_its_annotation():
+    def accepts(code):
+        return is_harmless(machine("int", code, parameters="order: Order, other: dict"))
+
+    assert accepts("self.own += order['count']")
+    assert not accepts("self.own += order['discount']")
+    assert not accepts("self.own += order['unlisted']")
+    assert not accepts("self.own += (other or order)['count']")
+    assert not accepts("if self.own:\n self.own += order['count']")
 
 
 def test_super_is_judged_by_the_method_of_the_parent():

@@ -14,10 +14,11 @@ from tests.recipes.judged import has_equal_outcomes, is_harmless, machine
 # A grammar, with " ¦ " between the choices. N is a number, S a text, L a list, C a condition, and DO a statement.
 COMMON = {
     "N": "x ¦ x ¦ t ¦ t ¦ 0 ¦ 1 ¦ -1 ¦ e.at ¦ self.other ¦ self.limit ¦ plain ¦ (N + N) ¦ (N // N) ¦ max(N, N) ¦ (N or N)"
-    " ¦ (N if C else N) ¦ self.price(N) ¦ sum(L) ¦ Event(N).at ¦ Budget(N).left ¦ self.table[S] ¦ round(N / 2)",
-    "S": "s ¦ s ¦ s ¦ k ¦ 'a' ¦ e.name ¦ str(N) ¦ S.lower()",
+    " ¦ (N if C else N) ¦ self.price(N) ¦ sum(L) ¦ Event(N).at ¦ Budget(N).left ¦ self.table[S] ¦ round(N / 2)"
+    " ¦ (+N) ¦ max(*L) ¦ Level.HIGH ¦ (N + Debit.ONE) ¦ divmod(N, N)[0] ¦ Base.price(self, N) ¦ sum(map(checked, L))",
+    "S": "s ¦ s ¦ s ¦ k ¦ 'a' ¦ e.name ¦ str(N) ¦ S.lower() ¦ S.zfill(2) ¦ sha256(S.encode()).hexdigest()",
     "L": "xs ¦ u ¦ [] ¦ [N] ¦ self.numbers ¦ L[N:] ¦ [*L, N] ¦ [N for t in L if C] ¦ list(N for t in L)"
-    " ¦ sorted(L, key=lambda t: N)",
+    " ¦ sorted(L, key=lambda t: N) ¦ list(filter(None, L))",
     "C": "x ¦ self.own ¦ self.own ¦ N > N ¦ N < N <= N ¦ N in L ¦ (not C) ¦ (C and C) ¦ (C or C) ¦ any(C for t in L)",
     "DO": "t = N ¦ k = S ¦ u = L ¦ u.append(N) ¦ self.other += N ¦ self.numbers = L ¦ return ¦ return N ¦ assert C",
 }
@@ -26,11 +27,15 @@ NUMBER = {"N": "self.own", "C": "self.own is None ¦ self.own > 0", "DO": "self.
 SEQUENCE = {
     "N": "len(self.own) ¦ self.own[0] ¦ self.own[1] ¦ self.own.pop() ¦ min(self.own) ¦ self.own.count(N)",
     "L": "self.own ¦ list(self.own)",
-    "C": f"{SIZED} ¦ x in self.own ¦ t not in self.own",
+    "C": f"{SIZED} ¦ x in self.own ¦ t not in self.own ¦ self.own.count(x)",
     "DO": "self.own.append(N) ¦ self.own.append(t) ¦ self.own.pop() ¦ del self.own[0] ¦ self.own.remove(x) ¦ self.own.remove(t)"
-    " ¦ self.own.clear() ¦ self.own = L ¦ self.own += L[:2] ¦ self.own[0] = N ¦ del self.own[:N] ¦ self.own.sort()",
+    " ¦ self.own.clear() ¦ self.own = L ¦ self.own += L[:2] ¦ self.own[0] = N ¦ del self.own[:N] ¦ self.own.sort()"
+    " ¦ self.own.pop(self.own.index(x)) ¦ t = self.own.index(x) ¦ del self.own[t]",
 }
-SET = SEQUENCE | {"DO": "self.own.add(N) ¦ self.own.discard(N) ¦ self.own.remove(x) ¦ self.own.pop() ¦ self.own -= set(L)"}
+SET = SEQUENCE | {
+    "DO": "self.own.add(N) ¦ self.own.discard(N) ¦ self.own.remove(x) ¦ self.own.pop() ¦ self.own -= set(L)"
+    " ¦ self.own = self.own.union(map(checked, L)) ¦ self.own = self.own.intersection(map(checked, L))"
+}
 MAPPING = {
     "N": "len(self.own) ¦ self.own[S] ¦ self.own.get(S, N) ¦ self.own.get(S) ¦ self.own.pop(S, 0)",
     "S": "s ¦ s ¦ k ¦ min(self.own) ¦ next(iter(self.own)) ¦ plain",
@@ -110,4 +115,4 @@ def test_an_accepted_command_has_the_same_outcomes_for_all_values(count, caplog)
 @pytest.mark.slow
 def test_every_python_accepts_the_same_commands():
     """If a rule or the grammar changes, record the new digest, and run `.ci/full python`."""
-    assert "8e9c331539f7" == hashlib.sha256(repr(accepted(range(400))).encode()).hexdigest()[:12]
+    assert "b3dffad4956a" == hashlib.sha256(repr(accepted(range(400))).encode()).hexdigest()[:12]

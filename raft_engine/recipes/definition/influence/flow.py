@@ -161,6 +161,8 @@ class _Flow:
                 return [self._function(op.operands[-1].constant)]
             case "call":
                 return [self._call(op)]
+            case "call_unpacked":
+                return [functions.call_unpacked(op, [value for value in op.operands if value.constant is not NULL])]
             case "return" | "yield":
                 self._leave(op, is_yield=action == "yield")
             case "raise":
@@ -256,6 +258,7 @@ class _Flow:
             found = Findings()
             frame = Frame({}, conditions=_THROUGHOUT if op.is_affected else frozenset())
             result = functions.call(dataclasses.replace(op, findings=found, frame=frame), key, [item], {})
+            op.findings.is_unproved |= found.is_unproved
         else:
             result, found = self._enter(op, key.constant, [item], is_conditional=op.is_affected)
         if found.has_effects or found.changes_attribute or found.is_unproved:

@@ -35,6 +35,7 @@ class Value(NamedTuple):
     Attributes:
         is_derived: Whether it may depend on the attribute.
         is_member: Whether it came from a loop over the attribute, which still contains it.
+        is_index: Whether it is a position that the attribute still has.
         if_true: The facts that hold if it is true.
         if_false: The facts that hold if it is false.
     """
@@ -44,6 +45,7 @@ class Value(NamedTuple):
     constant: Any = VARIES
     source: Source = ()
     is_member: bool = False
+    is_index: bool = False
     if_true: frozenset[Fact] = frozenset()
     if_false: frozenset[Fact] = frozenset()
 
@@ -64,6 +66,7 @@ class Value(NamedTuple):
             self.constant if is_same else VARIES,
             self.source if self.source == other.source else (),
             self.is_member and other.is_member,
+            self.is_index and other.is_index,
             self.if_true & other.if_true,
             self.if_false & other.if_false,
         )
@@ -141,11 +144,12 @@ class Frame:
             return not is_outdated(fact.source) and not (items and concerns_items)
 
         def updated(value: Value) -> Value:
-            if not (value.source or value.is_member or value.if_true or value.if_false):
+            if not (value.source or value.is_member or value.is_index or value.if_true or value.if_false):
                 return value
             return value._replace(
                 source=() if is_outdated(value.source) else value.source,
                 is_member=value.is_member and not items,
+                is_index=value.is_index and not items,
                 if_true=frozenset(filter(is_valid, value.if_true)),
                 if_false=frozenset(filter(is_valid, value.if_false)),
             )

@@ -50,6 +50,15 @@ def call(op: Operation, callee: Value, arguments: list[Value], keywords: dict[st
     return op.unknown(of(Plain) if is_method_of_plain_data else traits.returned_by(function))
 
 
+def call_unpacked(op: Operation, operands: list[Value]) -> Value:
+    """Return the result of a call with `*` or `**`. It may always fail, because the number of arguments is unknown."""
+    if len(operands) == 2 and any(operands[0].constant is extreme for extreme in (min, max)):
+        items = types.items_of(operands[1].type)
+        if items and is_among(items, *REALS, Decimal, str):  # a sole collection would give one of its own items
+            return op.unknown(items)
+    return op.unknown()
+
+
 def _accepts(rule: Rule, arguments: list[Value], keywords: dict[str, Value]) -> bool:
     try:
         inspect.signature(rule).bind(None, *arguments, **keywords)

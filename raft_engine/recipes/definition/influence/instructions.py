@@ -65,7 +65,7 @@ _FIXED: Final = _table(
         "LOAD_ASSERTION_ERROR": [Step("constant", 0, AssertionError)],
         "POP_TOP POP_EXCEPT": [_POP],
         "UNARY_NOT": [_NOT],
-        "UNARY_NEGATIVE": [Step("negate", 1)],
+        "UNARY_NEGATIVE UNARY_POSITIVE INTRINSIC_UNARY_POSITIVE": [Step("negate", 1)],  # both signs take the same types
         "UNARY_INVERT": [Step("invert", 1)],
         "BINARY_SUBSCR": [Step("get_item", 2)],
         "STORE_SUBSCR": [Step("set_item", 3), _POP],
@@ -89,7 +89,7 @@ _FIXED: Final = _table(
         "YIELD_VALUE": [Step("yield", 1), _NULL],
         "RERAISE": [Step("raise", 1)],
         # The argument of "unknown" is the number of its results. The attribute must not reach these steps.
-        "UNARY_POSITIVE INTRINSIC_UNARY_POSITIVE INTRINSIC_STOPITERATION_ERROR": [Step("unknown", 1, 1)],
+        "INTRINSIC_STOPITERATION_ERROR": [Step("unknown", 1, 1)],
         "PUSH_EXC_INFO BEFORE_WITH LOAD_SPECIAL": [Step("unknown", 1, 2)],
         "GET_LEN MATCH_MAPPING MATCH_SEQUENCE IMPORT_FROM WITH_EXCEPT_START": [_COPY, Step("unknown", 1, 1)],
         "CHECK_EXC_MATCH": [Step("unknown", 2, 2)],
@@ -263,7 +263,7 @@ def _with_argument(one: dis.Instruction) -> list[Step]:  # noqa: C901, PLR0912 (
         case "UNPACK_EX":
             return [Step("unknown", 1, 1 + effect)]
         case "CALL_FUNCTION_EX":
-            return [Step("unknown", 1 - effect, 1)]
+            return [Step("call_unpacked", 1 - effect)]
         case "RAISE_VARARGS":
             return [Step("raise", number)]
         case _:

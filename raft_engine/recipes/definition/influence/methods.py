@@ -83,12 +83,12 @@ def _pop_at(op: Operation, own: Value, index: Value = ZERO, /) -> Value:
 
 def _count(op: Operation, own: Value, item: Value, /) -> Value:
     op.needs(traits.can_equate(item.type | types.items_of(own.type)))
-    return Value(of(int))
+    return Value(of(int), if_true=own.fact("true") | op.membership(item) if own.source == OWN else frozenset())
 
 
 def _index(op: Operation, own: Value, item: Value, /) -> Value:
     op.needs(op.has_member(own, item))
-    return _count(op, own, item)
+    return Value(_count(op, own, item).type, is_index=own.source == OWN)
 
 
 def _remove(op: Operation, own: Value, item: Value, /) -> Value:
@@ -123,6 +123,11 @@ def _combine_sets(op: Operation, own: Value, /, *others: Value) -> Value:
     items = union(op.items(one) for one in (own, *others))
     op.needs(traits.can_hash(items))
     return Value(union(of(case.cls, items) for case in own.type))
+
+
+def _unite_sets(op: Operation, own: Value, /, *others: Value) -> Value:
+    """Judge `union`, which exhausts its arguments whatever the set holds. `intersection` may stop early."""
+    return _combine_sets(op, own, *(Value(of(list, op.items(other, takes_all=True))) for other in others))
 
 
 def _get(op: Operation, own: Value, key: Value, default: Value = NONE, /) -> Value:
@@ -249,7 +254,7 @@ _RULES: Final[list[tuple[tuple[type, ...], dict[str, Rule]]]] = [
     ((list, deque, tuple, Row), {"count": _count, "index": _index}),
     (types.MUTABLE, {"clear": _clear, "copy": lambda _, own, /: Value(copy_of(own.type))}),
     ((set,), {"add": _add, "discard": _discard, "update": _update_set}),
-    (SETS, dict.fromkeys(("union", "intersection", "difference"), _combine_sets)),
+    (SETS, {"union": _unite_sets, "intersection": _combine_sets, "difference": _combine_sets}),
     (MAPPINGS, {"get": _get, "setdefault": _setdefault, "pop": _pop_key, "popitem": _popitem}),
     (MAPPINGS, {"keys": lambda _, own, /: _view(own, types.items_of(own.type))}),
     (MAPPINGS, {"values": lambda _, own, /: _view(own, types.values_of(own.type))}),

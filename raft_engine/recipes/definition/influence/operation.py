@@ -164,4 +164,5 @@ class Operation:
             if collection.source == OWN and self.frame.knows("several items", collection):
                 length = max(length, 2)
             is_present = type(key.constant) is int and -length <= key.constant < length
+            is_present |= key.is_index and collection.source == OWN
         self.needs(is_present, decided_by=key if keeps_first_keys and not subject.may_grow else None)

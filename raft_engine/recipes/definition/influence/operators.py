@@ -57,6 +57,12 @@ class Parents(NamedTuple):
     classes: tuple[type, ...]
 
 
+class Fields(NamedTuple):
+    """The `Value.constant` of a parameter that is annotated with a `TypedDict`, with the annotation of each key."""
+
+    hints: dict[str, Any]
+
+
 class _SliceOfIntegers:
     """Stands for a slice without a step, whose bounds are integers or None."""
 
@@ -171,6 +177,8 @@ def _get_item(op: Operation, collection: Value, key: Value) -> Value:
             op.change(collection, key.type, types.NOTHING, grows=True)
         if not may_be(type_, Counter):
             op.note_item(collection, key)
+        if isinstance(collection.constant, Fields) and isinstance(key.constant, str):
+            return Value(types.shared(types.from_annotation(collection.constant.hints.get(key.constant, Any))))
         return Value(types.values_of(type_))
     if is_among(type_, list, tuple, Row, str, bytes) and is_among(key.type, slice, _SliceOfIntegers, _SliceWithStep):
         op.needs(not may_be(key.type, slice), decided_by=key)
@@ -300,6 +308,7 @@ def negate(op: Operation, value: Value, /) -> Value:
 
 def _calculate(op: Operation, left: Value, right: Value) -> Value:
     sign = op.argument.removesuffix("=")
+    left, right = (value._replace(type=traits.in_arithmetic(value.type)) for value in (left, right))
     both = left.type | right.type
     if (
         is_among(both, *REALS, Plain)

@@ -22,6 +22,7 @@ not fail, run the application's code, or change anything but the attribute and l
 keep their objects. Loops end, numbers do not overflow, and decimals are finite. The attribute shares a collection with
 other data only if a command visibly stores it there. Reads by reflection or in a helper object count only while
 a command visibly uses the attribute, and only if names or annotations lead to the helper (indirect.py).
+A value that is annotated with a built-in class has the operators of that class, even if it belongs to a subclass.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ import functools
 import inspect
 from collections.abc import Collection, Iterator
 from types import FunctionType
-from typing import Any
+from typing import Any, is_typeddict
 
 from raft_engine.recipes.definition.calls import Method
 from raft_engine.recipes.definition.influence import static_types as types
@@ -41,6 +42,7 @@ from raft_engine.recipes.definition.influence.frames import Value
 from raft_engine.recipes.definition.influence.graph import graph_of
 from raft_engine.recipes.definition.influence.indirect import may_read_indirectly, passes_on
 from raft_engine.recipes.definition.influence.instructions import UnknownCodeError, attribute_names
+from raft_engine.recipes.definition.influence.operators import Fields
 from raft_engine.recipes.definition.influence.subject import Subject
 from raft_engine.recipes.definition.uses import application_members, receivers_of, used_by_commands, used_in
 from raft_engine.recipes.values.annotations import hints_of
@@ -153,6 +155,9 @@ def _parameters(reached: _Reached) -> dict[str, Value]:
             reached.function, name
         )  # the engine has decoded it for this call
         values[name] = Value(type_ if is_private else types.shared(type_))
+        is_one_value = parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
+        if is_typeddict(hints.get(name)) and is_one_value and parameter.default is parameter.empty:
+            values[name] = values[name]._replace(constant=Fields(hints_of(hints[name])))
     if reached.self_name in values:
         values[reached.self_name] = Value(types.of(types.Machine))
     return values

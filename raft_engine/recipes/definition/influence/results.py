@@ -5,6 +5,7 @@ They may fail, so the attribute must not reach them. But it may be combined with
 
 from __future__ import annotations
 
+import hashlib
 import inspect
 import json
 import math
@@ -33,6 +34,8 @@ def _text_methods(cls: type) -> dict[object, Type]:
     }
 
 
+_HASH: Final = type(hashlib.sha256())
+"""Stands for the hash objects of all listed algorithms."""
 _RESULTS: Final[dict[object, Type]] = {
     **_text_methods(str),
     **_text_methods(bytes),
@@ -53,6 +56,9 @@ _RESULTS: Final[dict[object, Type]] = {
     **_members(math, "isqrt comb perm factorial", of(int)),
     **_members(math, "sqrt cbrt pow exp exp2 expm1 log log2 log10 log1p fsum fmod copysign hypot dist", of(float)),
     **_members(math, "sin cos tan asin acos atan2 sinh cosh degrees radians erf", of(float)),
+    **_members(hashlib, "md5 sha1 sha224 sha256 sha384 sha512 sha3_256 sha3_512 blake2b blake2s", of(_HASH)),
+    **_members(_HASH, "hexdigest", of(str)),
+    **_members(_HASH, "digest", of(bytes)),
     **_members(statistics, "fmean", of(float)),
     **dict.fromkeys((ord, zlib.crc32, zlib.adler32), of(int)),
     **dict.fromkeys((chr, bin, oct, hex, ascii, format, json.dumps), of(str)),

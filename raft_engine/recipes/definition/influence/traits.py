@@ -6,7 +6,7 @@ import dataclasses
 import inspect
 from datetime import date, datetime, timedelta
 from decimal import Decimal
-from enum import Enum
+from enum import Enum, IntEnum
 from types import FunctionType, MemberDescriptorType, NoneType
 from typing import Any, Final
 from uuid import UUID
@@ -26,6 +26,19 @@ _INTEGER_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     datetime: ("year", "month", "day", "hour", "minute", "second", "microsecond"),
     timedelta: ("days", "seconds", "microseconds"),
 }
+_OPERATORS: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod", "pow", "lshift", "rshift", "and", "or", "xor")
+_ARITHMETIC: Final = ("__bool__", *(f"__{form}{name}__" for name in _OPERATORS for form in ("", "r", "i")))
+
+
+def in_arithmetic(type_: Type) -> Type:
+    """Return a type with `int` in place of each `IntEnum` that has no operators of its own."""
+    return frozenset(types.Case(int) if _calculates_as_int(case.cls) else case for case in type_)
+
+
+def _calculates_as_int(cls: type) -> bool:
+    return issubclass(cls, IntEnum) and all(
+        getattr(one, name, None) is getattr(int, name, None) for one in _family(cls) for name in _ARITHMETIC
+    )
 
 
 def can_test(type_: Type) -> bool:
