@@ -80,6 +80,9 @@ def _user_of_environment(settings: Settings) -> str | None:
 def _config_file(settings: Settings) -> Path | None:
     """Return the configuration file, unless it is the default one, or neither of the two exists."""
     with suppress(CtlError):
+        is_file_name = os.path.lexists(config_path()) or (config_path().suffix == ".toml" and ":" not in str(config_path()))
+        if not is_file_name:  # it may be a secret, given by mistake
+            return None
         files = {Path(os.path.realpath(path)) for path in (config_path(), default_config_path())}
         if settings.flags.config is not None or (len(files) == 2 and any(map(_is_file, files))):
             return config_path().absolute()
