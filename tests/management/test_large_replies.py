@@ -214,3 +214,9 @@ async def test_only_a_stalled_client_gives_its_connection_to_a_new_one(context, 
     await until(lambda: context.poll_replies.blocked)
     assert (await stall("/livez").reply()).status == status
     await until(lambda: bool(context.poll_replies.held_bytes) == bool(stalled_s))
+
+
+@pytest.mark.usefixtures("context")
+async def test_a_python_without_the_socket_option_s_name_sends_large_replies(http, monkeypatch):
+    monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
+    assert len(values_in((await http.get(CHANGES)).content)) == 3

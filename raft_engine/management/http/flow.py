@@ -20,6 +20,8 @@ KERNEL_UNSENT_BYTES: Final = 64 * 1024
 read, and they count against a container's memory. The bytes in flight are not limited.
 """
 _KERNEL_DEFAULT: Final = 0
+_TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+"""A Python that was built with old Linux headers, such as conda's, lacks the name."""
 
 
 class Flow(FlowControl):
@@ -88,4 +90,4 @@ class Flow(FlowControl):
     def _limit_buffers(self, own_bytes: int | None, kernel_bytes: int) -> None:
         self._real.set_write_buffer_limits(own_bytes)
         with suppress(OSError):  # some sandboxes lack the option
-            self._real.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, kernel_bytes)
+            self._real.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, kernel_bytes)
