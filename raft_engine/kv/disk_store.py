@@ -307,6 +307,7 @@ class DiskStore(KeyValueStore, SendsFile):
                 old_database = self._writer.now.database
                 was_writer_stopped = self._writer.failure is not None
                 self._writer.continue_from(replacement)
+                self._writer.expect_replay()
                 self._adopt_meta_of(replacement)
                 self.known_damage.clear()
                 self._forget_changes()

@@ -67,6 +67,10 @@ WAITING_LAYERS_MAX: Final = 16
 KEYS_PER_GROWTH: Final = 250_000
 """The scale of a store is its number of keys divided by this number, between 1 and `SCALE_MAX`."""
 SCALE_MAX: Final = 4
+REPLAY_S: Final = 10.0
+"""For this time after a snapshot is installed, as much may wait as in the largest store. All the entries that were written
+during the transfer arrive at once, and the node serves no current read until it has applied them.
+"""
 SPACE_PER_CHANGE_BYTES: Final = 32 * 1024
 """The free space that a commit should have for each changed key or moved page. A change rewrites up
 to about four pages, and the last entry of a layer may double the number of changes.
@@ -181,6 +185,7 @@ class LayerWriter:
         """Whether a caller waits for the newest layer, so that it is written without collecting more changes."""
         self._last_unblocked_at = time.monotonic()
         """When the thread last finished a layer without finding an outside reader in its way."""
+        self._replays_until: float | None = None
         self.is_closed = False
         self.is_idle = False
         self.write_s_per_byte = 0.0
@@ -194,7 +199,8 @@ class LayerWriter:
         """Return whether the waiting layers exceed this size times the store's scale, or are too many."""
         layers = self.now.layers
         waiting_bytes = self._frozen_bytes + layers[0].size_bytes
-        return waiting_bytes > self._scale * unscaled_bytes or len(layers) > WAITING_LAYERS_MAX
+        scale = self._scale if self._replays_until is None else SCALE_MAX
+        return waiting_bytes > scale * unscaled_bytes or len(layers) > WAITING_LAYERS_MAX
 
     def is_full(self, layer: Layer) -> bool:
         """Return whether the layer should be written at once."""
@@ -218,6 +224,10 @@ class LayerWriter:
         self.now = Contents((Layer(),), database, ReadCache())
         self.durable = database.meta.applied
         self._scale = _scale_for(database.meta.key_count)
+
+    def expect_replay(self) -> None:
+        """Let more layers wait, until the first commit after `REPLAY_S`."""
+        self._replays_until = time.monotonic() + REPLAY_S
 
     def freeze(self, applied: LogId) -> None:
         """End the newest layer with the entry `applied`, and begin a new layer."""
@@ -437,6 +447,8 @@ class LayerWriter:
         with self._gate:
             self.durable = applied
             self._scale = _scale_for(database.meta.key_count)
+            if self._replays_until is not None and time.monotonic() >= self._replays_until:
+                self._replays_until = None
             self._frozen_bytes -= layer.size_bytes
             cache = ReadCache() if layer.items else self.now.cache
             self.now = msgspec.structs.replace(self.now, layers=self.now.layers[:-1], cache=cache)

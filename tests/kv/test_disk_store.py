@@ -590,6 +590,17 @@ def test_layers_grow_with_the_store(open_store, monkeypatch):
     assert not store.may_take_long()
 
 
+@pytest.mark.parametrize(("replay_s", "is_slowed"), [(3600, False), (0, True)])
+def test_more_may_wait_for_a_while_after_a_snapshot_is_installed(open_store, monkeypatch, replay_s, is_slowed):
+    monkeypatch.setattr(layer_writer, "REPLAY_S", replay_s)
+    monkeypatch.setattr(layer_writer, "SLOWING_BYTES", 1000)
+    store = open_store(write_after_s=60)
+    store.restore(state_after(3).snapshot(), nth(3).log_id)
+    filled(store, upto=4)
+    store.apply([entry(index, encode_put(b"%d" % index, bytes(200))) for index in range(5, 9)])
+    assert store.may_take_long() == is_slowed
+
+
 @pytest.mark.slow
 def test_applying_waits_when_too_much_is_not_written_yet(open_store, monkeypatch):
     store = open_store(write_after_s=60)
