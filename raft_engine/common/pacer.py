@@ -20,6 +20,7 @@ progress (`is_reading`), so that a client can tell a large state from a node tha
 from __future__ import annotations
 
 import math
+import resource
 import threading
 import time
 from collections.abc import Iterable, Iterator
@@ -105,9 +106,13 @@ class Pacer:
         """End a step, and pause if clients are being served. Blocks."""
         took_s = time.monotonic() - self._begun
         if took_s >= STEP_MIN_S:
-            if factor := min(DEMAND.factor, self._factor_max):
-                self._hurry.wait(min(factor * took_s, PAUSE_MAX_S))
+            pause_s = self._pause_after(took_s, factor=min(DEMAND.factor, self._factor_max))
+            if pause_s > 0:
+                self._hurry.wait(min(pause_s, PAUSE_MAX_S))
             self.begin_step()
+
+    def _pause_after(self, took_s: float, factor: float) -> float:
+        return factor * took_s
 
 
 class ReadPacer(Pacer):
@@ -133,6 +138,34 @@ class ReadPacer(Pacer):
     def pause(self) -> None:
         self.note_progress()
         super().pause()
+
+
+class RebuildPacer(ReadPacer):
+    """Paces a read for which a whole rebuild waits. Only the thread that has created the pacer may use it.
+
+    On a busy leader, most of a step is spent waiting for the GIL or a processor. Clients have had that time, so it counts
+    as a pause. That does not hold for a step that may have waited for the disk, which the clients need too.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.begin_step()
+
+    def begin_step(self) -> None:
+        super().begin_step()
+        self._computed_before_s = time.thread_time()
+        self._disk_reads_before = _disk_reads()
+
+    def _pause_after(self, took_s: float, factor: float) -> float:
+        has_used_disk = _disk_reads() > self._disk_reads_before
+        worked_s = took_s if has_used_disk else min(took_s, time.thread_time() - self._computed_before_s)
+        waited_s = took_s - worked_s
+        return factor * worked_s - waited_s
+
+
+def _disk_reads() -> int:
+    """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
+    return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock
 
 
 def is_reading() -> bool:

@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from contextlib import closing, suppress
 from typing import Final, NamedTuple
 
-from raft_engine.common.pacer import DEMAND, paced
+from raft_engine.common.pacer import DEMAND, ReadPacer, RebuildPacer, paced
 from raft_engine.common.quick_hash import QuickHash
 from raft_engine.common.threads import Workers
 from raft_engine.kv.stream import encode_body
@@ -47,7 +47,8 @@ def digest_steps(view: View, hashing: Hashing = Hashing.SHA256) -> Generator[Non
     is_for_rebuild = Hashing.QUICK in hashing
     with closing(view), closing(OverlappedHash(is_urgent=is_for_rebuild)) as digest:
         quick = QuickHash() if is_for_rebuild else None
-        for block in paced(encode_body(view)):
+        is_source_of_rebuild = is_for_rebuild and wants_sha256  # the witness has half as much to do
+        for block in paced(encode_body(view), RebuildPacer() if is_source_of_rebuild else ReadPacer()):
             if wants_sha256:
                 digest.update(block)
             if quick is not None:

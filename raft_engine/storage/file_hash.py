@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from raft_engine.common.pacer import paced
+from raft_engine.common.pacer import RebuildPacer, paced
 from raft_engine.common.quick_hash import QuickHash
 
-_STEP_BYTES: Final = 256 * 1024
+_STEP_BYTES: Final = 1024 * 1024
 
 
 def file_hash(read: Callable[[int, int], bytes], size_bytes: int) -> str:
@@ -18,6 +18,6 @@ def file_hash(read: Callable[[int, int], bytes], size_bytes: int) -> str:
         read: Returns the bytes at an offset, given their number. It may raise an error to end the work.
     """
     quick = QuickHash()
-    for offset in paced(range(0, size_bytes, _STEP_BYTES)):
+    for offset in paced(range(0, size_bytes, _STEP_BYTES), RebuildPacer()):
         quick.update(read(offset, min(_STEP_BYTES, size_bytes - offset)))
     return quick.finish()
