@@ -322,6 +322,7 @@ _OPERATE: Final = {
     "kv put": _changing("kv.put", example="greeting hello", instead="etcdctl put; for a ttl, etcdctl lease grant and put --lease"),
     "kv delete": _changing("kv_bulk.delete", example="greeting"),
     "kv list": Entry("kv.list_keys", example="config/"),
+    "kv usage": Entry("kv.show_usage", example="config/", instead=Advice("for the size of each prefix", Command("doctor"))),
     "kv watch": Entry("kv_watch.watch", example="--prefix config/ --for 10s", instead="etcdctl watch, also with --prefix"),
     "kv export": _changing("kv_bulk.export", example="config/ --to config.jsonl"),
     "kv import": _changing("kv_bulk.import_keys", example="config.jsonl --dry-run"),

@@ -581,6 +581,9 @@ class DiskStore(KeyValueStore, SendsFile):
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         return self._read_span(prefix, after, lambda span: span.keys(limit))
 
+    def scan_sizes(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], list[int], bytes | None]:
+        return self._read_span(prefix, after, lambda span: span.sizes(limit))
+
     def count_with_prefix(self, prefix: bytes, after: bytes = b"") -> int:
         return self._read_span(prefix, after, Span.count)
 

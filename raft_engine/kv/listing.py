@@ -36,6 +36,9 @@ _ARRAY_32: Final = b"\xdd"
 _COUNT: Final = "SELECT count(*) FROM items WHERE key >= ? AND key < ?"
 _KEYS: Final = "SELECT key FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 _JOINED_KEYS: Final = f"SELECT count(*), sum(length(key)), CAST(group_concat(key, char(10)) AS BLOB) FROM ({_KEYS})"  # noqa: S608 (constants)
+_JOINED_SIZES: Final = """SELECT group_concat(hex(key), ' '), group_concat(size, ' ') FROM (
+    SELECT key, ifnull(length(key) + length(value), 0) AS size FROM items WHERE key >= ? AND key < ? ORDER BY key LIMIT ?)"""
+"""SQLite takes the length of a value from the header of its row, and so skips the further pages of a large value."""
 
 Layers = Sequence[Mapping[bytes, Item | None]]
 _BatchSize = tuple[int, int]
@@ -177,6 +180,24 @@ class Span(msgspec.Struct, frozen=True):
             keys = [cast("bytes", key) for (key,) in self.connection.execute(_KEYS, bounds)]
         keys.sort()  # SQLite does not guarantee the order of the joined keys
         return keys
+
+    def sizes(self, limit: int) -> tuple[list[bytes], list[int], bytes | None]:
+        """Like `keys`, but also return the size of each key with its value. No value is read."""
+        joined_keys, joined_sizes = self.connection.execute(_JOINED_SIZES, (self.start, self.end, limit)).get
+        sizes: dict[bytes, int] = {}
+        if joined_keys is not None:
+            sizes.update(zip(map(bytes.fromhex, joined_keys.split(" ")), map(int, joined_sizes.split(" ")), strict=True))
+        following = max(sizes) if len(sizes) == limit else None
+        for key, item in self.changes.items():
+            if item is None:
+                sizes.pop(key, None)
+            elif following is None or key <= following:
+                sizes[key] = len(key) + len(item[0])
+        keys = sorted(sizes)
+        if len(keys) > limit:  # new keys have overfilled the page
+            del keys[limit:]
+            following = keys[-1]
+        return keys, [sizes[key] for key in keys], following
 
     def count(self) -> int:
         """Return the number of keys."""

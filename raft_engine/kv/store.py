@@ -220,6 +220,11 @@ class KeyValueStore(ABC):
         rows, following = self.scan(prefix, after, limit)
         return [row[0] for row in rows], following
 
+    def scan_sizes(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], list[int], bytes | None]:
+        """Like `scan_keys`, but also return the size of each key with its value."""
+        rows, following = self.scan(prefix, after, limit)
+        return [row[0] for row in rows], [len(key) + len(value) for key, value, _ in rows], following
+
     def count_with_prefix(self, prefix: bytes, after: bytes = b"") -> int:
         """Return the number of keys that `scan` would list. It may take long: call it in a thread."""
         count = 0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import Final, TypeVar
@@ -105,7 +105,7 @@ def pages(
     own.
 
     Args:
-        content: What a page has: `rows`, `revisions` (rows without values), `keys` or `count`.
+        content: What a page has: `rows`, `revisions` (rows without values), `keys`, `count` or `usage`.
         after: Begin after this key.
         limit: End after this many keys; the last page then has a `next` if there may be more.
         page_keys: Less than `PAGE_KEYS`, for smaller pages.
@@ -179,6 +179,12 @@ def allowed_prefixes(error: CtlError) -> list[bytes]:
     """Return the prefixes that a refusal names, or nothing if it is not about a credential that is limited to prefixes."""
     encoded = error.measured.get("prefixes_base64")
     return [base64.b64decode(one) for one in encoded] if error.code == "forbidden" and isinstance(encoded, list) else []
+
+
+def outermost(prefixes: Iterable[bytes]) -> list[bytes]:
+    """Return, in order, the prefixes that no other one covers."""
+    distinct = set(prefixes)
+    return sorted(one for one in distinct if not any(one.startswith(other) for other in distinct - {one}))
 
 
 def count_keys(session: Session, prefix: bytes, consistency: str = "linearizable") -> int:

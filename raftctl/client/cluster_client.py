@@ -451,10 +451,15 @@ class HttpClusterClient:
         return False
 
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
-        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys` or `count`."""
+        """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`.
+
+        A node that does not know the content sends rows.
+        """
         path = _list_path(prefix, after, consistency)
         if self._asks_for_packed:
             reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed={content}")
+            if content == "usage" and reply.status == 400 and code_of(reply) == "malformed":  # a node before 0.8
+                reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed=rows")
             if not _is_parameter_unknown(reply):
                 return key_page(reply)
             self._asks_for_packed = False

@@ -6,22 +6,10 @@ from typing import Final
 
 import msgspec
 
+from raftctl.cluster.key_usage import PrefixUsage
+
 LEFTOVER_ALARM: Final = "leftover"
 """The code for the alarm of a member that was removed."""
-
-
-class PrefixUsage(msgspec.Struct, frozen=True):
-    """The current keys with one prefix.
-
-    Attributes:
-        size_bytes: The size of the keys and values, or None if no value was read.
-        exact: Whether all values were read. Otherwise the size is estimated from the first values.
-    """
-
-    prefix: str
-    keys: int
-    size_bytes: int | None
-    exact: bool = True
 
 
 class Metrics(msgspec.Struct, frozen=True, kw_only=True):

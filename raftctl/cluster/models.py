@@ -14,6 +14,7 @@ import msgspec
 from raft_engine.common.alarm_codes import exclusion
 from raft_engine.common.deployment import Deployment
 from raft_engine.common.entry_waits import own_position
+from raft_engine.common.key_groups import KeyGroup
 from raft_engine.common.run_record import RunSummary
 from raft_engine.common.token_lines import TokenLine, client_of
 from raftctl.cluster.node_hints import Hinted
@@ -725,7 +726,7 @@ class ExpiringKey(msgspec.Struct, frozen=True, gc=False):
 
 
 class KeyPage(msgspec.Struct, frozen=True):
-    """One page of a list. The page has `rows` (key, value, revision), `keys` or a `count`, as requested.
+    """One page of a list. The page has `rows` (key, value, revision), `keys`, a `count` or the `usage`, as requested.
 
     `next` is the key after which to continue, or None if there are no more keys. The page reflects at
     least the entries up to `applied`, which is 0 if the node does not report it.
@@ -742,6 +743,7 @@ class KeyPage(msgspec.Struct, frozen=True):
     expiring: list[ExpiringKey] | None = None
     undecided: frozenset[bytes] = frozenset()
     limited: bool = False
+    usage: list[KeyGroup] | None = None
 
     def ttl_marks(self) -> dict[bytes, bool | None]:
         """Return True for each key with a ttl, and None for each undecided key. Permanent keys are left out."""

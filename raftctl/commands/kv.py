@@ -1,4 +1,4 @@
-"""The bundled key-value store: put, get, delete, list."""
+"""The bundled key-value store: put, get, delete, list, usage."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from raftctl.actions.expiring_keys import ExpiringKeys
 from raftctl.actions.key_changes import OWN_PREFIX
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
+from raftctl.actions.key_usage import read_usage
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
 from raftctl.cluster.models import KeyPage, WriteReply
@@ -33,6 +34,7 @@ from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
 from raftctl.text import printable, typed_bytes
+from raftctl.views.key_usage import usage_table
 
 _ON_TERMINAL = 1000
 """The page size on a terminal. It is small, so that the first keys appear at once."""
@@ -211,6 +213,31 @@ def _page(page: KeyPage, *, for_people: bool) -> Page:
         if key in marks or page.limited:  # programs with a limited credential rely on the field in every row
             item["expiring"] = marks.get(key, False)
     return Page(items)
+
+
+@timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
+def show_usage(
+    session: Session,
+    prefix: Annotated[str, argument("[PREFIX]", "Break down only the keys with this prefix.")] = "",
+    consistency: ConsistencyOption = "linearizable",
+) -> None:
+    """Show the number and size of keys by prefix.
+
+    The largest prefix comes first. To look inside it, pass it as PREFIX. A size covers the keys and
+    their values, without the log and the overhead of the database. No values are fetched, except
+    from a node before 0.8.
+    """
+    _check_consistency(consistency)
+    found = read_usage(session, typed_bytes(prefix), consistency)
+    data = {
+        "prefix": prefix,
+        "keys": found.keys,
+        "size_bytes": found.size_bytes,
+        "items": found.prefixes,
+        "other": {"keys": found.other.keys, "size_bytes": found.other.size_bytes},
+    }
+    table = usage_table(found, wide=session.settings.output is OutputFormat.WIDE)
+    session.output.show("kv-usage", data, [table], items=found.prefixes, names=[one.prefix for one in found.prefixes])
 
 
 def item_data(key: bytes, value: bytes, revision: int) -> dict[str, object]:

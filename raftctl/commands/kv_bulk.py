@@ -22,7 +22,7 @@ from raftctl.actions.backup_target import UnfinishedFile, check_part_file
 from raftctl.actions.expiring_keys import ExpiringKeys
 from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, Keys, KeyWriter, key_progress
 from raftctl.actions.key_lines import Completeness, ExportWriter, read_sorted
-from raftctl.actions.key_requests import allowed_prefixes, count_keys, pages, until_decided
+from raftctl.actions.key_requests import allowed_prefixes, count_keys, outermost, pages, until_decided
 from raftctl.actions.perform import approve
 from raftctl.actions.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, KEY, Command
@@ -448,7 +448,7 @@ class _ClusterKeys:
         except CtlError as error:
             if self._prefixes != [b""] or not (allowed := allowed_prefixes(error)):
                 raise
-        self._prefixes = [one for one in set(allowed) if not any(one.startswith(other) for other in set(allowed) - {one})]
+        self._prefixes = outermost(allowed)
         self._page = None
         return self._read_from_page(key)
 

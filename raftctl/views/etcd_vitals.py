@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftctl.cluster.etcd_vitals import CertificateInUse, PrefixUsage, Vitals
+from raftctl.cluster.etcd_vitals import CertificateInUse, Vitals
+from raftctl.cluster.key_usage import PrefixUsage
 from raftctl.cluster.observation import Observation
 from raftctl.output.tables import Column, Table
 from raftctl.text import human_bytes, human_ms, human_seconds, node_list, printable
+from raftctl.views.key_usage import USAGE_COLUMNS, prefix_rows, usage_row
 
 _PREFIXES: Final = 5
 """How many prefixes get a row of their own without `-o wide`."""
@@ -33,8 +35,7 @@ def _usage_section(observed: Observation, vitals: Vitals, *, wide: bool) -> Tabl
         return f"The size of each prefix is unknown: {printable(vitals.usage_error)}" if observed.statuses else None
     if not vitals.usage:
         return None
-    columns = [Column("PREFIX"), Column("KEYS", right=True), Column("SIZE", right=True)]
-    return Table(columns, list(_usage_rows(observed, vitals.usage, wide=wide)))
+    return Table(USAGE_COLUMNS, list(_usage_rows(observed, vitals.usage, wide=wide)))
 
 
 def _members_section(observed: Observation, vitals: Vitals) -> Table | str | None:
@@ -61,25 +62,13 @@ def _usage_rows(observed: Observation, usage: Sequence[PrefixUsage], *, wide: bo
     """
     measured = [one for one in usage if one.size_bytes is not None]
     unmeasured = usage[len(measured) :]  # they come last in `usage`
-    shown_count = len(measured) if wide else _PREFIXES
-    for prefix in measured[:shown_count]:
-        yield _usage_row(printable(prefix.prefix), [prefix])
-    if hidden := measured[shown_count:]:
-        yield _usage_row(f"{len(hidden):,} more (-o wide lists them)", hidden)
+    yield from prefix_rows(measured, len(measured) if wide else _PREFIXES)
     if unmeasured:
-        yield _usage_row("not read in time (use --timeout 5m)", unmeasured)
+        yield usage_row("not read in time (use --timeout 5m)", unmeasured)
     elif all(one.exact for one in usage):
         in_use = min(status.etcd.in_use_bytes for status in observed.statuses if status.etcd is not None)
         overhead = max(0, in_use - sum(one.size_bytes or 0 for one in usage))
         yield ["old revisions and overhead", "", human_bytes(overhead)]
-
-
-def _usage_row(name: str, prefixes: Sequence[PrefixUsage]) -> list[str]:
-    keys = f"{sum(one.keys for one in prefixes):,}"
-    if prefixes[0].size_bytes is None:
-        return [name, keys, "-"]
-    size = human_bytes(sum(one.size_bytes or 0 for one in prefixes))
-    return [name, keys, size if all(one.exact for one in prefixes) else f"about {size}"]
 
 
 def _member_row(vitals: Vitals, node: int) -> list[str]:

@@ -48,6 +48,7 @@ def test_the_kv_commands_work_inside_the_prefixes_and_name_them_outside(make_clu
     inside = export_of(tmp_path / "inside", "jobs/a", "shop/a", "shop/c")
     assert cluster.raftctl("kv", "import", inside, "--yes", "-o", "json").data["written"] == 3
     assert cluster.raftctl("kv", "list", "shop/", "--count", "-o", "json").data["count"] == 2
+    assert cluster.raftctl("kv", "usage", "-o", "json").data["keys"] == 3
     assert (
         cluster.raftctl("kv", "delete", "--prefix", "shop/", "--yes", "--confirm", "demo", "-o", "json").data["deleted"] == 2
     )

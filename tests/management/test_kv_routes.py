@@ -474,6 +474,7 @@ async def test_any_key_and_value_come_back_as_they_went(client, key, value):
         ("rows", {"rows": [[b"b/1", b"value", 14]], "next": b"b/1"}),
         ("revisions", {"rows": [[b"b/1", b"", 14]], "next": b"b/1"}),
         ("count", {"count": 2}),
+        ("usage", {"usage": [[b"b/1", 1, 8]], "next": b"b/1"}),
     ],
 )
 async def test_a_packed_list_has_only_what_was_asked_for(client, packed, body):

@@ -238,6 +238,7 @@ DRAWS = {
     "kv put": (28, put),
     "kv delete": (14, delete),
     "kv list": (3, lambda world, rng: [*maybe(rng, 0.5, "app/"), *maybe(rng, 0.3, "--count")]),
+    "kv usage": (1, lambda world, rng: maybe(rng, 0.5, "app/")),
     "kv watch": (1, fixed("--prefix", "app/", "--for", "0.5s")),
     "backup save": (12, save),
     "backup verify": (2, with_backup(lambda world, rng: maybe(rng, 0.5, "--record"))),

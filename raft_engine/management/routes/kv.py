@@ -513,7 +513,9 @@ class KeyValueRoutes:
         after = _key_in_query(query, "after")
         packed = query.get("packed")
         if packed is not None and packed not in PACKED:
-            raise malformed(f"packed={printable(packed.decode('latin-1'))} must be one of rows, revisions, keys, count")
+            raise malformed(
+                f"packed={printable(packed.decode('latin-1'))} must be one of rows, revisions, keys, count, usage"
+            )
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
         with_expiry = read_wants_expiry(query)

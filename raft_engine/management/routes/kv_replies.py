@@ -11,6 +11,7 @@ from raft_engine.api.engine_view import outline_of
 from raft_engine.common.pacer import Pacer
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.kv.usage import usage_page
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import metrics_of
 from raft_engine.management.protocol import schema
@@ -24,8 +25,8 @@ from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
 LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 """A page ends earlier if its keys and values exceed this size."""
-PACKED: Final = (b"rows", b"revisions", b"keys", b"count")
-"""What a page in msgpack may hold: whole rows, rows without their values, only the keys, or only their number."""
+PACKED: Final = (b"rows", b"revisions", b"keys", b"count", b"usage")
+"""What a page in msgpack may hold: whole rows, rows without their values, only the keys, their number, or sums by prefix."""
 
 
 def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
@@ -155,6 +156,8 @@ def packed_page(
     body: dict[str, object] = {"applied": applied.index}
     if content == b"count":
         body["count"] = store.count_with_prefix(prefix, after)
+    elif content == b"usage":
+        body["usage"], body["next"] = usage_page(store, prefix, after, limit)
     elif content == b"keys":
         body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
     elif with_expiry:

@@ -19,7 +19,8 @@ from raftctl.client.listening import accepts_connections
 from raftctl.client.parallel import ask_each, call_all
 from raftctl.client.tls import presented
 from raftctl.client.transport import NotSentError
-from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, PrefixUsage, Vitals
+from raftctl.cluster.etcd_vitals import CertificateInUse, Metrics, PeerUrl, Vitals
+from raftctl.cluster.key_usage import PrefixUsage
 from raftctl.cluster.observation import Observation
 from raftctl.config.manifest import read_manifest
 from raftctl.config.paths import config_path, path_of

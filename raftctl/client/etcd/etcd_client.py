@@ -34,7 +34,8 @@ from raftctl.client.parallel import ask_each
 from raftctl.client.progress import ProgressSampler, await_last_entry
 from raftctl.client.server_sent_events import RawEvent
 from raftctl.cluster import models
-from raftctl.cluster.etcd_vitals import Metrics, PrefixUsage
+from raftctl.cluster.etcd_vitals import Metrics
+from raftctl.cluster.key_usage import PrefixUsage
 from raftctl.cluster.models import ActionReply, DigestReply, Expect, NodeSettings, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.deadline import poll

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftctl.client.etcd.messages import range_of, range_request
-from raftctl.cluster.etcd_vitals import PrefixUsage
+from raftctl.cluster.key_usage import PrefixUsage
 
 _PREFIX: Final = re.compile(
     rb"""/registry/ (?: [^/]*\.[^/]*/ | services/ )? [^/]*/   # a resource, below its API group if it has one
