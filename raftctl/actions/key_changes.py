@@ -175,6 +175,7 @@ class KeyWriter:
     Attributes:
         raced: The keys that were skipped, because a client changed them after the plan was made.
         created: The keys under a deleted prefix that were kept, because a client created them after the plan.
+        on_raced: Is called with each key that `apply` skips, because `raced` names only the first ones.
     """
 
     def __init__(self, session: Session) -> None:
@@ -183,6 +184,7 @@ class KeyWriter:
         self.deleted = 0
         self.raced = Keys()
         self.created = Keys()
+        self.on_raced: Callable[[bytes], None] = lambda _key: None
         self._has_lost_reply = False
         """Whether a request to delete a part of a prefix got no reply, so that `deleted` may be too low."""
 
@@ -337,6 +339,7 @@ class KeyWriter:
                 return
             if has_raced:  # the batch is down to the key that has changed
                 self.raced.add(batch[0].key)
+                self.on_raced(batch[0].key)
                 return
             raise
         self._stop_naming_command()

@@ -37,9 +37,9 @@ class TtlEffects:
     """
 
     def __init__(self) -> None:
-        self._changed: dict[TtlEffect, list[str]] = {effect: [] for effect in _WORDS_OF_CHANGE}
+        self._changed: dict[TtlEffect, dict[bytes, str]] = {effect: {} for effect in _WORDS_OF_CHANGE}
         self._left = Keys()
-        self._undecided_changed: list[str] = []
+        self._undecided_changed: dict[bytes, str] = {}
         self._undecided_left = Keys()
 
     def add(self, key: bytes, effect: TtlEffect, has_ttl: bool | None) -> None:
@@ -49,7 +49,12 @@ class TtlEffects:
         if effect is TtlEffect.LEFT:
             (self._left if has_ttl else self._undecided_left).add(key)
         else:
-            (self._changed[effect] if has_ttl else self._undecided_changed).append(key.decode("utf-8", "backslashreplace"))
+            names = self._changed[effect] if has_ttl else self._undecided_changed
+            names[key] = key.decode("utf-8", "backslashreplace")
+
+    @property
+    def left_count(self) -> int:
+        return self._left.count + self._undecided_left.count
 
     @property
     def lines(self) -> list[str]:
@@ -57,18 +62,18 @@ class TtlEffects:
         changed = {f"with a ttl {_WORDS_OF_CHANGE[effect]}": names for effect, names in self._changed.items()}
         changed["with an unknown ttl changed"] = self._undecided_changed
         lines = [
-            f"{counted(len(names), 'key')} {words} (check for locks and registrations): {', '.join(map(printable, names))}"
+            f"{counted(len(names), 'key')} {words} (check for locks and registrations): "
+            + ", ".join(map(printable, names.values()))
             for words, names in changed.items()
             if names
         ]
         left = {"with a ttl left to expire": self._left, "with an unknown ttl may still expire": self._undecided_left}
         return lines + [keys.line(words) for words, keys in left.items() if keys.count]
 
-    def withdraw(self, skipped: Keys) -> None:
-        """Forget the planned changes that were skipped, so that the result does not report them."""
-        skipped_names = set(skipped.names)
+    def withdraw(self, key: bytes) -> None:
+        """Forget a planned change that was skipped, so that the result does not report it."""
         for names in (*self._changed.values(), self._undecided_changed):
-            names[:] = [name for name in names if name not in skipped_names]
+            names.pop(key, None)
 
     @property
     def json_fields(self) -> dict[str, object]:
@@ -76,7 +81,7 @@ class TtlEffects:
         changed = {effect.value: names for effect, names in self._changed.items()} | {
             "unknown_changed": self._undecided_changed
         }
-        groups = {label: {"count": len(names), "names": names} for label, names in changed.items()}
+        groups = {label: {"count": len(names), "names": list(names.values())} for label, names in changed.items()}
         for label, keys in (("left", self._left), ("unknown_left", self._undecided_left)):
             groups[label] = {"count": keys.count, "names": keys.names}
         return {"with_ttl": groups}

@@ -96,6 +96,7 @@ def _plan(session: Session, file: Path, request: Request, changes: Changes) -> R
 
 def _carry_out(session: Session, plan: RestorePlan) -> None:
     writer = KeyWriter(session)
+    writer.on_raced = plan.with_ttl.withdraw
     writer.apply(plan.changes, f"backup restore-keys: {plan.what}", "restored")
     _show_result(session, plan, writer)
 
@@ -103,7 +104,6 @@ def _carry_out(session: Session, plan: RestorePlan) -> None:
 def _show_result(session: Session, plan: RestorePlan, writer: KeyWriter) -> None:
     """Show what was restored. If any key was skipped, the exit code is 10."""
     raced = writer.raced
-    plan.with_ttl.withdraw(raced)
     skipped = [raced, plan.keys[Fate.CLUSTER_IS_NEWER], plan.keys[Fate.UNCONFIRMED]]
     skipped_names = [name for keys in skipped for name in keys.names]
     skipped_count = sum(keys.count for keys in skipped)

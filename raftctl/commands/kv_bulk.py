@@ -323,15 +323,15 @@ def import_keys(
             details={
                 "written": changes.count,
                 "replaced": replaced.count,
-                "unchanged": kept.count,
+                "unchanged": kept.count + with_ttl.left_count,
                 "keys": replaced.names,
                 **with_ttl.json_fields,
             },
         )
         if approve(session, plan):
             writer = _writer(session)
+            writer.on_raced = with_ttl.withdraw
             writer.apply(changes, f"kv import: {counted(changes.count, 'key')}", "written")
-            with_ttl.withdraw(writer.raced)
             _report(session, writer, "written", [*with_ttl.lines, *remarks], **with_ttl.json_fields)
 
 
@@ -364,7 +364,7 @@ class _Comparison(NamedTuple):
     Attributes:
         added: The keys that the cluster does not have.
         replaced: The keys that get another value.
-        kept: The keys that already have the value and no ttl, or that `--missing` leaves alone.
+        kept: The permanent keys that already have the value, or that `--missing` leaves alone.
         reserved: The keys below raftctl/, which are not imported.
         with_ttl: What happens to the keys that have a ttl in the cluster.
     """
@@ -394,7 +394,8 @@ def _compare_with_cluster(
         has_ttl = cluster_keys.has_ttl(key)
         is_equal = present_value == value
         if only_missing or (is_equal and not has_ttl):
-            keys.kept.add(key)
+            if has_ttl is False:
+                keys.kept.add(key)
             keys.with_ttl.add(key, TtlEffect.LEFT, has_ttl)
             continue
         if not is_equal:

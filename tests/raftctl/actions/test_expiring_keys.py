@@ -11,7 +11,7 @@ from msgspec import msgpack
 
 from raft_engine.common.ttl_keys import FLAG_KEY, RECORD_PREFIX, TtlRecord, encode_record, record_key
 from raft_engine.storage.backup_format import LeftOut
-from raftctl.actions import expiring_keys, key_requests
+from raftctl.actions import expiring_keys, key_changes, key_requests
 from raftctl.actions.key_lines import encode_line
 from raftctl.commands import doctor
 from tests.raftctl.backups import backup_of
@@ -247,12 +247,17 @@ def test_missing_leaves_and_counts_expiring_keys(copy_back, raftctl):
     assert exported(raftctl) == ["a/", "a/plain"]
 
 
+def test_missing_names_an_expiring_key_once(copy_back, raftctl):
+    assert raftctl(f"{copy_back} --missing --yes").out.count("a/other") == 1
+
+
 def test_a_plan_says_which_ttls_are_unknown(copy_back, limited, raftctl):
     data = raftctl(f"{copy_back} --dry-run -o json").data
     assert effects(data) == {"unknown_changed": ["a/other"], "unknown_left": ["a/equal", "a/plain"]}
 
 
-def test_a_lock_that_is_taken_after_the_plan_is_not_reported_as_changed(copy_back, cluster, raftctl):
+def test_a_lock_that_is_taken_after_the_plan_is_not_reported_as_changed(copy_back, cluster, raftctl, monkeypatch):
+    monkeypatch.setattr(key_changes, "NAMES_MAX", 0)
     cluster.hooks.append(lambda request: request.method == "POST" and cluster.keys.update(with_ttl(b"a/equal", 60)))
     assert effects(raftctl(f"{copy_back} --yes -o json", code=10).data) == {"overwritten": ["a/other"]}
 
