@@ -52,6 +52,7 @@ from raft_engine.kv.conversion import Converter
 from raft_engine.kv.database import Closed, Database, Pinned
 from raft_engine.kv.digests import MARK_DATA, Digest
 from raft_engine.kv.disk_view import DiskView
+from raft_engine.kv.expiring_rows import ExpiryPage
 from raft_engine.kv.file_transfer import COPY_SUFFIX, HeldDatabase, check_database, check_identity
 from raft_engine.kv.fingerprints import IS_HASH_SLOW
 from raft_engine.kv.hashing import Hashing
@@ -575,8 +576,8 @@ class DiskStore(KeyValueStore, SendsFile):
     def scan_packed(self, prefix: bytes, after: bytes, limit: int) -> tuple[object, bytes | None]:
         return self._read_span(prefix, after, lambda span: span.packed_rows(limit))
 
-    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
-        return self._read_span(prefix, after, lambda span: span.rows_with_expiry(limit))
+    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
+        return self._read_span(prefix, after, lambda span: span.rows_with_expiry(limit, only_expiring=only_expiring))
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         return self._read_span(prefix, after, lambda span: span.keys(limit))

@@ -3,30 +3,84 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
-from raft_engine.common.ttl_keys import expiring_revisions, record_key
-from raft_engine.kv.blocks import Row
+from raft_engine.common.ttl_keys import expiring_revisions, record_key, record_of
+from raft_engine.kv.blocks import PAGE_BYTES, Row
 
 _ROWS_PER_RECORD: Final = 8
 """If a page has this many rows for each record of the store, listing all records is cheaper than a lookup for each row."""
+FEW_RECORDS = 1000
+"""Up to this number of records, the expiring keys are found through them, without reading the permanent keys."""
 
 
-def expiring_among(
-    rows: Sequence[Row],
-    first_records: Callable[[int], tuple[Iterable[Row], bytes | None]],
-    look_up: Callable[[Sequence[bytes]], Iterable[Row]],
-) -> list[bytes]:
-    """Return the keys of the rows that expire. Both functions must read the state from which the rows came.
+class Ttl(NamedTuple):
+    """The ttl of a key, and the revision of the write or renewal with which it began."""
 
-    Args:
-        first_records: Returns up to a number of records, and a key if there are more.
+    ttl_ms: int
+    since_revision: int
+
+
+ExpiryPage = tuple[list[Row], bytes | None, dict[bytes, Ttl]]
+"""Rows, the key after which to continue, and the ttls of those rows that have one."""
+
+
+class KeyRange(NamedTuple):
+    """Reads the keys that begin with `prefix`, from `start` on.
+
+    Attributes:
+        first_rows: Returns up to a number of rows, and a key if there are more.
         look_up: Returns the rows of those keys that exist.
     """
-    records, following = first_records(len(rows) // _ROWS_PER_RECORD + 1)
-    if following is not None:
-        records = look_up([record_key(key) for key, _, _ in rows])
-    revisions = dict(expiring_revisions(records))
-    if not revisions:
-        return []
-    return [key for key, _, revision in rows if revisions.get(key) == revision]
+
+    prefix: bytes
+    start: bytes
+    first_rows: Callable[[int], tuple[list[Row], bytes | None]]
+    look_up: Callable[[Sequence[bytes]], Iterable[Row]]
+
+
+def page_with_expiry(keys: KeyRange, records: KeyRange, limit: int, *, only_expiring: bool) -> ExpiryPage:
+    """Return the first page of `keys`. Both ranges must read the same state."""
+    if not only_expiring:
+        rows, following = keys.first_rows(limit)
+        return rows, following, _ttls_of(rows, _records_for(rows, records))
+    record_rows, more_records = records.first_rows(FEW_RECORDS)
+    if more_records is None:
+        rows, following = _rows_named_by(record_rows, keys, limit)
+    else:
+        rows, following = keys.first_rows(limit)
+        record_rows = _records_for(rows, records)
+    ttls = _ttls_of(rows, record_rows)
+    return [row for row in rows if row[0] in ttls], following, ttls
+
+
+def _records_for(rows: Sequence[Row], records: KeyRange) -> list[Row]:
+    """Return the records of some rows, and perhaps others."""
+    record_rows, following = records.first_rows(len(rows) // _ROWS_PER_RECORD + 1)
+    if following is None:
+        return record_rows
+    return list(records.look_up([record_key(key) for key, _, _ in rows]))
+
+
+def _rows_named_by(record_rows: Iterable[Row], keys: KeyRange, limit: int) -> tuple[list[Row], bytes | None]:
+    named = [key for key, _ in expiring_revisions(record_rows) if key >= keys.start and key.startswith(keys.prefix)]
+    rows: list[Row] = []
+    size = 0
+    for key in sorted(named):
+        if len(rows) == limit or size >= PAGE_BYTES:
+            return rows, rows[-1][0]
+        for row in keys.look_up([key]):  # one at a time, because the values may be large
+            rows.append(row)
+            size += len(key) + len(row[1])
+    return rows, None
+
+
+def _ttls_of(rows: Sequence[Row], record_rows: Iterable[Row]) -> dict[bytes, Ttl]:
+    recorded = {
+        (record.key, record.key_revision(revision)): Ttl(record.ttl_ms, revision)
+        for key, value, revision in record_rows
+        if (record := record_of(key, value))
+    }
+    if not recorded:
+        return {}
+    return {key: ttl for key, _, revision in rows if (ttl := recorded.get((key, revision)))}

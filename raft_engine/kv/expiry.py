@@ -9,7 +9,8 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from threading import Lock
 from typing import Final, NamedTuple
 
 from raft_engine.common.ttl_keys import (
@@ -75,6 +76,8 @@ class AgeClock:
         """The monotonic time of the last sample."""
         self._indexes = array("q")
         self._times_s = array("d")
+        self._dropping = Lock()
+        """Keeps the two arrays in step for `left_ms`."""
 
     def sample(self, applied: int, monotonic_s: float) -> None:
         """Advance the clock, and note the applied index. The caller must read the time after the index."""
@@ -89,17 +92,24 @@ class AgeClock:
         # Among the samples that are older than any ttl, the newest speaks for all.
         needless = bisect_right(self._times_s, self.now_s - TTL_MAX_S) - 1
         if needless >= _DROPPED_TOGETHER:
-            del self._indexes[:needless], self._times_s[:needless]
+            with self._dropping:
+                del self._indexes[:needless], self._times_s[:needless]
 
     def forget(self) -> None:
         """Drop the samples, which makes every revision new."""
-        del self._indexes[:], self._times_s[:]
+        with self._dropping:
+            del self._indexes[:], self._times_s[:]
 
     def due_at_s(self, revision: int, ttl_ms: int) -> float:
         """Return when the ttl of a revision ends on this clock. Without a sample for it yet, it may end later."""
         position = bisect_left(self._indexes, revision)
         written_at_s = self._times_s[position] if position < len(self._times_s) else self.now_s
         return written_at_s + ttl_ms / 1000
+
+    def left_ms(self, revision: int, ttl_ms: int) -> int:
+        """Return how much is left of the ttl of a revision, or 0 if it is due. Any thread may call this method."""
+        with self._dropping:
+            return max(0, round((self.due_at_s(revision, ttl_ms) - self.now_s) * 1000))
 
 
 class StoredRecord(NamedTuple):
@@ -156,14 +166,16 @@ def is_expiry(data: bytes) -> bool:
 
 @dataclass
 class ExpiryCounts:
-    """What a node has done about expiring keys, for its metrics.
+    """What a node has done about expiring keys, for its metrics and lists.
 
     Attributes:
+        clock: The clock of the present engine.
         expired: The keys that this process has deleted as the leader.
         records: The records that the last pass left, or 0 unless the node leads.
         pass_s: How long that pass took, or 0 unless the node leads.
     """
 
+    clock: AgeClock = field(default_factory=AgeClock, kw_only=True)
     expired: int = 0
     records: int = 0
     pass_s: float = 0.0

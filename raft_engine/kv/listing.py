@@ -21,7 +21,7 @@ from raft_engine.common.ttl_keys import RECORD_PREFIX
 from raft_engine.kv.blocks import BLOCK_ROWS_MAX, PAGE_BYTES, Block, Row
 from raft_engine.kv.commands import KEY_BYTES_MAX
 from raft_engine.kv.database import Database, LookedUp
-from raft_engine.kv.expiring_rows import expiring_among
+from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.extension import library_path
 from raft_engine.kv.tables import ROWS_PER_STATEMENT, read_blocks, read_meta, read_rows, rows_of, size_of
 from raft_engine.kv.views import Item
@@ -88,12 +88,14 @@ class Span(msgspec.Struct, frozen=True):
             size += len(row[0]) + len(row[1])  # the key and the value
         return page, None
 
-    def rows_with_expiry(self, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
-        """Like `rows`, but also return the keys of the rows that have a ttl."""
-        rows, following = self.rows(limit)
+    def rows_with_expiry(self, limit: int, *, only_expiring: bool) -> ExpiryPage:
+        """Like `rows`, but also return the ttls of the rows."""
         changed_records = changes_from(self.layers, RECORD_PREFIX, RECORD_PREFIX)
         records = msgspec.structs.replace(self, start=RECORD_PREFIX, prefix=RECORD_PREFIX, changes=changed_records)
-        return rows, following, expiring_among(rows, records.rows, records.look_up)
+        return page_with_expiry(self.as_range(), records.as_range(), limit, only_expiring=only_expiring)
+
+    def as_range(self) -> KeyRange:
+        return KeyRange(self.prefix, self.start, self.rows, self.look_up)
 
     def look_up(self, keys: Sequence[bytes]) -> Iterator[Row]:
         """Yield the rows of some keys of this span, in any order."""

@@ -8,11 +8,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from functools import partial
 from itertools import islice, takewhile
 
 from raft_engine.common.ttl_keys import RECORD_PREFIX
-from raft_engine.kv.expiring_rows import expiring_among
+from raft_engine.kv.expiring_rows import ExpiryPage, KeyRange, page_with_expiry
 from raft_engine.kv.sorted_keys import SortedKeys
 from raft_engine.kv.store import REMEMBERED_MAX, KeyValueStore, Row, cut_to_page
 from raft_engine.kv.stream import decode_state, encode_state
@@ -85,10 +84,13 @@ class MemoryStore(KeyValueStore):
         with self._gate:
             return self._scan(prefix, after, limit)
 
-    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
+    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
         with self._gate:
-            rows, following = cut_to_page(*self._scan(prefix, after, limit))
-            return rows, following, expiring_among(rows, partial(self._scan, RECORD_PREFIX, b""), self._rows_of)
+            records = self._range(RECORD_PREFIX, b"")
+            return page_with_expiry(self._range(prefix, after), records, limit, only_expiring=only_expiring)
+
+    def _range(self, prefix: bytes, after: bytes) -> KeyRange:
+        return KeyRange(prefix, after + b"\0", lambda limit: cut_to_page(*self._scan(prefix, after, limit)), self._rows_of)
 
     def _scan(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None]:
         assert limit >= 1

@@ -42,6 +42,7 @@ from raft_engine.kv.commands import (
     decode_command,
 )
 from raft_engine.kv.digests import MARK_DATA, Digest, Digests
+from raft_engine.kv.expiring_rows import ExpiryPage
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, fingerprint_of
 from raft_engine.kv.hashing import Hashes
 from raft_engine.kv.known_damage import KnownDamage
@@ -210,8 +211,11 @@ class KeyValueStore(ABC):
         return cut_to_page(*self.scan(prefix, after, limit))
 
     @abstractmethod
-    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[Row], bytes | None, list[bytes]]:
-        """Like `scan`, but return about 4 MiB of rows, and also those of their keys that have a ttl in the same state."""
+    def scan_with_expiry(self, prefix: bytes, after: bytes, limit: int, *, only_expiring: bool = False) -> ExpiryPage:
+        """Like `scan`, but return about 4 MiB of rows, and also the ttls that they have in the same state.
+
+        With `only_expiring`, permanent keys are left out, so a page may be empty even if more pages follow.
+        """
 
     def scan_keys(self, prefix: bytes, after: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         """Like `scan`, but without values and revisions. A page may be short or empty, even if more

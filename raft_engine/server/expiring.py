@@ -63,7 +63,7 @@ class Expirer:
         self._store = store
         self._counts = counts
         self._monotonic = monotonic
-        self._clock = AgeClock()
+        self._clock = counts.clock = AgeClock()
         self._flag_revision: int | None = None
         self._flag_read_at: LogId | None = None
         """The last applied entry when `_flag_revision` was read."""

@@ -67,6 +67,9 @@ class _Line(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, gc=F
     value_base64: bytes | None = None
     revision: int | str | None = None
     expiring: bool | None = False
+    ttl_ms: int | None = None
+    ttl_left_ms: int | None = None
+    holder: dict[str, str | int] | None = None
     data: _Line | None = None
     schema: str = ""
     kind: str = ""

@@ -20,6 +20,7 @@ from raftctl.actions.lock_guard import KILL_AT, now
 from raftctl.advice import Advice, Command
 from raftctl.client.interface import find_key
 from raftctl.client.unconfirmed_changes import operator_and_host
+from raftctl.cluster.lock_holder import LockHolder, holder_in
 from raftctl.deadline import Deadline
 from raftctl.errors import CtlError, ExitCode, or_error
 from raftctl.session import Session
@@ -40,18 +41,6 @@ _LASTING: Final = frozenset({"not_supported", "not_found", "other_cluster", "wri
 """Errors that waiting does not cure, besides those of the command line, the configuration and the credentials."""
 
 
-class _Holder(msgspec.Struct, frozen=True):
-    """The value of the key. It leaves out the command, whose arguments may be secret.
-
-    Attributes:
-        id: Tells this holder from all others, also in containers that share their name and their process id.
-    """
-
-    holder: str
-    pid: int
-    id: str
-
-
 class KeyLock:
     """One lock, as one process takes it.
 
@@ -70,7 +59,7 @@ class KeyLock:
         self.renewed_at = 0.0
         self.was_broken = False
         with signals.deferred():
-            self._value = msgspec.json.encode(_Holder(operator_and_host(), os.getpid(), uuid.uuid4().hex))
+            self._value = msgspec.json.encode(LockHolder(operator_and_host(), os.getpid(), uuid.uuid4().hex))
         self._undecided_creation = ""
         """The request id of a creation that may have taken effect."""
         self._created_in = ""
@@ -157,12 +146,10 @@ class KeyLock:
         found = or_error(find_key, self._session.client, self._raw_key, "linearizable")
         if found is None or isinstance(found, CtlError):
             return f"the lock {key} is held"
-        try:
-            with signals.deferred():
-                holder = msgspec.json.decode(found.value, type=_Holder)
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        holder = holder_in(found.value)
+        if holder is None:
             return f"the key {key} exists, but another program wrote it, so it may never expire"
-        return f"the lock {key} is held by {printable(holder.holder)} (pid {holder.pid})"
+        return f"the lock {key} is held by {holder}"
 
     def busy(self) -> CtlError:
         """Return the error for a lock that is held."""

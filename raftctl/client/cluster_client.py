@@ -19,6 +19,7 @@ from __future__ import annotations
 import calendar
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 from urllib.parse import urlencode
@@ -80,6 +81,7 @@ class HttpClusterClient:
         self._http = http
         self._nodes = Discovery(http, endpoints, identity or ClusterIdentity())
         self._progress = ProgressSampler(http.deadline)
+        self._asks_leader_for_ttls = True
         self._asks_for_packed = True
         """Whether to ask for lists in the packed format. It becomes False when a node (0.2.0) refuses that format."""
 
@@ -466,15 +468,38 @@ class HttpClusterClient:
         return key_page(self._send_with_one_retry("GET", f"{path}&limit={min(limit, _JSON_KEYS_MAX)}"))
 
     def kv_list_with_expiry(
-        self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str
+        self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, only: bool = False, timed: bool = False
     ) -> models.KeyPage | None:
-        """Return a page of rows with its field `expiring`, or None if the node is too old for that."""
-        path = f"{_list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry=true"
+        """Return a page of rows with its field `expiring`, or None if the node is too old for that.
+
+        Args:
+            only: Leave out the permanent keys.
+            timed: Prefer the leader's page if a key expires. Each node counts a ttl from its own start at the earliest,
+                and the leader's count decides.
+        """
+        path = f"{_list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry={'only' if only else 'true'}"
         reply = self._send_with_one_retry("GET", path)
         if _is_parameter_unknown(reply):
             return None
         page = key_page(reply)
-        return None if page.expiring is None else page  # a proxy may have dropped the parameter
+        if page.expiring is None:  # a proxy has dropped the parameter
+            return None
+        is_from_follower = reply.headers.get("x-raft-leader") != reply.headers.get("x-raft-node")
+        if timed and page.expiring and is_from_follower and consistency != "stale":
+            return self._page_of_leader(path) or page
+        return page
+
+    def _page_of_leader(self, path: str) -> models.KeyPage | None:
+        """Return the leader's page. Once the leader has proved too old or out of reach, return None without asking."""
+        if not self._asks_leader_for_ttls:
+            return None
+        with suppress(CtlError):
+            leader = self._nodes.leader()
+            page = key_page(self._send(leader, self._nodes.url_of(leader), "GET", path, None, 0.0))
+            if page.expiring is not None:
+                return page
+        self._asks_leader_for_ttls = False
+        return None
 
     def kv_changes(self, url: str, start: bytes, *, is_prefix: bool, after: int | None, wait_s: float) -> models.ChangeList:
         """Return the changes of a key or a prefix from the node at `url`. Without `after`, return only the revision."""

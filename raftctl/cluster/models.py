@@ -720,9 +720,11 @@ class ChangeList(msgspec.Struct, frozen=True):
 
 
 class ExpiringKey(msgspec.Struct, frozen=True, gc=False):
-    """A key of a page that has a ttl."""
+    """A key of a page that has a ttl. A node before 0.8 does not tell how much of it is left."""
 
     key: bytes
+    ttl_ms: int | None = None
+    ttl_left_ms: int | None = None
 
 
 class KeyPage(msgspec.Struct, frozen=True):
@@ -744,6 +746,9 @@ class KeyPage(msgspec.Struct, frozen=True):
     undecided: frozenset[bytes] = frozenset()
     limited: bool = False
     usage: list[KeyGroup] | None = None
+
+    def ttls(self) -> dict[bytes, ExpiringKey]:
+        return {one.key: one for one in self.expiring or ()}
 
     def ttl_marks(self) -> dict[bytes, bool | None]:
         """Return True for each key with a ttl, and None for each undecided key. Permanent keys are left out."""

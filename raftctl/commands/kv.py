@@ -15,14 +15,14 @@ from msgspec.structs import replace
 
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raftctl.actions.coordination_support import requiring_coordination
-from raftctl.actions.expiring_keys import ExpiringKeys
+from raftctl.actions.expiring_keys import ExpiringKeys, with_ttl
 from raftctl.actions.key_changes import OWN_PREFIX
 from raftctl.actions.key_lines import VALUE_BYTES_MAX
 from raftctl.actions.key_requests import count_keys, pages, read_key, until_decided
 from raftctl.actions.key_usage import read_usage
 from raftctl.actions.roles import check_role
 from raftctl.advice import KEY, Advice, Command, Placeholder
-from raftctl.cluster.models import KeyPage, WriteReply
+from raftctl.cluster.models import KeyPage, Value, WriteReply
 from raftctl.commands.options import ConsistencyOption, KeyArgument, argument, option
 from raftctl.config.durations import parse_duration
 from raftctl.config.paths import path_of
@@ -34,12 +34,15 @@ from raftctl.output.render import Page
 from raftctl.output.tables import Column
 from raftctl.session import Session
 from raftctl.text import printable, typed_bytes
+from raftctl.views.key_ttls import TTL_COLUMNS, ttl_cells, ttl_fields
 from raftctl.views.key_usage import usage_table
 
 _ON_TERMINAL = 1000
 """The page size on a terminal. It is small, so that the first keys appear at once."""
 _TRY_FOR_S = 10.0
 """The default time for retries, which is long enough for an election and a slow disk. --timeout changes it."""
+_FORMATS_WITH_TTLS = frozenset({OutputFormat.WIDE, OutputFormat.JSON})
+"""JSON Lines is not among them, because `kv import` of earlier releases refuses a line with unknown fields."""
 _LONGER = "with a longer --timeout, the write is retried, and still takes effect only once"
 
 
@@ -118,7 +121,10 @@ def _show_nothing_to_delete(session: Session, key: str) -> None:
 
 @timeout_means(_TRY_FOR_S)
 def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "linearizable") -> None:
-    """Print a value. Piped output is byte-exact."""
+    """Print a value. Piped output is byte-exact.
+
+    With -o json, an expiring key also has its ttl, about how much of it is left, and a lock's holder.
+    """
     _check_consistency(consistency)
     try:
         found = until_decided(session, lambda: session.client.kv_get(typed_bytes(key), consistency=consistency))
@@ -131,7 +137,18 @@ def get(session: Session, key: KeyArgument, consistency: ConsistencyOption = "li
     if session.output.for_people:
         session.output.raw(found.value)
         return
-    session.output.show("kv", _data(key, found.value, found.revision), [], names=[key])
+    data = {} if session.settings.output is OutputFormat.NAME else _data_with_ttl(session, key, found, consistency)
+    session.output.show("kv", data, [], names=[key])
+
+
+def _data_with_ttl(session: Session, key: str, found: Value, consistency: str) -> dict[str, object]:
+    """Return the JSON of `kv get`. The value is shown even if its ttl cannot be read."""
+    try:
+        found, ttl = with_ttl(session, typed_bytes(key), found, consistency)
+    except CtlError as error:
+        session.output.warn(f"it is not known whether {printable(key)} has a ttl: {error.message}")
+        ttl = None
+    return _data(key, found.value, found.revision) | ({} if ttl is None else ttl_fields(ttl, found.value))
 
 
 @timeout_means(_TRY_FOR_S, "How long to wait for each page of keys")
@@ -141,56 +158,70 @@ def list_keys(
     limit: Annotated[int | None, option("--limit N", "Maximum number of keys; default: all.", min=1)] = None,
     count: Annotated[bool, option("--count", "Print only the number of keys.")] = False,
     consistency: ConsistencyOption = "linearizable",
+    expiring: Annotated[bool, option("--expiring", "List only keys with a ttl, and locks' holders.")] = False,
 ) -> None:
     """List keys and values, in byte order.
 
     With -o name, no values are read. A long list is read in pages, so it is not a snapshot of one
-    moment. In JSON, a key with a ttl has "expiring": true. The field is null if a node before 0.8
-    leaves that open.
+    moment. -o wide adds each ttl, and about how much of it is left. In JSON, a key with a ttl has
+    "expiring": true. The field is null if a node before 0.8 leaves that open.
     """
     _check_consistency(consistency)
     if count and limit is not None:
         raise usage("--count and --limit are mutually exclusive")
     if count:
-        number = count_keys(session, typed_bytes(prefix), consistency)
+        number = (_count_expiring if expiring else count_keys)(session, typed_bytes(prefix), consistency)
         session.output.show("kv-count", {"prefix": prefix, "count": number}, [str(number)], names=[number])
         return
-    _show_keys(session, prefix, limit, consistency)
+    _show_keys(session, prefix, limit, consistency, only_expiring=expiring)
 
 
-def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str) -> None:
+def _count_expiring(session: Session, prefix: bytes, consistency: str) -> int:
+    return sum(len(page.rows) for page in _read_expiring(session, prefix, None, consistency))
+
+
+def _show_keys(session: Session, prefix: str, limit: int | None, consistency: str, *, only_expiring: bool) -> None:
     """Print the keys with a prefix, each page as soon as it is read."""
-    wants_only_names = session.settings.output is OutputFormat.NAME
+    output_format = session.settings.output
+    shows_ttls = only_expiring or output_format in _FORMATS_WITH_TTLS
+    shows_values = not only_expiring or output_format is OutputFormat.WIDE
+    read = _read_expiring if only_expiring else _read_pages
     is_complete = True  # only the last page can tell, so `show_pages` asks for this after it has printed all pages
 
     def pages_to_show() -> Iterator[Page]:
         nonlocal is_complete
         key_count = 0
-        for page in _read_pages(session, typed_bytes(prefix), limit, consistency):
+        for page in read(session, typed_bytes(prefix), limit, consistency):
             key_count += len(page.rows or page.keys)
             if key_count == limit and page.next is not None:
                 is_complete = False
                 session.output.warn(f"only the first {limit} keys are shown (--limit)")
-            if wants_only_names:
-                yield Page(names=_escaped_texts(page.keys))
+            if output_format is OutputFormat.NAME:
+                yield Page(names=_escaped_texts(page.keys or [row[0] for row in page.rows]))
+            elif session.output.for_people:
+                yield _table_page(page, shows_ttls=shows_ttls, shows_values=shows_values)
             else:
-                yield _page(page, for_people=session.output.for_people)
+                yield _json_page(page, shows_ttls=shows_ttls)
 
     def fields_after_last_page() -> dict[str, object]:
         return {"complete": is_complete}
 
-    columns = [Column("KEY"), Column("REVISION", right=True), Column("VALUE")]
+    columns = [Column("KEY"), Column("REVISION", right=True)]
+    if shows_ttls:
+        columns += TTL_COLUMNS
+    if shows_values:
+        columns.append(Column("VALUE"))
     session.output.show_pages("kv-list", columns, pages_to_show(), fields_after_last_page)
 
 
 def _read_pages(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
-    """Yield pages with what the output format shows. Only JSON shows which keys expire."""
+    """Yield pages with what the output format shows. Names and the narrow table need no ttls."""
     page_keys = _ON_TERMINAL if sys.stdout.isatty() else None
-    if session.output.for_people or session.settings.output is OutputFormat.NAME:
+    if session.settings.output in {OutputFormat.TABLE, OutputFormat.NAME}:
         content = "rows" if session.output.for_people else "keys"
         yield from pages(session, prefix, content, limit=limit, page_keys=page_keys, consistency=consistency, ahead=True)
         return
-    reader = ExpiringKeys(session, prefix, consistency)
+    reader = ExpiringKeys(session, prefix, consistency, timed=session.settings.output in _FORMATS_WITH_TTLS)
     has_warned = False
     for page in reader.pages(prefix, limit=limit, page_keys=page_keys, ahead=True):
         is_hidden_by_proxy = reader.refusal is not None and not page.limited
@@ -200,18 +231,35 @@ def _read_pages(session: Session, prefix: bytes, limit: int | None, consistency:
         yield replace(page, undecided=frozenset()) if is_hidden_by_proxy else page
 
 
-def _page(page: KeyPage, *, for_people: bool) -> Page:
+def _read_expiring(session: Session, prefix: bytes, limit: int | None, consistency: str) -> Iterator[KeyPage]:
+    return ExpiringKeys(session, prefix, consistency, timed=True).expiring_pages(prefix, limit=limit)
+
+
+def _table_page(page: KeyPage, *, shows_ttls: bool, shows_values: bool) -> Page:
     rows = page.rows
-    if for_people:
-        keys = _escaped_texts([key for key, _value, _revision in rows])
-        values = _escaped_texts([value for _key, value, _revision in rows])
-        revisions = [str(revision) for _key, _value, revision in rows]
-        return Page(rows=list(zip(keys, revisions, values, strict=True)))
+    columns: list[Sequence[str]] = [
+        _escaped_texts([key for key, _value, _revision in rows]),
+        [str(revision) for _key, _value, revision in rows],
+    ]
+    if shows_ttls:
+        ttls = page.ttls()
+        cells = [ttl_cells(ttls.get(key), value, is_undecided=key in page.undecided) for key, value, _revision in rows]
+        columns += zip(*cells, strict=True)
+    if shows_values:
+        columns.append(_escaped_texts([value for _key, value, _revision in rows]))
+    return Page(rows=list(zip(*columns, strict=True)))
+
+
+def _json_page(page: KeyPage, *, shows_ttls: bool) -> Page:
+    rows = page.rows
+    ttls = page.ttls() if shows_ttls else {}
     marks = page.ttl_marks()
     items = [item_data(*row) for row in rows]
-    for (key, _value, _revision), item in zip(rows, items, strict=True):
+    for (key, value, _revision), item in zip(rows, items, strict=True):
         if key in marks or page.limited:  # programs with a limited credential rely on the field in every row
             item["expiring"] = marks.get(key, False)
+        if key in ttls:
+            item.update(ttl_fields(ttls[key], value))
     return Page(items)
 
 

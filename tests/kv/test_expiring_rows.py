@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from raft_engine.common.ttl_keys import record_key
-from raft_engine.kv import listing
+from raft_engine.kv import expiring_rows, listing
 from raft_engine.kv.commands import Delete
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.expiry import encode_expiring_put, encode_renewal
@@ -27,7 +27,8 @@ def expire(log, key):
 
 
 @pytest.mark.parametrize("touched", [8, 150], ids=["few records", "many records"])
-def test_exactly_the_rows_with_a_ttl_are_named(log, touched):
+def test_exactly_the_rows_with_a_ttl_are_named(log, touched, monkeypatch):
+    monkeypatch.setattr(expiring_rows, "FEW_RECORDS", 10)
     chance = random.Random(1)
     keys = [b"k%03d" % number for number in range(150)]
     for key in keys:
@@ -53,7 +54,16 @@ def test_exactly_the_rows_with_a_ttl_are_named(log, touched):
     for after, limit in ((b"", 1000), (b"k002", 5), (b"z", 1)):
         rows, following = log.store.scan(b"k", after, limit)
         expiring = [key for key, _, _ in rows if key in expected]
-        assert log.store.scan_with_expiry(b"k", after, limit) == (rows, following, expiring)
+        *page, ttls = log.store.scan_with_expiry(b"k", after, limit)
+        assert (*page, list(ttls)) == (rows, following, expiring)
+
+    log.append(encode_expiring_put(b"other", b"", 5000))
+    listed = []
+    after = b""
+    while after is not None:
+        rows, after, _ = log.store.scan_with_expiry(b"k", after, touched // 8, only_expiring=True)
+        listed += [key for key, _, _ in rows]
+    assert listed == sorted(expected)
 
 
 @pytest.mark.parametrize("kind", ["disk"])
@@ -71,4 +81,4 @@ def test_a_key_that_expires_during_the_read_is_still_marked(log, monkeypatch, is
         return page
 
     monkeypatch.setattr(listing.Span, "rows", read_and_expire)
-    assert log.store.scan_with_expiry(b"k", b"", 10) == ([(b"k", b"", 1)], None, [b"k"])
+    assert log.store.scan_with_expiry(b"k", b"", 10) == ([(b"k", b"", 1)], None, {b"k": (5000, 1)})

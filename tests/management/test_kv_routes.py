@@ -497,7 +497,8 @@ async def test_a_list_says_on_request_which_keys_expire(client):
     for query, marks in (("", [None, None]), ("&expiry=false", [None, None]), ("&expiry=true", [True, False])):
         assert [item.get("expiring") for item in (await client.get(f"/v1/kv?prefix=b/{query}")).json()["items"]] == marks
     body = msgspec.msgpack.decode((await client.get("/v1/kv?prefix=b/&expiry=true&packed=rows")).content)
-    assert (len(body["rows"]), body["expiring"], body["limited"]) == (2, [{"key": b"b/1"}], False)
+    ttl = {"key": b"b/1", "ttl_ms": 3_600_000, "ttl_left_ms": 3_600_000}
+    assert (len(body["rows"]), body["expiring"], body["limited"]) == (2, [ttl], False)
 
 
 @pytest.mark.parametrize("query", ["expiry", "expiry=yes", "expiry=true&packed=keys"])

@@ -47,6 +47,7 @@ REQUESTS = {
         ("/v1/kv?prefix=NAME&packed=count", ""),
         ("/v1/kv?prefix=NAME&packed=usage", ""),
         ("/v1/kv?prefix=NAME&expiry=true", ""),
+        ("/v1/kv?prefix=NAME&expiry=only", ""),
     ],
     "DELETE /v1/kv": [("/v1/kv?prefix=NAME&upto_revision=99", ""), ("/v1/kv?prefix_base64=BASE64&upto_revision=99", "")],
     "POST /v1/kv": [

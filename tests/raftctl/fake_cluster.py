@@ -24,7 +24,7 @@ import msgspec
 import respx
 
 from raft_engine.common.run_record import LOCK_KEY, decode_holder
-from raft_engine.common.ttl_keys import expiring_revisions
+from raft_engine.common.ttl_keys import expiring_revisions, record_of
 from raft_engine.management.protocol import schema
 from raftctl import __version__
 from raftctl.actions import survey
@@ -480,10 +480,12 @@ class FakeCluster:
         rows = [row for row in stored if row[0].startswith(query.get("prefix", b"")) and row[0] > query.get("after", b"")]
         page = rows[: int(query["limit"])]
         revisions = dict(expiring_revisions(stored))
+        records = filter(None, (record_of(key, value) for key, value, _ in stored))
+        ttls = {one.key: {"key": one.key, "ttl_ms": one.ttl_ms, "ttl_left_ms": one.ttl_ms // 2} for one in records}
         body = {
             "rows": page,
             "next": page[-1][0] if len(page) < len(rows) else None,
-            "expiring": [{"key": key} for key, _, revision in page if revisions.get(key) == revision],
+            "expiring": [ttls[key] for key, _, revision in page if revisions.get(key) == revision],
         }
         return httpx.Response(200, content=msgspec.msgpack.encode(body), headers={"content-type": "application/vnd.msgpack"})
 

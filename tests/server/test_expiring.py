@@ -113,6 +113,21 @@ def before_next_write(cluster, action):
     expirer._write = write
 
 
+async def test_a_list_counts_the_time_left_from_the_last_renewal(one):
+    async def times():
+        items = (await one.ask("GET", 1, "/v1/kv?expiry=only")).json()["items"]
+        return [(item["key"], item["ttl_ms"], item["ttl_left_ms"]) for item in items]
+
+    revision = await one.write("k")
+    await one.pass_time(2)
+    assert await times() == [("k", 5000, 3000)]
+    await one.renew("k", revision, "3s")
+    await one.pass_time(1)
+    assert await times() == [("k", 3000, 2000)]
+    await one.pass_time(3, sweeps=False)
+    assert await times() == [("k", 3000, 0)]
+
+
 async def test_a_key_goes_at_its_ttl_and_leaves_nothing(one):
     await one.write("k")
     assert one.stored() == [b"k", FLAG_KEY, record_key(b"k")]

@@ -763,7 +763,8 @@ class DeletionReply(msgspec.Struct, frozen=True):
 
 class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
     """One key with its value. If the key is not UTF-8, `key_base64` has it, and `key` is only an
-    approximation. With `expiry=true`, `expiring` says whether the key has a ttl.
+    approximation. With `expiry=true`, `expiring` says whether the key has a ttl. Such a key has `ttl_ms`, and
+    `ttl_left_ms`, which is an estimate by the answering node's clock. The leader's clock decides.
     """
 
     key: str
@@ -771,6 +772,8 @@ class KeyValueItem(msgspec.Struct, frozen=True, omit_defaults=True):
     revision: int
     key_base64: bytes | None = None
     expiring: bool | None = None
+    ttl_ms: int | None = None
+    ttl_left_ms: int | None = None
 
 
 class KeyValueList(msgspec.Struct, frozen=True):

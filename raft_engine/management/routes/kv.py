@@ -76,7 +76,7 @@ from raft_engine.management.protocol.request_response import (
 )
 from raft_engine.management.request_state import state_of
 from raft_engine.management.routes.changes import ChangeRoutes, selection_of, wait_of
-from raft_engine.management.routes.kv_expiry import read_renewed_revision, read_ttl_ms, read_wants_expiry, renewed_reply
+from raft_engine.management.routes.kv_expiry import read_expiry_scan, read_renewed_revision, read_ttl_ms, renewed_reply
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
     PACKED,
@@ -518,15 +518,13 @@ class KeyValueRoutes:
             )
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
-        with_expiry = read_wants_expiry(query)
+        expiry = read_expiry_scan(query, self._context.node.expiry.clock)
 
         def read_page(store: KeyValueStore) -> Reply:
             if packed is not None:
-                return packed_page(
-                    store, packed, prefix, after, limit, with_expiry=with_expiry, is_limited=caller.limit is not None
-                )
-            if with_expiry:
-                return json_reply(page(*store.scan_with_expiry(prefix, after, limit)))
+                return packed_page(store, packed, prefix, after, limit, expiry=expiry, is_limited=caller.limit is not None)
+            if expiry is not None:
+                return json_reply(page(*expiry.read(store, prefix, after, limit)))
             return json_reply(page(*store.scan(prefix, after, limit)))
 
         async def read() -> Reply:

@@ -7,12 +7,13 @@ import math
 from raft_engine.common.quantities import seconds
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
 from raft_engine.kv.commands import Applied, ConditionFailed
+from raft_engine.kv.expiry import AgeClock
 from raft_engine.kv.operator_keys import is_operators
 from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.conditions import read_preconditions
 from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import Fields, Receive, Reply, json_reply, printable, read_body
-from raft_engine.management.routes.kv_replies import condition_failed, written_reply
+from raft_engine.management.routes.kv_replies import ExpiryScan, condition_failed, written_reply
 from raft_engine.types.outcomes import WriteOutcome
 
 
@@ -76,11 +77,13 @@ def renewed_reply(outcome: WriteOutcome, revision: int) -> Reply:
     return written_reply(outcome, None)
 
 
-def read_wants_expiry(query: dict[str, bytes]) -> bool:
-    """Return whether a list is to say which of its keys have a ttl."""
+def read_expiry_scan(query: dict[str, bytes], clock: AgeClock) -> ExpiryScan | None:
+    """Return how a list finds the ttls of its keys, or None if they are not wanted."""
     expiry = query.get("expiry", b"false")
-    if expiry not in {b"true", b"false"}:
-        raise malformed("expiry must be true or false")
-    if expiry == b"true" and query.get("packed", b"rows") != b"rows":
-        raise malformed("expiry=true needs whole rows", "use packed=rows, or leave out packed")
-    return expiry == b"true"
+    if expiry == b"false":
+        return None
+    if expiry not in {b"true", b"only"}:
+        raise malformed("expiry must be true, false or only")
+    if query.get("packed", b"rows") != b"rows":
+        raise malformed(f"expiry={expiry.decode()} needs whole rows", "use packed=rows, or leave out packed")
+    return ExpiryScan(clock, only_expiring=expiry == b"only")

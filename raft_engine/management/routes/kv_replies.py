@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raft_engine.api.engine_view import outline_of
 from raft_engine.common.pacer import Pacer
+from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
+from raft_engine.kv.expiry import AgeClock
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.usage import usage_page
 from raft_engine.management.control import NodeControl
@@ -27,6 +29,28 @@ LIST_BYTES_MAX: Final = 4 * 1024 * 1024
 """A page ends earlier if its keys and values exceed this size."""
 PACKED: Final = (b"rows", b"revisions", b"keys", b"count", b"usage")
 """What a page in msgpack may hold: whole rows, rows without their values, only the keys, their number, or sums by prefix."""
+
+
+TtlFields = dict[str, int]
+"""The fields `ttl_ms` and `ttl_left_ms` of an expiring key."""
+
+
+class ExpiryScan(NamedTuple):
+    """Reads a list that has the parameter `expiry`."""
+
+    clock: AgeClock
+    only_expiring: bool
+
+    def read(
+        self, store: KeyValueStore, prefix: bytes, after: bytes, limit: int
+    ) -> tuple[list[Row], bytes | None, dict[bytes, TtlFields]]:
+        """Return the rows, the key after which to continue, and the fields of each expiring row. This method blocks."""
+        rows, following, ttls = store.scan_with_expiry(prefix, after, limit, only_expiring=self.only_expiring)
+        fields = {
+            key: {"ttl_ms": ttl.ttl_ms, "ttl_left_ms": self.clock.left_ms(ttl.since_revision, ttl.ttl_ms)}
+            for key, ttl in ttls.items()
+        }
+        return rows, following, fields
 
 
 def written_reply(outcome: WriteOutcome, repeat_key: bytes | None) -> Reply:
@@ -117,7 +141,7 @@ def condition_failed(result: ConditionFailed) -> ProblemError:
 
 
 def page(
-    found: Sequence[tuple[bytes, bytes, int]], following: bytes | None, expiring: Sequence[bytes] | None = None
+    found: Sequence[tuple[bytes, bytes, int]], following: bytes | None, expiring: Mapping[bytes, TtlFields] | None = None
 ) -> schema.KeyValueList:
     """Return as much of a scan as fits into one reply.
 
@@ -126,7 +150,6 @@ def page(
         following: The key after which the next page begins, or None if the scan has reached the end.
         expiring: The keys with a ttl, if the client has asked for them.
     """
-    with_ttl = set(expiring or ())
     items: list[schema.KeyValueItem] = []
     size = 0
     for key, value, revision in found:
@@ -135,20 +158,30 @@ def page(
             following = found[len(items) - 1][0]  # the page ends early, with the last key that has fitted
             break
         text, exact = key_as_text(key)
-        items.append(schema.KeyValueItem(text, value, revision, exact, None if expiring is None else key in with_ttl))
+        if expiring is None:
+            items.append(schema.KeyValueItem(text, value, revision, exact))
+        else:
+            items.append(schema.KeyValueItem(text, value, revision, exact, key in expiring, **expiring.get(key, {})))
     if following is None:
         return schema.KeyValueList(items, None)
     return schema.KeyValueList(items, *key_as_text(following))
 
 
 def packed_page(
-    store: KeyValueStore, content: bytes, prefix: bytes, after: bytes, limit: int, *, with_expiry: bool, is_limited: bool
+    store: KeyValueStore,
+    content: bytes,
+    prefix: bytes,
+    after: bytes,
+    limit: int,
+    *,
+    expiry: ExpiryScan | None,
+    is_limited: bool,
 ) -> Reply:
     """Return a page in msgpack that holds only the parts named by `content`, which is one of
     `PACKED`. This function blocks.
 
     Args:
-        with_expiry: Whether a page of `rows` also names the keys with a ttl.
+        expiry: Reads a page of `rows` that also names the keys with a ttl.
         is_limited: Whether the client is limited to prefixes.
     """
     pacer = Pacer()
@@ -160,9 +193,9 @@ def packed_page(
         body["usage"], body["next"] = usage_page(store, prefix, after, limit)
     elif content == b"keys":
         body["keys"], body["next"] = store.scan_keys(prefix, after, limit)
-    elif with_expiry:
-        body["rows"], body["next"], expiring = store.scan_with_expiry(prefix, after, limit)
-        body["expiring"] = [{"key": key} for key in expiring]
+    elif expiry is not None:
+        body["rows"], body["next"], expiring = expiry.read(store, prefix, after, limit)
+        body["expiring"] = [{"key": key, **fields} for key, fields in expiring.items()]
         body["limited"] = is_limited
     elif content == b"rows":
         body["rows"], body["next"] = store.scan_packed(prefix, after, limit)

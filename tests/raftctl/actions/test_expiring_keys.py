@@ -293,3 +293,60 @@ def test_doctor_reports_expiring_keys_after_a_downgrade(cluster, raftctl, monkey
         status["version"] = "0.6.0"
     rules = [one["rule"] for one in raftctl("doctor -o json", code=None).data["findings"]]
     assert ("expiry" in rules) == has_ttl
+
+
+@pytest.fixture
+def lock(cluster, keys):
+    cluster.keys[b"z"] = (b'{"holder":"ann@web1","pid":7,"id":"x"}', 3)
+
+
+def test_get_shows_the_ttl_and_the_holder(lock, any_release, raftctl):
+    data = raftctl("kv get z -o json").data
+    assert (data["ttl_ms"], data["holder"]) == (5000, {"name": "ann@web1", "pid": 7})
+    assert "ttl_ms" not in raftctl("kv get a/overwritten -o json").data
+
+
+def test_get_never_shows_the_neighbour_of_a_key_that_has_just_expired(cluster, keys, raftctl):
+    keys[b"zz"] = (b"other", 9)
+
+    def expire(request):
+        if "expiry" in request.url.params:
+            del keys[b"z"]
+
+    cluster.hooks.append(expire)
+    ran = raftctl("kv get z -o json")
+    assert (ran.data["value"], len(ran.document["warnings"])) == ("v", 1)
+
+
+def table(ran):
+    return [" ".join(line.split()) for line in ran.out.splitlines()]
+
+
+def test_a_wide_list_shows_the_ttls(keys, raftctl):
+    assert table(raftctl("kv list a/ -o wide"))[2:] == ["a/plain 6 - - - v", "a/renewed 7 5.0 s 2.5 s - v"]
+
+
+def test_an_earlier_node_tells_all_but_the_time_left(lock, earlier, raftctl):
+    lines = ["KEY REVISION TTL LEFT HOLDER", "a/renewed 7 5.0 s ? -", "z 3 5.0 s ? ann@web1 (pid 7)"]
+    assert table(raftctl("kv list --expiring")) == lines
+
+
+@pytest.mark.parametrize(
+    ("words", "lines"), [("", ["a/renewed", "z"]), ("--limit 1", ["a/renewed"]), ("--count", ["2"]), ("a/p", [])]
+)
+def test_expiring_leaves_out_permanent_keys(keys, raftctl, words, lines):
+    assert raftctl(f"kv list --expiring {words} -o name").out.split() == lines
+
+
+def test_expiring_is_refused_if_the_ttls_are_hidden(keys, limited, raftctl):
+    assert raftctl("kv list a/ --expiring", code=12).out == ""
+
+
+def test_an_import_skips_a_listing_of_locks(lock, raftctl, tmp_path):
+    (tmp_path / "listing").write_text(raftctl("kv list --expiring -o jsonl").out)
+    assert raftctl(f"kv import {tmp_path / 'listing'} -o json").data["written"] == 0
+
+
+def test_plain_json_lines_have_only_the_fields_that_0_7_imports(lock, raftctl):
+    item = json.loads(raftctl("kv list z -o jsonl").out)["data"]
+    assert item.keys() == {"key", "value", "value_base64", "revision", "expiring"}
