@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import httpx
+from curves import CALM, fill
 from rows import Group, Options, Row, turns, wait_for_all
 from systems import BIN, CLUSTER, ROOT, TLS_EVERYWHERE, BenchError, Ours, importing, installed_build, tree_of
 
 PATRONICTL = "patronictl --help"
 PIP = "pip --version"
 MINIMAL = "minimal Typer program"
+LISTING = "kv list"
 ON_TERMINAL = "status on a terminal"
 TAB_KEY = {"_RAFTCTL_COMPLETE": "complete_bash", "COMP_WORDS": "raftctl sta", "COMP_CWORD": "1"}
 START_UP_ROUNDS = 15
@@ -76,6 +78,18 @@ def over_tls(options: Options) -> Iterator[Row]:
             )
 
 
+def usage(options: Options) -> Iterator[Row]:
+    """`kv usage` of a million keys, beside `kv list` with their values. One node answers both, so only one runs."""
+    tree = installed_build()
+    with Ours(CALM, tree=tree, nodes=1) as system:
+        fill(system.urls[system.leader()], 0, options.usage_keys)
+        environment = _environment(system, tree)
+        runs = {"ours": _program("raftctl kv usage", environment), LISTING: _program(f"raftctl {LISTING}", environment)}
+        runs["ours"]()  # writes the bytecode, and fills the page cache
+        row = Row(f"raftctl kv usage, {options.usage_keys:,} keys: start to end", "ms", {LISTING: 1.0}, below=True)
+        yield _timed(row, runs, options.rounds)
+
+
 def _trees(options: Options) -> dict[str, Path]:
     return {"ours": installed_build()} | ({options.beside: tree_of(options.beside)} if options.beside else {})
 
@@ -122,4 +136,4 @@ def _children_s() -> float:
     return used.ru_utime + used.ru_stime
 
 
-COMMAND_GROUPS: dict[str, Group] = {"command-line": start_up, "command-line-tls": over_tls}
+COMMAND_GROUPS: dict[str, Group] = {"command-line": start_up, "command-line-tls": over_tls, "kv-usage": usage}

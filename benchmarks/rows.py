@@ -56,6 +56,7 @@ class Options:
     sizes: Sequence[str] = ("keys", "bytes")
     systems: Sequence[str] = ("ours", "etcd")
     """What the groups `operations` and `rejoin` measure."""
+    usage_keys: int = 1_000_000
     expiring_keys: int = 100_000
     crowds: Sequence[tuple[int, int]] = ((500, 64), (5000, 128))
     """Each number of watchers for `watcher-memory`, with its goal in MiB."""

@@ -68,6 +68,7 @@ QUICK_TLS_S = 4.0
 """In one second, a busy machine may not get beyond the handshakes."""
 QUICK_SIZES = ("2000x100",)
 QUICK_EXPIRING_KEYS = 2000
+QUICK_USAGE_KEYS = 2000
 QUICK_CROWDS = ((50, 64),)
 BUSY_PROCESSORS = 0.5
 """If other programs use more processors than this, the machine is busy."""
@@ -153,6 +154,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             options.tls,
             options.beside,
             expiring_keys=QUICK_EXPIRING_KEYS,
+            usage_keys=QUICK_USAGE_KEYS,
             crowds=QUICK_CROWDS,
         )
         if options.quick

@@ -168,7 +168,7 @@ def _blocks_for_users(rows: Rows, sections: dict[str, Rows]) -> dict[str, str]:
         ),
         "operations": _operations(rows) + _note(_etcd_versions(sections["operations"]), _elections(rows)),
         "rejoin": _beside_etcd(sections["rejoin"], _sha_instructions(rows)),
-        "command-line": _with_peers(sections["command-line"], "patronictl|pip"),
+        "command-line": _with_peers(sections["command-line"], "patronictl|pip|kv list"),
         "library": _with_peers(sections["library"], "PySyncObj") + _note(_elections_in_snapshots(rows[_STALL])),
         "compiled": _gain_of_compiling(below(rows, _PUTS)),
     }

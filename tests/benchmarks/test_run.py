@@ -281,6 +281,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
         "results",
         "command-line",
         "command-line-tls",
+        "kv-usage",
         "operations",
         "rejoin",
         "rejoin-tls",
