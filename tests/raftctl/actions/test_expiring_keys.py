@@ -15,7 +15,7 @@ from raftctl.actions import expiring_keys, key_changes, key_requests
 from raftctl.actions.key_lines import encode_line
 from raftctl.commands import doctor
 from tests.raftctl.backups import backup_of
-from tests.raftctl.fake_cluster import problem
+from tests.raftctl.fake_cluster import node_of, problem, url
 
 NEW = 5000
 """A revision after the start of a command."""
@@ -350,3 +350,17 @@ def test_an_import_skips_a_listing_of_locks(lock, raftctl, tmp_path):
 def test_plain_json_lines_have_only_the_fields_that_0_7_imports(lock, raftctl):
     item = json.loads(raftctl("kv list z -o jsonl").out)["data"]
     assert item.keys() == {"key", "value", "value_base64", "revision", "expiring"}
+
+
+@pytest.mark.parametrize(("is_leader_old", "left_ms"), [(False, 1), (True, 2)])
+def test_the_time_left_is_the_leaders_if_it_tells(cluster, keys, raftctl, is_leader_old, left_ms):
+    def page_of_node(request):
+        node = node_of(request)
+        if node == 1 and is_leader_old:
+            return problem(400, "unknown_parameter")
+        page = {"rows": [(b"z", b"v", 3)], "expiring": [{"key": b"z", "ttl_ms": 5000, "ttl_left_ms": node}]}
+        headers = {"content-type": "application/vnd.msgpack", "x-raft-node": str(node), "x-raft-leader": "1"}
+        return httpx.Response(200, content=msgpack.encode(page), headers=headers)
+
+    cluster._key_value = page_of_node
+    assert raftctl(f"kv list --expiring -e {url(2)} -o json").data["items"][0]["ttl_left_ms"] == left_ms
