@@ -36,7 +36,7 @@ def test_a_prefix_is_broken_down(keys, raftctl):
     assert raftctl("kv usage b/ -o name").out.split() == ["b/x/", "b/y/"]
 
 
-def test_an_empty_store_has_a_total(raftctl):
+def test_an_empty_store_has_a_total(cluster, raftctl):
     assert raftctl("kv usage -o json").data["keys"] == 0
 
 
