@@ -219,7 +219,7 @@ _OBSERVE: Final = {
     "health": Entry("status.health", "Check the health of the cluster.", Listed.BY_NAME, example="--wait --timeout 2m", etcd=Works()),
     "doctor": Entry("doctor.doctor", "Find problems, and print the command that fixes each.", etcd=Works(reads_quota=True)),
     "top": Entry(
-        "top.top", "Show write rate, lag and events, refreshed continuously.", Listed.BY_NAME, example="--interval 500ms --count 3",
+        "top.top", "Show write rate, lag, load by credential and events, live.", Listed.BY_NAME, example="--interval 500ms --count 3",
         etcd=Works(),
     ),
     "watch": Entry(

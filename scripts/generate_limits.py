@@ -8,7 +8,7 @@ from typing import Final
 from raft_engine.common import token_lines, ttl_keys
 from raft_engine.config import Config
 from raft_engine.kv import commands, recent, store
-from raft_engine.management import admission, authentication, events, large_replies
+from raft_engine.management import admission, authentication, client_load, events, large_replies
 from raft_engine.management.http import connection, flow, parser
 from raft_engine.management.protocol import request_response
 from raft_engine.management.routes import changes, kv, kv_replies
@@ -96,6 +96,11 @@ LIMITS: Final = {
             "changes that a node keeps",
             f"The latest {size(recent.WINDOW_BYTES)} of writes, each counted with about 110 bytes more than its keys and values",
             "A client that is further behind gets status 410, and starts over.",
+        ),
+        (
+            "[names of credentials in the metrics](observing.md#load-by-credential)",
+            f"{client_load.NAMES_MAX}",
+            f"The node drops revoked names, and counts any further names together as `{client_load.OTHERS}`.",
         ),
         ("unused connection", f"{connection.KEEP_ALIVE_S} s", "The node closes the connection."),
         (

@@ -35,6 +35,7 @@ def example() -> str:
     node.alarms = (Alarm("low_space", ""),)
     context = Context(node)
     context.requests["GET", "/livez", 200] += 1
+    context.loads["billing"].reads += 1
     return exposition(context, Counts(1, 1, backed_up_at=1.0))
 
 

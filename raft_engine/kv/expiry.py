@@ -173,9 +173,11 @@ class ExpiryCounts:
         expired: The keys that this process has deleted as the leader.
         records: The records that the last pass left, or 0 unless the node leads.
         pass_s: How long that pass took, or 0 unless the node leads.
+        lag_s: How long a key may have been due under this leader. Unlike `pass_s`, it grows while passes hang or fail.
     """
 
     clock: AgeClock = field(default_factory=AgeClock, kw_only=True)
     expired: int = 0
     records: int = 0
     pass_s: float = 0.0
+    lag_s: float = 0.0

@@ -160,7 +160,8 @@ class ManagementApp:
             try:
                 body = decode_json(parsed.body, parsed.fields, self._decoders[endpoint.path])
                 # A method call needs no parameters of the query or the path, so both dictionaries are empty.
-                reply = await endpoint.handle(Call(context, self.events, body, {}, {}, parsed.fields, parsed.wait_s))
+                call = Call(context, self.events, body, {}, {}, parsed.fields, parsed.wait_s, parsed.credential)
+                reply = await endpoint.handle(call)
             finally:
                 context.bodies.give_back(len(parsed.body))
             await self.reply_result(scope, receive, send, reply)
@@ -360,12 +361,14 @@ class _EndpointApp:
             fields.range = None  # Range only applies to GET (RFC 9110 14.2)
         app = self._app
         caller = app.context.admit(scope, endpoint.role, endpoint.reach)
+        if endpoint.role is Role.READ and not endpoint.is_method_call:  # the route of a batch counts each of its calls
+            app.context.loads[caller.name].reads += 1
         query = read_query(scope["query_string"], endpoint.parameters)
         state.can_redirect = "forward" in endpoint.parameters
         state.wants_redirect = wants_redirect(query)
         wait_s = parse_duration(query["wait"], "wait") if "wait" in query else endpoint.default_wait_s
         body_not_read_yet = None  # `_handle_mutation` fills it in
-        call = Call(app.context, app.events, body_not_read_yet, query, scope["path_params"], fields, wait_s)
+        call = Call(app.context, app.events, body_not_read_yet, query, scope["path_params"], fields, wait_s, caller.name)
         if not endpoint.has_tag:
             check_untagged(fields, scope["method"])
         # `mutates` is true for any method but GET. A query of the class is a POST, and only its role shows that it reads.

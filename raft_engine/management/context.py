@@ -13,6 +13,7 @@ from raft_engine.errors import RaftError
 from raft_engine.kv.digests import Digest
 from raft_engine.management.admission import Bodies
 from raft_engine.management.authentication import NOBODY, Authentication, Caller, check_again
+from raft_engine.management.client_load import ClientLoads
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import expectation_of, metrics_of, unmet_expectation
 from raft_engine.management.idempotency import Replays
@@ -66,6 +67,7 @@ class Context:
         self.watchers: Final = Watchers(node, self.raft)
         self.requests: Final[defaultdict[tuple[str, str, int], int]] = defaultdict(int)
         """The number of replies by method, route (never the path itself) and status."""
+        self.loads: Final = ClientLoads(lambda: node.security)
         self.stopping = False
         # The node's own part of the status when `etag` last looked at it, and how often that part has changed.
         self._node_seen: object = None
@@ -108,6 +110,7 @@ class Context:
             return NOBODY
         caller = self._identify(scope, needed, None if reach is None else ())
         state = state_of(scope)
+        state.credential = caller.name
         state.role = needed if state.role is None else max(needed, state.role)
         if caller.limit is not None and reach is not None:
             self.admit_reach(scope, reach(scope))

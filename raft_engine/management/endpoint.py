@@ -32,6 +32,7 @@ class Call(msgspec.Struct, frozen=True):
         path: The parameters in the path.
         fields: The HTTP headers.
         wait_s: How long to wait for the effect.
+        credential: The name under which the client's load is counted.
     """
 
     context: Context
@@ -41,6 +42,7 @@ class Call(msgspec.Struct, frozen=True):
     path: dict[str, Any]
     fields: Fields
     wait_s: float
+    credential: str = ""
 
     @property
     def expect(self) -> Expectation:
@@ -128,6 +130,7 @@ class FastPathCall(msgspec.Struct, frozen=True):
     fields: Fields
     wait_s: float
     body: bytes
+    credential: str
 
 
 class Routes:

@@ -43,6 +43,7 @@ class RequestState(msgspec.Struct):
         fields: The headers; None if they could not be read. A route uses `headers`, which is never None.
         proxy: The address of the trusted proxy that the request came through.
         route: The route under which the metrics count the request.
+        credential: The name of the admitted client's credential; empty if the node has no tokens.
         role: The highest role for which the request was admitted; None before it was admitted.
         reach: The keys and prefixes for which a limited credential was admitted; None for any other client.
         checked_under: The access rules under which the periodic check last found the request admissible.
@@ -67,6 +68,7 @@ class RequestState(msgspec.Struct):
     fields: Fields | None = None
     proxy: str | None = None
     route: str = NOT_MATCHED
+    credential: str = ""
     role: Role | None = None
     reach: Sequence[bytes] | None = None
     checked_under: Security | None = None

@@ -22,6 +22,7 @@ from raft_engine.api.raft import Raft
 from raft_engine.common.tasks import settle
 from raft_engine.kv.recent import Advance, ChangeWindow
 from raft_engine.management.admission import Presence, descriptors_max, polls_max
+from raft_engine.management.client_load import ClientLoad
 from raft_engine.management.control import NodeControl
 from raft_engine.management.leader_changes import repeat_read
 from raft_engine.management.protocol.problems import IF_IT_LASTS, ProblemError, as_problem, unreadable
@@ -256,8 +257,8 @@ class Watchers:
         self._is_closed = False
 
     @contextmanager
-    def counting(self, presence: Presence | None) -> Iterator[None]:
-        """Count a poll that may wait.
+    def counting(self, presence: Presence | None, load: ClientLoad) -> Iterator[None]:
+        """Count a poll that may wait, for the node and in its client's load.
 
         Raises:
             ProblemError: Too many polls wait.
@@ -270,10 +271,12 @@ class Watchers:
         if presence is not None:
             presence.join(self.connections)
         self.count += 1
+        load.polls += 1
         try:
             yield
         finally:
             self.count -= 1
+            load.polls -= 1
 
     def feed(self) -> Feed:
         """Return the feed of the running engine.

@@ -68,6 +68,8 @@ class Expirer:
         self._flag_read_at: LogId | None = None
         """The last applied entry when `_flag_revision` was read."""
         self._last_pass: _Pass | None = None
+        self._swept_upto_s = 0.0
+        """The time on the clock up to which all due keys are deleted, or were another leader's to delete."""
         self._has_failed = False
 
     async def run(self) -> None:
@@ -130,6 +132,8 @@ class Expirer:
         await self._raft.read_index(timeout_s=STEP_MAX_S)
         index = store.last_applied.index  # before the time is read, or a pause in between would age the newest entries
         self._clock.sample(index, self._monotonic())
+        if self._leads:
+            self._counts.lag_s = self._clock.now_s - self._swept_upto_s
         return True
 
     @property
@@ -140,6 +144,11 @@ class Expirer:
         self._last_pass = None
         self._counts.records = 0
         self._counts.pass_s = 0.0
+        self._note_swept(self._clock.now_s)
+
+    def _note_swept(self, upto_s: float) -> None:
+        self._swept_upto_s = upto_s
+        self._counts.lag_s = self._clock.now_s - upto_s
 
     # -- the leader --------------------------------------------------------------------------------
 
@@ -154,7 +163,9 @@ class Expirer:
             return
         last = self._last_pass
         if last is not None and last.flag_revision == flag_revision and self._clock.now_s < last.next_due_s:
+            self._note_swept(self._clock.now_s)
             return
+        begun_on_clock_s = self._clock.now_s
         begun = time.monotonic()
         record_count = 0
         next_due_s = math.inf
@@ -171,6 +182,7 @@ class Expirer:
         self._last_pass = _Pass(flag_revision, next_due_s)
         self._counts.records = record_count
         self._counts.pass_s = time.monotonic() - begun
+        self._note_swept(begun_on_clock_s)
 
     async def _sweep_page(self, after: bytes) -> tuple[list[float], bytes | None]:
         """Delete what is due in the next page. Return when its other records are due, and where the next page begins."""

@@ -156,14 +156,27 @@ class HttpClusterClient:
         """Return each node's metrics in the Prometheus text format, or the node's error."""
         return self._get_each(nodes, "/metrics", bytes)
 
+    def poll_metrics(self, nodes: Sequence[int]) -> Mapping[int, bytes]:
+        """Return the metrics of the nodes that send them within the time limit of a poll."""
+        replies = self._get_each(nodes, "/metrics", bytes, within_s=self._http.poll_timeout_s)
+        return {node: one for node, one in replies.items() if isinstance(one, bytes)}
+
     def _get_each(
-        self, nodes: Sequence[int], path: str, kind: type[T], headers: Mapping[str, str] | None = None, wait_s: float = 0.0
+        self,
+        nodes: Sequence[int],
+        path: str,
+        kind: type[T],
+        headers: Mapping[str, str] | None = None,
+        wait_s: float = 0.0,
+        within_s: float | None = None,
     ) -> Mapping[int, T | CtlError]:
         """Ask several nodes at once; return the reply or the error of each."""
         urls = {node: self._nodes.url_of(node) for node in nodes}
 
         def ask(node: int) -> Reply:
-            return send_to_node(self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s)
+            return send_to_node(
+                self._http, node, "GET", urls[node] + path, headers=headers, wait_s=wait_s, within_s=within_s
+            )
 
         # The replies are decoded outside `ask`, because the first use of a type by msgspec is not thread-safe.
         results: dict[int, T | CtlError] = {}

@@ -1,4 +1,4 @@
-"""top: rates, lag and events of the cluster, refreshed continuously."""
+"""top: rates, lag, load and events of the cluster, refreshed continuously."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from typing import Annotated
 
 import msgspec
 
+from raftctl.cluster.client_load import Load, LoadMeter
 from raftctl.cluster.observation import Observation
 from raftctl.commands.options import option
 from raftctl.config.durations import parse_duration
@@ -32,7 +33,7 @@ def top(
     interval: Annotated[str, option("--interval TIME", "Time between samples.")] = "1s",
     count: Annotated[int | None, option("--count N", "Stop after this many samples.", min=1)] = None,
 ) -> None:
-    """Show write rate, lag and events, refreshed continuously. Press q to quit.
+    """Show write rate, lag, load by credential and events, live. Press q to quit.
 
     Piped output has one line per sample. For JSON, add -o json or -o jsonl. With --count, the exit code is
     4 if no node answers the last poll.
@@ -40,6 +41,7 @@ def top(
     every_s = max(0.05, parse_duration(interval, "--interval"))
     on_screen = sys.stdout.isatty() and session.output.for_people and os.environ.get("TERM") != "dumb"
     sampler = Sampler()
+    meter = LoadMeter()
     recent_events: deque[str] = deque(maxlen=_EVENTS_MAX)
     poll_count = 0
     try:
@@ -47,7 +49,7 @@ def top(
             while True:
                 begun = time.monotonic()
                 observed = session.client.observe()
-                sample = sampler.take(begun, observed)
+                sample = sampler.take(begun, observed, _load(session, observed, meter))
                 recent_events.extend(f"{time.strftime('%H:%M:%S')}  {text}" for text in sample.changes)
                 _show(session, screen, observed, sample, sampler, recent_events)
                 poll_count += 1
@@ -61,6 +63,14 @@ def top(
                     return
     except KeyboardInterrupt:
         session.exit_code = ExitCode.INTERRUPTED
+
+
+def _load(session: Session, observed: Observation, meter: LoadMeter) -> Load | None:
+    if observed.is_etcd:
+        return None
+    asked_at_s = time.monotonic()
+    metrics = session.engine.poll_metrics([status.node_id for status in observed.statuses])
+    return meter.take(asked_at_s, observed, metrics)
 
 
 def _pause(screen: Screen | None, seconds: float) -> bool:

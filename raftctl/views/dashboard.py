@@ -18,10 +18,11 @@ from typing import Any, Final, Self
 
 from raftctl import signals
 from raftctl.checks.limits import tolerates
+from raftctl.cluster.client_load import CredentialLoad, Load
 from raftctl.cluster.majority import majority
 from raftctl.output.folding import folded
 from raftctl.output.tables import Column, Table, Tone, paint, plain
-from raftctl.text import human_ms, printable
+from raftctl.text import counted, human_bytes, human_ms, node_list, printable
 from raftctl.views.cluster import STATE_TONES, condition_tone
 from raftctl.views.samples import NodeSample, Sample, Sampler, sparkline
 
@@ -32,6 +33,11 @@ _CURSOR_HOME: Final = "\x1b[H"
 _ERASE_REST_OF_LINE: Final = "\x1b[K"
 _ERASE_BELOW: Final = "\x1b[J"
 _TITLES: Final = ("NODE", "ROLE", "STATE", "TERM", "APPLIED", "/S", "LAG", "CONTACT")
+_LOAD_TITLES: Final = ("CREDENTIAL", "READS/S", "WRITES/S", "WRITTEN/S", "WRITTEN", "POLLS")
+_LOAD_NUMBERS_WIDTH: Final = 50
+_EVENTS_HEIGHT_MIN: Final = 5
+"""The lines that the table of credentials leaves for events, if there are any."""
+_NAMES_IN_LINE: Final = 3
 _NARROW: Final = 72
 """A terminal that is narrower than this shows only numbers."""
 _SPARE_WIDTH_FOR_NOTE: Final = 8
@@ -69,6 +75,9 @@ def lines(
         shown += [(part, Tone.WARN) for part in folded(about_run, width, "  ").split("\n")]
     shown += [(_commit(sample, sampler, width, unicode=unicode), Tone.PLAIN), ("", Tone.PLAIN)]
     shown += _table(sample, sampler, width, unicode=unicode)
+    if sample.load is not None:
+        kept_for_events = len(_event_lines(happened, _EVENTS_HEIGHT_MIN))
+        shown += _load_lines(sample.load, width, height - len(shown) - kept_for_events)
     shown += _event_lines(happened, height - len(shown))
     return [(printable(text)[:width], tone) for text, tone in shown[:height]]
 
@@ -88,6 +97,54 @@ def _event_lines(events: Sequence[str], height: int) -> list[Line]:
     if not events or room <= 0:
         return []
     return heading + [(f"  {text}", Tone.PLAIN) for text in list(events)[-room:]]
+
+
+def _load_lines(load: Load, width: int, height: int) -> list[Line]:
+    """Return a table of the busiest credentials, in at most `height` lines. Return nothing if no row fits."""
+    notes = [_not_counted(load)] if load.missing_nodes else []
+    room = height - len(notes) - 2  # an empty line and the titles
+    if len(load.credentials) > room:
+        room -= 1
+        notes.insert(0, f"and {len(load.credentials) - room} more; -o json lists all")
+    if room <= 0 or not (load.credentials or notes):
+        return []
+    name_width = max(len(_LOAD_TITLES[0]), width - _LOAD_NUMBERS_WIDTH)
+    columns = [Column(title, right=title != "CREDENTIAL") for title in _LOAD_TITLES]
+    head, *rows = plain(Table(columns, [_load_cells(one, name_width) for one in load.credentials[:room]])).split("\n")
+    return [("", Tone.PLAIN), (head, Tone.STRONG), *((text, Tone.PLAIN) for text in (*rows, *notes))]
+
+
+def _load_cells(load: CredentialLoad, name_width: int) -> tuple[str, ...]:
+    name = printable(load.name)
+    return (
+        name if len(name) <= name_width else f"{name[: name_width - 3]}...",
+        _number(load.reads_per_s),
+        _number(load.writes_per_s),
+        _size(load.written_bytes_per_s),
+        _size(load.written_bytes),
+        _number(load.polls),
+    )
+
+
+def _load_phrases(load: Load) -> list[str]:
+    """Return the load of the busiest credentials, for a pipe. Idle ones are left out."""
+    phrases = [
+        f"{one.name}: {_number(one.reads_per_s)} reads/s, {_number(one.writes_per_s)} writes/s, "
+        f"{_size(one.written_bytes_per_s)}/s written, {counted(one.polls, 'poll')}"
+        for one in load.credentials[:_NAMES_IN_LINE]
+        if one.requests_per_s or one.polls
+    ]
+    if phrases and load.missing_nodes:
+        phrases.append(_not_counted(load))
+    return phrases
+
+
+def _not_counted(load: Load) -> str:
+    return f"without the clients of {node_list(load.missing_nodes)} (no answer, or a version before 0.8)"
+
+
+def _size(count: float | None) -> str:
+    return "-" if count is None else human_bytes(round(count))
 
 
 def _leader(sample: Sample) -> str:
@@ -163,7 +220,8 @@ def plain_line(sample: Sample) -> str:
     lag = f"lag at most {max(lags)}" if lags else "lag unknown"
     rate = _number(sample.committed_per_s)
     text = f"{_leader(sample)}; {sample.up} of {sample.voters} up; committed {sample.committed} ({rate}/s); {lag}; {sample.condition}"
-    return printable("; ".join([text, *sample.changes]))
+    load = [] if sample.load is None else _load_phrases(sample.load)
+    return printable("; ".join([text, *sample.changes, *load]))
 
 
 class Screen:

@@ -13,6 +13,7 @@ import msgspec
 
 from raft_engine.common.wording import voter_sets
 from raftctl.checks.health import health_of
+from raftctl.cluster.client_load import Load
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import NodeReport, Observation
 from raftctl.cluster.wording import replication_state
@@ -54,6 +55,7 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
     last_quorum_acked_ms_ago: float | None
     nodes: Sequence[NodeSample]
     changes: Sequence[str]
+    load: Load | None = None
 
 
 class Sampler:
@@ -65,7 +67,7 @@ class Sampler:
         self.rates: deque[float] = deque(maxlen=HISTORY)
         self.lags: dict[int, deque[float]] = {}
 
-    def take(self, at_s: float, observed: Observation) -> Sample:
+    def take(self, at_s: float, observed: Observation, load: Load | None = None) -> Sample:
         """Return the sample for an observation. `at_s` is the time of the observation on a monotonic clock."""
         before = self._last
         passed_s = at_s - self._last_at_s
@@ -91,6 +93,7 @@ class Sampler:
             last_quorum_acked_ms_ago=leader.last_quorum_acked_ms_ago if leader is not None else None,
             nodes=nodes,
             changes=list(changes(before, observed)) if before is not None else [],
+            load=load,
         )
 
     def _record_lags(self, nodes: Sequence[NodeSample]) -> None:

@@ -81,6 +81,17 @@ async def ask(connection, request: bytes) -> int:
 
 
 @pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
+async def test_the_load_is_counted_under_the_name_of_each_certificate(endpoint, header):
+    for name in ("writer", "reader", "stranger"):
+        connection = await endpoint.connect(name)
+        await ask(connection, GET)
+        await ask(connection, PUT % header)
+        connection[1].close()
+    loads = endpoint.server.app.context.loads
+    assert {name: (load.reads, load.writes) for name, load in loads.items()} == {"writer": (1, 1), "reader": (1, 0)}
+
+
+@pytest.mark.parametrize("header", [b"", ACCEPT_ALL], ids=["fast path", "parser"])
 @pytest.mark.parametrize(
     ("name", "statuses"), [("writer", (200, 200)), ("reader", (403, 404)), ("stranger", (401, 401)), (None, (401, 401))]
 )

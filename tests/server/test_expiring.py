@@ -139,6 +139,21 @@ async def test_a_key_goes_at_its_ttl_and_leaves_nothing(one):
     assert "\nraft_kv_expired_keys_total 1\n" in (await one.ask("GET", 1, "/metrics")).text
 
 
+async def test_the_lag_grows_only_on_a_leader_that_completes_no_pass(three):
+    def lags():
+        return [node.expiry.lag_s for node in three.nodes.values()]
+
+    await three.write("k", "1m")
+    await three.pass_time(3)
+    assert lags() == [0, 0, 0]
+    await three.pass_time(4, sweeps=False)
+    assert lags() == [4, 0, 0]
+    assert "\nraft_kv_expiry_lag_seconds 4\n" in (await three.ask("GET", 1, "/metrics")).text
+    await three.write("other")
+    await three.pass_time(0)
+    assert lags() == [0, 0, 0]
+
+
 async def test_a_renewal_keeps_the_revision_and_begins_a_new_ttl(one):
     revision = await one.write("k")
     await one.pass_time(4)

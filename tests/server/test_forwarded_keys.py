@@ -13,11 +13,13 @@ import pytest
 
 from raft_engine.api import write_forwarder
 from raft_engine.errors import Rejected
+from raft_engine.management.protocol.access import Role
 from raft_engine.server import key_value_host
 from raft_engine.store_access import forwarded_keys
 from raft_engine.transport import forwarding
 from raft_engine.transport.listener import Listener
 from raft_engine.types.outcomes import Refusal, RefusalCode
+from tests.management.samples import access
 from tests.management.wire import read_reply
 from tests.polling import DEADLINE_S, until
 from tests.server.node_cluster import Cluster
@@ -311,3 +313,14 @@ async def test_the_setting_takes_effect_when_the_engine_restarts(cluster):
     await cluster.nodes[3].start_raft()
     assert (await put(cluster, 3)).status_code == 200
     assert cluster.nodes[3].settings["kv.forward_writes"] is True
+
+
+@BOTH_PATHS
+async def test_a_write_counts_once_at_the_node_that_knows_its_client(cluster, headers):
+    for node in cluster.nodes.values():
+        node.security = access(Role.WRITE)
+    headers = headers | {"authorization": "Bearer secret"}
+    assert [(await put(cluster, number, **headers)).status_code for number in (2, 2, 3, 3)] == [200, 200, 421, 421]
+    pages = [(await cluster.ask("GET", number, "/metrics", headers=headers)).text for number in (1, 2, 3)]
+    counted = [re.findall(r'raft_client_writes_total{credential="(.*)"} ([1-9].*)', page) for page in pages]
+    assert counted == [[], [("s", "2")], []]

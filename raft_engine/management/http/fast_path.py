@@ -160,6 +160,7 @@ class Head(msgspec.Struct, frozen=True, gc=False):
             request, because the verdict depends on the client's address and on the node's present cluster id.
         needs_certificate: Whether the connection's certificate decides the access, because the block has no token.
         token: The digest of the token, or empty if there is none or the node needs none.
+        credential: The name of the token or certificate, or empty if there is none.
         may_read: Whether the token's role includes `read`. `may_write` and `may_operate` are alike.
         cluster: The cluster id in X-Raft-Cluster, or None.
         fields: The headers as a handler gets them.
@@ -169,6 +170,7 @@ class Head(msgspec.Struct, frozen=True, gc=False):
     needs_check: bool
     needs_certificate: bool
     token: bytes
+    credential: str
     may_read: bool
     may_write: bool
     may_operate: bool
@@ -190,6 +192,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     consistency: bytes
     end: int
     """The position of the next request in the data."""
+    credential: str = ""
     call: FastPathCall | None = None
 
 
@@ -205,6 +208,7 @@ class FastPath:
     def __init__(self, context: Context, default_headers: Callable[[], HeaderList], now: Callable[[], float]) -> None:
         self.context = context
         self.now = now
+        self.loads = context.loads
         self._has_store = context.node.has_store
         self._default_headers = default_headers
         self.security: Security | None = None
@@ -280,7 +284,7 @@ class FastPath:
         if key is None or (not head.may_operate and is_operators(key)):
             return None
         end = body_at + length
-        return Request(key, data[body_at:end], _LINEARIZABLE, end) if len(data) >= end else INCOMPLETE
+        return Request(key, data[body_at:end], _LINEARIZABLE, end, head.credential) if len(data) >= end else INCOMPLETE
 
     def _may_use(self, head: Head, client: str) -> bool:
         """Return whether this client may use the header block now. If not, the request must go to the parser."""
@@ -289,11 +293,15 @@ class FastPath:
         return head.cluster is None or head.cluster == self.context.node.cluster_id.encode()
 
     def _with_certificate(self, head: Head, certificate: Certificate) -> Head:
-        """Return a header block without a token, with the permissions of the certificate."""
+        """Return a header block without a token, with the name and the permissions of the certificate."""
         token = self.context.node.security.token_of_certificate(certificate)
         role = Role.OPEN if token is None else token.role
         return msgspec.structs.replace(
-            head, may_read=role >= Role.READ, may_write=role >= Role.WRITE, may_operate=role >= Role.OPERATE
+            head,
+            credential="" if token is None else token.name,
+            may_read=role >= Role.READ,
+            may_write=role >= Role.WRITE,
+            may_operate=role >= Role.OPERATE,
         )
 
     def _parse_and_store_head(self, block: bytes) -> Head | None:
@@ -418,6 +426,7 @@ class Slot:
         is_next: Whether no earlier reply of the connection has to be sent before this one.
         security: The access rules under which the request was admitted.
         raft: The engine that ran when the request began. A restart gives the node another one.
+        write_bytes: The size of the command. Only a write that has begun has it.
         started_at: The time from which the request's time limit counts.
     """
 
@@ -428,6 +437,7 @@ class Slot:
         "is_next",
         "is_read",
         "key",
+        "load",
         "on_reply",
         "raft",
         "reply",
@@ -435,6 +445,7 @@ class Slot:
         "started_at",
         "task",
         "ticket",
+        "write_bytes",
     )
 
     def __init__(self, fast_path: FastPath, on_reply: Callable[[], None], request: Request, is_next: bool) -> None:
@@ -443,6 +454,7 @@ class Slot:
         self.security = fast_path.security
         self.on_reply = on_reply
         self.started_at = fast_path.now()
+        self.load = fast_path.loads[request.credential]
         self.key = request.key
         self.consistency = request.consistency
         self.is_read = request.value is None
@@ -476,6 +488,8 @@ class Slot:
         - Any other write goes to the engine, which calls `on_write_outcome`.
         """
         context = self.fast_path.context
+        if self.is_read:
+            self.load.reads += 1
         try:
             node = context.node
             raft = node.raft or context.raft()  # without an engine, the call raises the reason
@@ -497,6 +511,7 @@ class Slot:
                 return
 
             data = encode_plain_put(request.key, value)
+            self.write_bytes = len(data)
             forwarder = node.forwarder if node.forwards_writes else None
             if forwarder is not None:
                 self.forwardable_write = data  # `on_write_outcome` may still have to forward it
@@ -517,6 +532,8 @@ class Slot:
     def on_write_outcome(self, outcome: WriteOutcome | Refusal) -> None:
         """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
         if isinstance(outcome, WriteOutcome):
+            self.load.writes += 1
+            self.load.written_bytes += self.write_bytes
             self.reply = self.fast_path.encode_write_reply(outcome)
             self.on_reply()
             return
@@ -537,7 +554,7 @@ class Slot:
             self._reply(fast_path.encode_problem("PUT", as_problem(error)))
             return
         if isinstance(outcome, WriteOutcome):
-            self._reply(fast_path.encode_write_reply(outcome))
+            self.on_write_outcome(outcome)
         else:
             problem = write_timed_out(DEFAULT_WAIT_S) if outcome is None else refusal_problem(outcome)
             self._reply(fast_path.encode_problem("PUT", problem))
@@ -634,7 +651,7 @@ def _read_request(target: bytes, head: Head, body_at: int) -> Request | None:
     if head.content_length or not head.may_read:
         return None
     if target.isalnum() and len(target) <= KEY_BYTES_MAX:
-        return Request(target, None, _LINEARIZABLE, body_at)
+        return Request(target, None, _LINEARIZABLE, body_at, head.credential)
     consistency = _LINEARIZABLE
     if b"?" in target:
         target, question_mark, query = target.partition(b"?")
@@ -642,7 +659,7 @@ def _read_request(target: bytes, head: Head, body_at: int) -> Request | None:
         if consistency not in (_LEASE, _STALE):
             return None
     key = _key(target)
-    return None if key is None else Request(key, None, consistency, body_at)
+    return None if key is None else Request(key, None, consistency, body_at, head.credential)
 
 
 def _call_request(line: bytes, head: Head, data: bytes, body_at: int) -> Request | None:
@@ -659,8 +676,8 @@ def _call_request(line: bytes, head: Head, data: bytes, body_at: int) -> Request
         return None
     wait_s = int(match[2]) * 0.001 if match[2] else endpoint.default_wait_s
     end = body_at + length
-    call = FastPathCall(endpoint, head.fields, wait_s, data[body_at:end])
-    return Request(_NO_KEY, None, _LINEARIZABLE, end, call) if len(data) >= end else INCOMPLETE
+    call = FastPathCall(endpoint, head.fields, wait_s, data[body_at:end], head.credential)
+    return Request(_NO_KEY, None, _LINEARIZABLE, end, call=call) if len(data) >= end else INCOMPLETE
 
 
 def _key(target: bytes) -> bytes | None:
@@ -711,6 +728,7 @@ def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
         return None
 
     digest = None
+    token = None
     role = Role.ADMIN  # a node without tokens allows everything
     if security.tokens:
         digest = digest_of(fields.authorization)
@@ -721,6 +739,7 @@ def _read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
         needs_check=bool(digest) or fields.x_raft_cluster is not None,
         needs_certificate=bool(security.tokens) and fields.authorization is None,
         token=digest or b"",
+        credential="" if token is None else token.name,
         may_read=role >= Role.READ,
         may_write=role >= Role.WRITE,
         may_operate=role >= Role.OPERATE,

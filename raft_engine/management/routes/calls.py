@@ -119,6 +119,8 @@ _route: Final = partial(routes.add, query=("wait",), is_method_call=True)
     codes=(*_ANY_CALL, "session_expired", "outcome_unknown", "timed_out"),
 )
 async def one_call(call: Call) -> Reply:
+    if isinstance(call.body, QueryRequest):
+        call.context.loads[call.credential].reads += 1
     return json_reply(await _carry_out(_application(call), call, call.body))
 
 
@@ -142,6 +144,8 @@ async def batch(call: Call) -> Reply:
     """Start all calls in one turn of the event loop, so that they share an append or a confirmation of leadership."""
     application = _application(call)
     bodies = call.body.calls  # `call` is the HTTP request, and these are the application's calls in it
+    if isinstance(call.body, QueryBatch):
+        call.context.loads[call.credential].reads += len(bodies)
 
     async def answer_alone(body: CommandRequest | QueryRequest) -> BatchItem:
         try:
@@ -179,9 +183,15 @@ def _failed(call: Call, error: Exception) -> BatchItem:
 
 
 async def _carry_out(application: Application, call: Call, body: CommandRequest | QueryRequest) -> CallReply:
+    load = call.context.loads[call.credential]
+    is_poll = isinstance(body, QueryRequest) and body.watch_ms > 0
+    if is_poll:
+        load.polls += 1
     try:
         if isinstance(body, CommandRequest):
             result = await application.command(body.data, call.wait_s)
+            load.writes += 1
+            load.written_bytes += len(body.data)
         else:
             result = await application.query(body.data, body.unless, body.watch_ms / 1000, call.wait_s)
     except Rejected as error:
@@ -190,6 +200,9 @@ async def _carry_out(application: Application, call: Call, body: CommandRequest 
         raise _without_redirection(error) from error
     except SessionExpired as error:
         raise ProblemError("session_expired", str(error)) from error
+    finally:
+        if is_poll:
+            load.polls -= 1
     return CallReply(*astuple(result))
 
 

@@ -86,7 +86,8 @@ class ChangeRoutes:
         deadline = asyncio.get_running_loop().time() + wait_s
         watchers = self._context.watchers
         presence = state_of(scope).presence
-        with watchers.counting(presence) if wait_s else nullcontext():
+        load = self._context.loads[state_of(scope).credential]
+        with watchers.counting(presence, load) if wait_s else nullcontext():
             feed = watchers.feed()
             await confirm_current(feed.raft, timeout_s)
             if after is None:
@@ -149,7 +150,7 @@ class ChangeRoutes:
         deadline = asyncio.get_running_loop().time() + wait_of(query)
         watchers = self._context.watchers
         presence = state_of(scope).presence
-        with watchers.counting(presence):
+        with watchers.counting(presence, self._context.loads[state_of(scope).credential]):
             feed = watchers.feed()
             store = self._context.node.store
             await confirm_current(feed.raft, timeout_s)

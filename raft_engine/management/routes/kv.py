@@ -179,6 +179,8 @@ class KeyValueRoutes:
             raise ProblemError("not_supported", detail, hint=hint)
         if fields.x_raft_command is not None and role >= Role.WRITE:
             await self._audit_if_operator(scope, fields, caller)
+        if role is Role.READ:
+            self._context.loads[caller.name].reads += 1
 
         if route is ITEM:
             if write := self._writes_of_item.get(method):
@@ -458,7 +460,8 @@ class KeyValueRoutes:
             ProblemError: The write was refused, or the time ran out.
         """
         raft = self._context.raft()
-        forwarder = self._context.node.forwarder if state_of(scope).forwards else None
+        state = state_of(scope)
+        forwarder = self._context.node.forwarder if state.forwards else None
         if forwarder is not None and forwarder.has_other_leader:
             outcome = await forwarder.outcome_of(data, timeout_s)
         else:
@@ -471,6 +474,9 @@ class KeyValueRoutes:
             raise refusal_problem(outcome)
         if outcome is None:
             raise write_timed_out(timeout_s)
+        load = self._context.loads[state.credential]
+        load.writes += 1
+        load.written_bytes += len(data)
         return outcome
 
     async def _write_here(self, raft: Raft, data: bytes, timeout_s: float) -> WriteOutcome | Refusal | None:

@@ -105,6 +105,7 @@ def exposition(context: Context, counts: Counts) -> str:
     if node.tls.loaded is not None:
         _tls(node.tls, node.tls.loaded, membership.nodes, page)
     _http_replies(context, page)
+    _client_loads(context, page)
     return "\n".join(page.lines) + "\n"
 
 
@@ -152,6 +153,18 @@ def _http_replies(context: Context, page: _Page) -> None:
         for (method, route, status), count in sorted(context.requests.items())
     ]
     page.counters("raft_http_requests_total", "Replies sent, by method, route and status.", replies)
+
+
+def _client_loads(context: Context, page: _Page) -> None:
+    loads = [({"credential": name}, load) for name, load in context.loads.by_label().items()]
+    text = "Reads, pages of lists, polls and queries that clients sent to this node."
+    page.counters("raft_client_reads_total", text, [(labels, load.reads) for labels, load in loads])
+    text = "Applied writes that clients sent to this node, even if a condition failed. An atomic batch is one write."
+    page.counters("raft_client_writes_total", text, [(labels, load.writes) for labels, load in loads])
+    text = "Encoded size of those writes, with their keys and values."
+    page.counters("raft_client_written_bytes_total", text, [(labels, load.written_bytes) for labels, load in loads])
+    text = "Polls that wait for a change of keys, or of a query's result."
+    page.gauges("raft_client_polls", text, [(labels, load.polls) for labels, load in loads])
 
 
 def _set_aside(aside: SetAside | None, page: _Page) -> None:
@@ -312,6 +325,8 @@ def _expiry(counts: ExpiryCounts, page: _Page) -> None:
     )
     text = "Duration of the leader's last pass over the records, by which keys may expire late; 0 on other nodes."
     page.gauge("raft_kv_expiry_pass_seconds", text, round(counts.pass_s, 3))
+    text = "How long a key may have been due without being deleted by this leader; 0 on other nodes."
+    page.gauge("raft_kv_expiry_lag_seconds", text, round(counts.lag_s, 3))
 
 
 def _engine_counters(counters: Counters, page: _Page) -> None:
