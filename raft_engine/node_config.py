@@ -55,6 +55,9 @@ STATE_MACHINES = ("disk", "memory")
 """The kinds of state machine. The first kind is the default."""
 SCRUB_INTERVAL_S = 24 * 3600
 _SCRUB_INTERVAL_MAX_S = 365 * 24 * 3600
+RESERVE_BYTES = 48 * 1024 * 1024
+"""A third each for the next log segment, for the database's work on deletions, and for small puts with a ttl."""
+RESERVE_BYTES_MIN = 32 * 1024 * 1024
 SNAPSHOTS_TO_KEEP_MAX = 1000
 """A larger number is probably a typing error."""
 NODE_ID_MAX = 2**63 - 1
@@ -91,6 +94,7 @@ class NodeConfig(msgspec.Struct, frozen=True):
     """Whether a port on `[::]` also accepts IPv4. With None, it does so if it is protected."""
     served_class: str | None = None
     """`Shared` or `MODULE:CLASS`, if the file selects a class instead of the key-value store."""
+    reserve_bytes: int = RESERVE_BYTES
 
     @property
     def exposure(self) -> Exposure:
@@ -185,6 +189,7 @@ def parse_node_config(document: Mapping[str, object], base: Path, target: Path |
         served_class=_served_class(document),
         snapshots_to_keep=_snapshots_to_keep(document),
         scrub_interval_s=_scrub_interval_s(document),
+        reserve_bytes=_reserve_bytes(document),
         forward_writes=_optional(_table(document, "kv"), "kv.forward_writes", bool) or False,
         security=security,
         alarms=(*data_dir_alarms, *tokens_alarms),
@@ -214,6 +219,7 @@ def settings_by_name(config: NodeConfig) -> dict[str, object]:
         "state_machine.kind": config.state_machine,
         CLASS_SETTING: config.served_class,
         "kv.forward_writes": config.forward_writes,
+        "kv.reserve_bytes": config.reserve_bytes,
         "security.tokens": config.tokens_file,
         "security.allowed_hosts": config.security.hosts,
         "security.trusted_proxies": config.security.trusted_proxies,
@@ -339,6 +345,17 @@ def _served_class(document: Mapping[str, object]) -> str | None:
     if name is not None and (why := why_no_class_name(name)):
         raise ConfigError(f"{CLASS_SETTING} {why}")
     return name
+
+
+def _reserve_bytes(document: Mapping[str, object]) -> int:
+    size = _optional(_table(document, "kv"), "kv.reserve_bytes", int)
+    if size is None:
+        return RESERVE_BYTES
+    if size != 0 and not RESERVE_BYTES_MIN <= size < 2**60:
+        raise ConfigError(
+            f"kv.reserve_bytes must be 0 (no reserve), or from {RESERVE_BYTES_MIN} (32 MiB) to 1 EiB, not {size}"
+        )
+    return size
 
 
 def _scrub_interval_s(document: Mapping[str, object]) -> int:

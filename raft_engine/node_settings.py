@@ -51,6 +51,10 @@ SETTINGS: Final[Mapping[str, Setting]] = {
     "kv.forward_writes": Setting(
         "Pass writes of keys on to the leader instead of replying 421, so that clients can use a load balancer.", "false"
     ),
+    "kv.reserve_bytes": Setting(
+        "The [disk space that puts must leave free](limits.md#the-disk-reserve), at least 32 MiB. 0 switches the reserve off.",
+        "50331648",
+    ),
     "security.tokens": Setting(
         "File with one token a line: `role name sha256:HEX`. It must be writable only by its owner. It is read again when it changes.",
         "no tokens: no roles",

@@ -56,7 +56,7 @@ _ERROR_CODES_BY_EXIT_CODE: Final = {
     ExitCode.REFUSED: (
         *("refused", "writes_refused", "newer_format", "no_healthy_member", "not_supported", "confirmation_mismatch"),
         # the node is in the wrong state
-        *("not_voter", "is_leader", "recovering", "blank", "raft_stopped", "raft_running", "busy"),
+        *("not_voter", "is_leader", "recovering", "blank", "raft_stopped", "raft_running", "busy", "no_space"),
         # an election, a transfer, a snapshot or a purge is not possible
         *("pre_vote_refused", "target_lagging", "target_unreachable", "target_refused"),
         *("no_snapshot", "beyond_snapshot", "snapshot_deferred"),

@@ -18,7 +18,7 @@ from raft_engine.types.ids import NodeId, PeerId
 from raft_engine.types.messages import AppendRequest
 from raft_engine.types.metrics import Alarm, ReplicationMetrics, ReplicationState
 from scripts.generated_blocks import filled, table
-from tests.management.fakes import PEERS, FakeNode, log_id
+from tests.management.fakes import FAKE_RESERVE, PEERS, FakeNode, log_id
 
 PAGE: Final = Path("docs/metrics.md")
 
@@ -26,6 +26,7 @@ PAGE: Final = Path("docs/metrics.md")
 def example() -> str:
     """Return the metrics of a leader with everything that can be measured."""
     node = FakeNode()
+    node.reserve = FAKE_RESERVE
     peer = PeerId(NodeId(2), PEERS[NodeId(2)])
     target = ReplicationMetrics(peer, log_id(9), 3, ReplicationState.REPLICATE, 1500.0, None, round_trip_ms=1.0)
     node.raft.change(replication={NodeId(2): target}, last_quorum_acked_ms_ago=5.0, waiting_ms={2: 0.0})

@@ -119,6 +119,15 @@ class _Counts(NamedTuple):
     data_bytes: int
 
 
+class Footprint(NamedTuple):
+    """The contents of the database, the size of the changes that it lacks, and the space that `shrink` can free."""
+
+    key_count: int
+    data_bytes: int
+    unwritten_bytes: int
+    unused_bytes: int
+
+
 class _Conditions(NamedTuple):
     """The conditions of a command, by whether one query of the database can check them.
 
@@ -482,6 +491,20 @@ class DiskStore(KeyValueStore, SendsFile):
     @property
     def file_bytes(self) -> int:
         return self._writer.now.database.file_size()
+
+    def footprint(self) -> Footprint:
+        """Return what decides the store's need of disk space, without reading the database."""
+        contents = self._writer.now
+        meta = contents.database.meta
+        unwritten_bytes = sum(layer.size_bytes for layer in contents.layers)
+        return Footprint(meta.key_count, meta.data_bytes, unwritten_bytes, contents.database.unused_bytes())
+
+    def shrink(self) -> None:
+        """Write the applied entries, truncate the write-ahead log, and begin to give back free pages. Blocks."""
+        with self._gate:
+            emptied = self._writer.after_commit(Database.try_empty_wal)
+            self._freeze_and_wake(self.last_applied)
+        emptied.result()
 
     def alarms(self, node_id: NodeId) -> tuple[Alarm, ...]:
         """Return the alarms for a database without page checksums, and for a write-ahead log that cannot shrink."""

@@ -262,6 +262,12 @@ class KeyValueStore(ABC):
     def view_count(self) -> int:
         """The number of snapshots and digests in progress."""
 
+    def _result_of_repeat(self, idempotency_key: bytes, data: bytes) -> Result | None:
+        """Return the result that a command would get as a repetition, or None if its idempotency key is unknown."""
+        with self._gate:
+            known = self._recall(idempotency_key)
+        return None if known is None else _repeated(known, fingerprint_of(data))
+
     # --- digests ----------------------------------------------------------------------------------
 
     def digest_at(self, index: LogIndex) -> Digest | None:

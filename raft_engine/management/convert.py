@@ -133,6 +133,7 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         fatal_code=node.fatal_code if fatal else None,
         free_bytes=counts.free_bytes,
         log_bytes=UNSET if counts.log_bytes is None else counts.log_bytes,
+        reserve=reserve_body(node) or UNSET,
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
         run=_run_body(counts, node.cluster_id),
         out_of_service=metrics.out_of_service or None,
@@ -145,6 +146,20 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         leader_priority=node.leader_priority,
         stalled_recently=metrics.stalled_recently,
         replication=_replication_bodies(metrics),
+    )
+
+
+def reserve_body(node: NodeControl) -> schema.ReserveBody | None:
+    """Return the state of the disk reserve, if a running engine has measured it."""
+    reserve = node.reserve
+    if reserve is None or node.raft is None or node.fatal or (space := reserve.own.last) is None:
+        return None
+    return schema.ReserveBody(
+        reserve_bytes=space.reserve_bytes,
+        available_bytes=space.available_bytes,
+        has_space=space.surplus_bytes >= 0,
+        refuses_writes=reserve.refuses_writes,
+        keeps_log=reserve.own.keeps_log,
     )
 
 

@@ -512,6 +512,14 @@ class EngineLoop:
     def _handle(self, event: Event, now: Millis) -> list[Command]:
         return self._engine.handle(event, now) if self._core is None else self._core.handle(event, now)
 
+    def accepted_bytes(self) -> int:
+        """Return the running size of the log, which no purge reduces, plus that of the writes that wait for the log."""
+        return self._writes.size_bytes + (0 if self._core is None else self._core.state.log.sizes.total)
+
+    def logged_bytes_at(self, index: int) -> int:
+        """Return the running size of the log at an entry, to within about 1 MiB."""
+        return 0 if self._core is None else self._core.state.log.sizes.total_at(index)
+
     def _unapplied_bytes(self) -> int:
         return self._engine.unapplied_bytes if self._core is None else self._core.unapplied_bytes
 

@@ -25,7 +25,9 @@ from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.state_note import read_note
 from raft_engine.storage.identity import Copied
 from raft_engine.storage.interface import StateMachine
-from raft_engine.store_access.forwarded_keys import KeyForwarder, take_forwarded
+from raft_engine.store_access.forwarded_keys import KeyForwarder, take_forwarded, take_forwarded_if_admitted
+from raft_engine.store_access.own_space import OwnSpace
+from raft_engine.store_access.reserve import Reserve
 from raft_engine.types.log_id import BEFORE_LOG
 from raft_engine.types.machine_kind import MachineKind
 from raft_engine.types.metrics import Alarm
@@ -78,11 +80,20 @@ class KeyValueHost(Host):
     def engine_started(self, raft: Raft) -> None:
         node = self.node
         self._close_forwarder()
-        node.forwarder = KeyForwarder(raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls)
+        node.reserve = None
+        if node.config.reserve_bytes:
+            own_space = OwnSpace(raft, node.store, node.data_dir, node.config.reserve_bytes)
+            node.reserve = Reserve(raft, node.store, own_space, node.member.ask_status)
+            self._tasks.start(node.reserve.run(), "raft-reserve")
+        node.forwarder = KeyForwarder(raft, node.store, lambda: (node.cluster, node.cluster_id), node.tls, node.reserve)
         self._tasks.start(Expirer(raft, node.store, node.expiry).run(), "raft-expiry")
 
     def _take_forwarded(self, data: bytes, done: Callable[[WriteOutcome | Refusal], None]) -> None:
-        take_forwarded(self.node.raft, self.node.store, data, done)
+        node = self.node
+        if node.raft is None or node.reserve is None or node.reserve.admits(data):
+            take_forwarded(node.raft, node.store, data, done)
+        else:
+            self._tasks.start(take_forwarded_if_admitted(node.raft, node.store, node.reserve, data, done))
 
     async def close(self) -> None:
         self._close_forwarder()  # only now, so that the last requests of the endpoint get the leader's answers

@@ -46,6 +46,8 @@ from raft_engine.storage.identity import DirectoryGoneError
 from raft_engine.storage.inspect.report import log_problems
 from raft_engine.storage.interface import StateMachine
 from raft_engine.store_access.forwarded_keys import KeyForwarder
+from raft_engine.store_access.reserve import Reserve
+from raft_engine.store_access.room import ASK_ROOM
 from raft_engine.store_access.store_reads import CountsReader
 from raft_engine.transport.credentials import LoadedTls, NodeTls
 from raft_engine.transport.dual_stack import DualStack
@@ -178,6 +180,7 @@ class Node:
         self.audit = AuditLog(AuditFile(config.data_dir), config.node_id)
         self.store: KeyValueStore = MemoryStore()
         self.forwarder: KeyForwarder | None = None
+        self.reserve: Reserve | None = None
         self.forwards_writes = config.forward_writes
         self.counts = CountsReader(self.data_dir.free_bytes, self.data_dir.log_bytes)
         self.expiry = ExpiryCounts()
@@ -428,11 +431,13 @@ class Node:
         """Return the JSON answer to another member's status request.
 
         A new kind of message would break the connection to an earlier release. So the request's field `digest_at`
-        carries one of three questions: None asks for the status, `ASK_NEEDS` for `Host.needs`, and any other
-        value goes to the scrub, which reads it as the index of a digest.
+        carries one of four questions: None asks for the status, `ASK_NEEDS` for `Host.needs`, and `ASK_ROOM` for the
+        room on the disk. Any other value goes to the scrub, which reads it as the index of a digest.
         """
         if question is None:
             return await self._encoded_status()
+        if question == ASK_ROOM:
+            return msgspec.json.encode(None if self.reserve is None else await self.reserve.own.fresh_report())
         if question == ASK_NEEDS:
             return msgspec.json.encode(await self._host.needs())
         return b"null" if self.scrub is None else await self.scrub.answer(question)

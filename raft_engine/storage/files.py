@@ -332,6 +332,14 @@ def open_file(files: Files, path: Path, **options: bool) -> Iterator[int]:
         files.close(descriptor)
 
 
+def size_or_zero(path: Path) -> int:
+    """Return the size of a file on a real disk, or 0 if the file does not exist."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
 def unlink_if_present(files: Files, path: Path) -> None:
     if files.exists(path):
         files.unlink(path)

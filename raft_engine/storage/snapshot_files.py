@@ -34,7 +34,7 @@ from raft_engine.errors import Damaged, SnapshotDeferred, StorageError
 from raft_engine.storage.bulk_space import require_space
 from raft_engine.storage.disk_calls import RecordedFiles
 from raft_engine.storage.early_copy_file import EarlyCopyFile
-from raft_engine.storage.files import Files, disk_errors, make_directory, open_file
+from raft_engine.storage.files import Files, disk_errors, make_directory, open_file, size_or_zero
 from raft_engine.storage.gradual_delete import STEP_BYTES, free, unname
 from raft_engine.storage.recovery_hints import REBUILD_NODE_HINT
 from raft_engine.storage.snapshot_format import (
@@ -206,6 +206,10 @@ class SnapshotFiles:
             return False
         was_replaced_meanwhile = self.newest() is not meta  # then this node has removed the file itself
         return not was_replaced_meanwhile
+
+    def _building_bytes(self) -> int:
+        """Return how much of the snapshot in progress is written."""
+        return size_or_zero(self.directory / _BUILDING_NAME)
 
     def kept(self) -> list[SnapshotMeta]:
         """Return all complete snapshots on disk, oldest first."""

@@ -5,6 +5,8 @@ command. The leader treats the command like one from its own clients, and return
 reply does not depend on the forwarding node's store, which may lag far behind or be damaged.
 
 `KeyForwarder` is the sending end, and `take_forwarded` is the leader's end.
+
+A node before 0.8.0 cannot decode the code `no_space`. So that refusal travels as `overloaded`, and its detail identifies it.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from raft_engine.errors import (
 )
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed, decode_command
 from raft_engine.kv.store import KeyValueStore
+from raft_engine.store_access.reserve import NO_SPACE, Reserve
 from raft_engine.store_access.store_reads import check_can_apply
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import EncodedResult, ForwardingRefusedError
@@ -52,9 +55,12 @@ class KeyForwarder(WriteForwarder):
     `_pass_on`, with what this node has `seen` of the leader. After a refusal, it asks `_is_final` whether to give up.
     """
 
-    def __init__(self, raft: Raft, store: KeyValueStore, cluster: Callable[[], tuple[str, str]], tls: NodeTls) -> None:
+    def __init__(
+        self, raft: Raft, store: KeyValueStore, cluster: Callable[[], tuple[str, str]], tls: NodeTls, reserve: Reserve | None
+    ) -> None:
         super().__init__(raft, cluster, tls, no_leader=_no_leader)
         self._store = store
+        self._reserve = reserve
 
     @property
     def has_other_leader(self) -> bool:
@@ -78,12 +84,19 @@ class KeyForwarder(WriteForwarder):
         except OutcomeUnknown as error:
             return None if error.refusal.code is RefusalCode.TIMED_OUT else error.refusal
         except (ForwardToLeader, Overloaded) as error:
-            return error.refusal
+            refusal = error.refusal
+            return Refusal(RefusalCode.NO_SPACE, refusal.detail) if refusal.detail.startswith(NO_SPACE) else refusal
         except Rejected as error:  # the leader has answered `TARGET_REFUSED`; see `take_forwarded`
             raise Damaged(str(error), path="the leader's key-value store") from error
 
     async def _write_here(self, data: bytes) -> WriteOutcome:
         check_can_apply(self.raft, self._store, data)
+        if self._reserve is not None and not self._reserve.admits(data):
+            answer = await self._reserve.admit(data)
+            if isinstance(answer, Refusal):
+                raise Overloaded(answer)
+            if answer is not None:
+                return answer
         return await self.raft.client_write(data, timeout_s=None)
 
     async def _pass_on(self, seen: Outline | RaftMetrics, data: bytes, attempt: Attempt) -> WriteOutcome:
@@ -135,11 +148,29 @@ def take_forwarded(
         done(Refusal(RefusalCode.NO_LEADER, str(error)))
 
 
+async def take_forwarded_if_admitted(
+    raft: Raft, store: KeyValueStore, reserve: Reserve, data: bytes, done: Callable[[WriteOutcome | Refusal], None]
+) -> None:
+    """Do the same as `take_forwarded`, for a command that may not fit on the disks."""
+    try:
+        answer = await reserve.admit(data)
+    except Damaged as error:
+        answer = Refusal(RefusalCode.TARGET_REFUSED, error.detail)
+    except RaftError as error:
+        answer = Refusal(RefusalCode.NO_LEADER, str(error))
+    if answer is None:
+        take_forwarded(raft, store, data, done)
+    else:
+        done(_for_sending(answer))
+
+
 def _for_sending(outcome: WriteOutcome | Refusal) -> WriteOutcome | Refusal:
     if isinstance(outcome, WriteOutcome):
         result = outcome.result
         sent = result.detail if isinstance(result, BadCommand) else result
         return WriteOutcome(outcome.log_id, EncodedResult(_encode(sent)))
+    if outcome.code is RefusalCode.NO_SPACE:
+        return Refusal(RefusalCode.OVERLOADED, outcome.detail)
     if outcome.code is RefusalCode.SHUTTING_DOWN:  # the write is in no log, so the next leader may take it
         return Refusal(RefusalCode.NO_LEADER, outcome.detail)
     return outcome

@@ -47,6 +47,8 @@ class RefusalCode(enum.StrEnum):
     OVERLOADED = "overloaded"
     TIMED_OUT = "timed_out"
     SHUTTING_DOWN = "shutting_down"
+    NO_SPACE = "no_space"
+    """A write of keys would use the disk reserve. Only a node's endpoint refuses for this reason."""
 
 
 class Refusal(msgspec.Struct, frozen=True):

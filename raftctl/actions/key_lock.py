@@ -82,6 +82,7 @@ class KeyLock:
         timeout = Deadline(session.timeout_s)
         retries = timeout if session.has_timeout else Deadline(_FIRST_ANSWER_WITHIN_S)
         is_waiting = False
+        is_told_of_space = False
         while True:
             try:
                 if self._take(retries):
@@ -95,6 +96,9 @@ class KeyLock:
             except CtlError as error:
                 if _is_lasting(error) or not retries.again(_RETRY_WAIT_AFTER_S if is_waiting else RETRY_AFTER_S):
                     raise
+                if error.code == "no_space" and not is_told_of_space:
+                    is_told_of_space = True
+                    session.output.note(f"{error.message}; retrying")
         raise self.busy()
 
     def _take(self, limit: Deadline) -> bool:

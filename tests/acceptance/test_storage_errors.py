@@ -79,6 +79,8 @@ def test_a_disk_that_is_full_at_the_start(size, make_cluster):
 def test_a_disk_that_fills_up(make_cluster):
     cluster = make_cluster(1, **QUICK)
     node = cluster[1]
+    node.extra += "[kv]\nreserve_bytes = 0\n"
+    cluster.write_config(node)
     with small_disk(node.data, "24m"):
         cluster.begin()
         acknowledged = 0

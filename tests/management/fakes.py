@@ -24,6 +24,7 @@ from raft_engine.management.protocol.access import Security
 from raft_engine.storage.backup_format import BackupDescription
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.storage.memory import MemorySnapshots
+from raft_engine.store_access.room import Space
 from raft_engine.store_access.store_reads import CountsReader
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.bootstrap import BootstrapState
@@ -245,6 +246,12 @@ class NoEarlyCopy:
         pass
 
 
+FAKE_RESERVE = SimpleNamespace(
+    own=SimpleNamespace(last=Space(0, 10**9, 0, 0, 48 * 2**20), keeps_log=False), refuses_writes=False, refused=0
+)
+"""What the status and the metrics read of a `Reserve`."""
+
+
 class FakeNode:
     """A started node that leads, with everything settable."""
 
@@ -252,6 +259,7 @@ class FakeNode:
     cluster_id = "c" * 32
     has_store = True
     forwarder = None
+    reserve = None
     forwards_writes = False
     application = None
     application_version = ""

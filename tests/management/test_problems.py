@@ -26,6 +26,7 @@ STATUS = {
     "not_leader": 421,
     "no_leader": 503,
     "no_quorum": 503,
+    "no_space": 507,
     "node_not_found": 404,
     "beyond_snapshot": 422,
     "leadership_lost": 503,

@@ -105,6 +105,8 @@ def test_the_key_value_store_is_on_disk_unless_memory_is_asked_for(tmp_path):
         ("[node]\n" + GOOD, ["cluster is in [node]; move it above the first [section]"]),
         (GOOD + "managment = 'x'\n", ["listen.managment is not a setting", "'management'"]),
         (GOOD + "[raft]\nheartbeat_intervall_ms = 1\n", ["raft.heartbeat_intervall_ms", "'heartbeat_interval_ms'"]),
+        (GOOD + "[kv]\nreserve_bytes = 48\n", ["kv.reserve_bytes", "32 MiB"]),
+        (GOOD + "[kv]\nreserve_bytes = -1\n", ["kv.reserve_bytes", "32 MiB"]),
         (GOOD + "forward_writes = true\n", ["listen.forward_writes is not a setting", "[kv]"]),
         (GOOD + "[raft]\nforward_writes = true\n", ["raft.forward_writes is not a setting", "[kv]"]),
         (GOOD + "[security]\ntoken = 'x'\n", ["security.token is not a setting", "'tokens'"]),

@@ -68,6 +68,7 @@ from raft_engine.management.routes.calls import routes
 from raft_engine.management.routes.kv_replies import check_has_data, found_reply, write_timed_out, written_reply
 from raft_engine.management.routes.kv_table import ITEM, OCTETS
 from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
+from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.store_reads import check_absence_is_proved, check_can_apply, prefetch
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.types.ids import Ticket
@@ -464,7 +465,7 @@ class Slot:
         self.forwardable_write: bytes | None = None
         """The command of a write, if the node forwards writes."""
         self.task: asyncio.Task[None] | None = None
-        """The task that passes `forwardable_write` to the leader, or repeats a read after a change of leader."""
+        """The task that passes `forwardable_write` to the leader, waits for disk space, or repeats a read."""
 
     @property
     def method(self) -> str:
@@ -477,7 +478,8 @@ class Slot:
         consecutive writes if they go straight to the log, which keeps their order.
         """
         is_following_read = following.value is None
-        return self.is_read != is_following_read or self.forwardable_write is not None
+        waits_for_room = self.task is not None and not self.is_read
+        return self.is_read != is_following_read or self.forwardable_write is not None or waits_for_room
 
     def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.
@@ -519,6 +521,13 @@ class Slot:
                     self.task = asyncio.create_task(self._forward(forwarder, data))
                     return
 
+            reserve = node.reserve
+            if reserve is not None:
+                reserve.credit_bytes -= len(data)  # as in `admits`, which saves the call
+                if reserve.credit_bytes < 0 and not reserve.admits(data):
+                    self.task = asyncio.create_task(self._write_if_admitted(raft, reserve, data))
+                    return
+
             ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
             if ticket is None:
                 # That shortcut has written nothing, because the engine has ended or the store is damaged. The regular
@@ -545,6 +554,18 @@ class Slot:
             problem.can_redirect = True
             problem.can_forward = forwarder is not None
             self._reply(self.fast_path.encode_problem("PUT", problem))
+
+    async def _write_if_admitted(self, raft: Raft, reserve: Reserve, data: bytes) -> None:
+        try:
+            answer = await reserve.admit(data, DEFAULT_WAIT_S)
+            self.task = None  # `time_out` applies again
+            if answer is None:
+                check_can_apply(raft, self.fast_path.context.node.store, data)
+                self.ticket = raft.submit_write(data, self.on_write_outcome)
+            else:
+                self.on_write_outcome(answer)
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(self.fast_path.encode_not_accepted("PUT", error))
 
     async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
         fast_path = self.fast_path

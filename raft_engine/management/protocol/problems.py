@@ -108,6 +108,14 @@ PROBLEMS: Final[Mapping[str, Row]] = {
         hint=Hint("check the status, or repeat the request", IF_IT_LASTS),
     ),
     RefusalCode.SHUTTING_DOWN: Row(503, "The node is shutting down"),
+    RefusalCode.NO_SPACE: Row(
+        507,
+        "The store is full; this attempt wrote nothing",
+        hint=Hint(
+            "delete keys or enlarge the disks, and writes resume automatically",
+            run("see what takes the space", "raftctl doctor"),
+        ),
+    ),
     # refusals of `init`
     "not_in_members": Row(409, "This node is not among the members"),
     "prepared_for_another": Row(409, "A member is prepared for another cluster"),

@@ -153,6 +153,24 @@ class TlsBody(msgspec.Struct, frozen=True):
     failures: dict[int, TlsFailureBody]
 
 
+class ReserveBody(msgspec.Struct, frozen=True):
+    """The disk reserve of a node.
+
+    Attributes:
+        reserve_bytes: The setting `kv.reserve_bytes`, plus the space that the node's next full snapshots need.
+        available_bytes: The free space, plus what the node frees by itself: old and spare log segments, and free pages.
+        has_space: Whether `available_bytes` is at least `reserve_bytes`.
+        refuses_writes: Whether this node leads and refuses puts, because the voters that have space form no quorum.
+        keeps_log: Whether the node is near its reserve, and keeps old log because automatic snapshots or purges are off.
+    """
+
+    reserve_bytes: int
+    available_bytes: int
+    has_space: bool
+    refuses_writes: bool
+    keeps_log: bool
+
+
 class KeyValueCounts(msgspec.Struct, frozen=True):
     """The number of keys in the store, and the total size of keys and values. Under heavy load
     these figures may be a few seconds old. `file_bytes` is the size of the database file, and is
@@ -493,6 +511,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
             omitted until the engine has synced five.
         early_copy: The copy of the leader's database that a rebuild has asked for. Otherwise the field is omitted.
         reading: Whether a long read of the node's data, as for a digest, is making progress. If not, the field is omitted.
+        reserve: The disk reserve. The field is omitted unless a key-value store with a reserve is running.
         leader_priority: The node's `raft.leader_priority`.
         stalled_recently: Whether, within the last 20 times `stall_timeout_ms`, the node has waited for its disk
             long enough for a leader to hand over.
@@ -549,6 +568,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     leader_priority: int = 0
     stalled_recently: bool = False
     reading: bool | UnsetType = UNSET
+    reserve: ReserveBody | UnsetType = UNSET
 
 
 class ClientBody(msgspec.Struct, frozen=True):

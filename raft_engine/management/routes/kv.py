@@ -483,6 +483,13 @@ class KeyValueRoutes:
         """Return this node's answer to a write, or None if the time ran out."""
         if self._context.node.has_store:
             check_can_apply(raft, self._context.node.store, data)
+            reserve = self._context.node.reserve
+            if reserve is not None and not reserve.admits(data):
+                now = asyncio.get_running_loop().time
+                begun = now()
+                if (answer := await reserve.admit(data, timeout_s)) is not None:
+                    return answer
+                timeout_s = max(0.0, timeout_s - (now() - begun))
             outcome = await _submit_and_wait(raft, lambda done: raft.submit_write(data, done), timeout_s)
         else:
             # Without the store, `answer` admits only the operators' keys. They are written as marker entries, so

@@ -36,6 +36,7 @@ _WRITE_CODES: Final = (
     "raft_stopped",
     "shutting_down",
 )
+_GROWTH_CODES: Final = (*_WRITE_CODES, "no_space")
 _READ_CODES: Final = ("no_leader", "no_quorum", "recovering", "blank", "timed_out", "raft_stopped", "shutting_down")
 
 _write: Final = partial(
@@ -48,6 +49,7 @@ KV_ENDPOINTS: Final = (
         path=ITEM,
         summary="Write a value. The node replies once the write is durable on a quorum and applied on the leader.",
         request=OCTETS,
+        codes=_GROWTH_CODES,
         query=TTL_QUERY,
         headers=_CONDITIONS,
     ),
@@ -58,6 +60,7 @@ KV_ENDPOINTS: Final = (
         query=TTL_QUERY,
         headers=("If-Match",),
         takes_idempotency_key=False,
+        codes=_GROWTH_CODES,
     ),
     Description(
         method="GET",
@@ -84,6 +87,7 @@ KV_ENDPOINTS: Final = (
         path=COLLECTION,
         summary="Execute several operations as one atomic entry.",
         request=schema.OperationsRequest,
+        codes=_GROWTH_CODES,
     ),
     Description(
         method="DELETE",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 from raft_engine.diagnostics.log_writer import log_writer
 from raft_engine.management.admission import descriptors_max, open_descriptors, polls_max
-from raft_engine.management.convert import metrics_of
+from raft_engine.management.convert import metrics_of, reserve_body
 from raft_engine.types.deploys import SetAside
 from raft_engine.types.durations import BOUNDS_MS, Histogram
 from raft_engine.types.ids import NOBODY, NodeId
@@ -89,6 +89,7 @@ def exposition(context: Context, counts: Counts) -> str:
     page.gauge("raft_voters", "Voters of the effective membership.", len(membership.voter_ids()))
     page.gauge("raft_learners", "Learners of the effective membership.", len(membership.learners))
     _resources(counts, page)
+    _reserve(node, page)
     _store(node.store, counts, page)
     _polls(context, page)
     _expiry(node.expiry, page)
@@ -132,6 +133,18 @@ def _resources(counts: Counts, page: _Page) -> None:
     page.gauge("process_open_fds", "Open files and sockets of this process.", open_descriptors())
     text = "The limit of open files. Clients are refused before the node itself runs out of files."
     page.gauge("process_max_fds", text, descriptors_max())
+
+
+def _reserve(node: NodeControl, page: _Page) -> None:
+    body = reserve_body(node)
+    if body is None or node.reserve is None:
+        return
+    page.gauge("raft_kv_reserve_bytes", "Disk space that puts must leave free on this node.", body.reserve_bytes)
+    text = "Free disk space, plus the space that the node frees by itself."
+    page.gauge("raft_kv_available_bytes", text, body.available_bytes)
+    page.gauge("raft_kv_refuses_writes", "1 on a leader that refuses puts for lack of disk space.", body.refuses_writes)
+    text = "Writes that this node has refused as the leader, for lack of disk space."
+    page.counters("raft_kv_refused_writes_total", text, [({}, node.reserve.refused)])
 
 
 def _alarms(node: NodeControl, metrics: RaftMetrics, page: _Page) -> None:

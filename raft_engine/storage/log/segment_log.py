@@ -220,6 +220,14 @@ class SegmentLog:
         """Return the size of the segment files, without a disk call. May be called in any thread."""
         return sum(max(segment.size, segment.end) for segment in tuple(self._segments))
 
+    def _spare_bytes(self) -> int:
+        """Return the size of the spare files. May be called in any thread."""
+        return self._spare.size_bytes()
+
+    def _want_spare(self, *, is_wanted: bool) -> None:
+        """Allow or forbid preparing a segment before it is needed. May be called in any thread."""
+        self._spare.is_wanted = is_wanted
+
     def hard_state(self) -> HardState:
         return self._hard_state.value
 

@@ -22,7 +22,7 @@ from typing import Final
 
 from raft_engine.common.cleanup import on_error
 from raft_engine.common.pacer import Pacer
-from raft_engine.storage.files import Files, open_file, unlink_if_present
+from raft_engine.storage.files import Files, open_file, size_or_zero, unlink_if_present
 from raft_engine.storage.gradual_delete import unname
 from raft_engine.storage.log.seal import BATCH_SEAL_BYTES
 
@@ -45,11 +45,13 @@ class SpareSegment:
             `is_reused` for a new header and then calls `take`, so that the header describes the file taken.
         is_dropped: `drop` has deleted the files since the last `take`. The disk is short of space, so the
             log prepares the next file later than usual.
+        is_wanted: Whether a file may be prepared before it is needed.
     """
 
     def __init__(self, directory: Path, size: int, files: Files) -> None:
         self.lock = threading.Lock()
         self.is_dropped = False
+        self.is_wanted = True
         self._is_closed = False
         self._is_cancelled = False
         """Set while `drop` waits for the thread, which then leaves its file unfinished."""
@@ -68,6 +70,10 @@ class SpareSegment:
         """Whether the next file was a segment before."""
         return bool(self._old)
 
+    def size_bytes(self) -> int:
+        """Return the size of the files that `drop` would delete. Any thread may call this."""
+        return len(self._old) * self._size + size_or_zero(self._building) + size_or_zero(self._path)
+
     def keep(self, segment: Path, size: int) -> bool:
         """Rename a segment that was durably removed from the log, to keep its file for reuse.
         Return whether the file was kept. The caller syncs the directory.
@@ -85,7 +91,7 @@ class SpareSegment:
 
     def prepare(self) -> None:
         """Begin to prepare a file, unless a file is ready or is being prepared."""
-        if not self._old and self._thread is None and not self._files.exists(self._path):
+        if self.is_wanted and not self._old and self._thread is None and not self._files.exists(self._path):
             with self.lock:
                 self._hurry.clear()
                 self._thread = threading.Thread(target=self._make_quietly, name="raft-log-spare", daemon=True)

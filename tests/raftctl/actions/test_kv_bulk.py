@@ -306,6 +306,12 @@ def test_a_refused_import_keeps_the_hint_of_its_cause(cluster, raftctl, four_key
     assert raftctl(f"kv import {four_keys} --yes -o json", code=12).error["hint"] == "use a token of role write"
 
 
+def test_an_import_into_a_full_store_is_refused_without_a_retry(cluster, raftctl, four_keys):
+    cluster.answers("/v1/kv", problem(507, "no_space"))
+    assert raftctl(f"kv import {four_keys} --yes -o json", code=5).error["code"] == "no_space"
+    assert not cluster.keys
+
+
 def test_a_batch_that_a_proxy_finds_too_large_is_halved(cluster, raftctl, four_keys):
     cluster.answers("/v1/kv", *[httpx.Response(413, text="<h1>nginx</h1>")] * 2)
     raftctl(f"kv import {four_keys} --yes")

@@ -1,0 +1,198 @@
+"""The disk reserve: the leader refuses a write that would grow the store, unless a quorum has room for it.
+
+Every write of a client passes `admits` or `admit` just before it is submitted. The usual write only takes its size from
+a *credit*, a small part of the room. The voters' rooms are consulted when the credit is used up.
+
+`own_space.py` measures a node's disk and frees space, `voter_rooms.py` collects the measurements on the leader, and
+`room.py` has the arithmetic. Source: docs/internals/design.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import time
+from functools import partial
+from typing import Final
+
+from raft_engine.api.raft import Raft
+from raft_engine.common.tasks import wait_set
+from raft_engine.common.ttl_keys import record_key
+from raft_engine.errors import Refused
+from raft_engine.kv.commands import BadCommand, Command, decode_command
+from raft_engine.kv.growth import Growth, growth_of
+from raft_engine.kv.store import KeyValueStore
+from raft_engine.store_access.own_space import NEAR_BYTES, OwnSpace
+from raft_engine.store_access.store_reads import read_off_loop
+from raft_engine.store_access.voter_rooms import AMPLE_BYTES, Ask, QuorumRoom, VoterRooms
+from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
+
+NO_SPACE: Final = "the store is full"
+"""The beginning of a refusal's detail. It is part of the protocol between nodes (`forwarded_keys.py`)."""
+CREDIT_BYTES_MAX: Final = 1024 * 1024
+CREDIT_SHARE: Final = 8
+"""The credit is at most the room divided by this number, because a tiny entry is several times as large as its data."""
+UNPACED_BYTES: Final = 16 * 1024
+"""A larger deletion waits while the nodes free space, so that a flood of them cannot outrun the purges."""
+WAIT_MAX_S = 3.0
+POLL_S: Final = 0.02
+TICK_S: Final = 0.1
+TICK_AMPLE_S = 1.0
+
+logger = logging.getLogger("raft_engine.node")
+
+
+class Reserve:
+    """Guards the writes of one engine. It is used on the engine's event loop.
+
+    Attributes:
+        credit_bytes: A caller may subtract the size of a write, and submit it unless the credit is then negative.
+        refused: The number of writes that were refused for lack of space.
+    """
+
+    def __init__(self, raft: Raft, store: KeyValueStore, own: OwnSpace, ask: Ask) -> None:
+        self.own = own
+        self.credit_bytes = 0
+        self.refused = 0
+        self._raft = raft
+        self._store = store
+        self._voters = VoterRooms(raft, own, ask)
+        self._is_urgent = asyncio.Event()
+        """Set when writes need new reports."""
+        self._waiting_bytes = 0
+
+    @property
+    def refuses_writes(self) -> bool:
+        """Whether this node leads, and refuses even the smallest lasting put."""
+        if not self._raft.is_leader:
+            return False
+        quorum = self._voters.of_quorum()
+        return quorum.does_answer and quorum.room.soon <= 0
+
+    async def run(self) -> None:
+        """Keep the measurements fresh until the engine has stopped."""
+        watching = asyncio.create_task(self._keep_watching(), name="raft-reserve-watch")
+        try:
+            await self._raft.wait_over()
+        finally:
+            watching.cancel()
+            self._voters.forget()
+            self.own.close()
+
+    async def _keep_watching(self) -> None:
+        was_refusing = False
+        while True:
+            is_urgent = self._is_urgent.is_set()
+            self._is_urgent.clear()
+            self.credit_bytes = 0  # another program may have taken the space
+            self.own.measure()
+            if self._raft.is_leader:
+                self._voters.refresh(is_urgent=is_urgent)
+                if self.refuses_writes != was_refusing:
+                    was_refusing = not was_refusing
+                    _log_change(is_refusing=was_refusing)
+            await asyncio.sleep(POLL_S)
+            is_ample = self.own.report is None or self.own.report.lasting.now > AMPLE_BYTES
+            await wait_set(self._is_urgent, TICK_AMPLE_S if is_ample else TICK_S)
+
+    def admits(self, data: bytes) -> bool:
+        """Return whether a write may be submitted now, whatever it does. If not, `admit` decides."""
+        self.credit_bytes -= len(data)
+        if self.credit_bytes >= 0:
+            return True
+        self.credit_bytes = 0
+        if not self._raft.is_leader:
+            return True  # the engine refuses it
+        left_bytes = self._voters.of_quorum().room.now - len(data)
+        if left_bytes < 0:
+            return False
+        if left_bytes < NEAR_BYTES and len(data) > UNPACED_BYTES:
+            self._is_urgent.set()
+        self.credit_bytes = min(left_bytes // CREDIT_SHARE, CREDIT_BYTES_MAX)
+        return True
+
+    async def admit(self, data: bytes, timeout_s: float = math.inf) -> WriteOutcome | Refusal | None:
+        """Return None if a write may be submitted, which the caller must do without waiting. Otherwise return its answer.
+
+        Raises:
+            RaftError: The store cannot be read, or the engine has stopped.
+        """
+        command = decode_command(data)
+        if isinstance(command, BadCommand):
+            return None
+        timeout_s = min(timeout_s / 2, WAIT_MAX_S)
+        growth = await self._growth_of(command)
+        if growth is Growth.NONE:
+            if len(data) > UNPACED_BYTES:
+                await self._wait_for_room(len(data), timeout_s, is_expiring=True)
+            return None
+        refusal = await self._wait_for_room(len(data), timeout_s, is_expiring=growth is Growth.EXPIRING)
+        if refusal is None:
+            return None
+        if command.idempotency_key is not None and refusal.code is RefusalCode.NO_SPACE:
+            answer = await self._first_answer(command.idempotency_key, data, timeout_s)
+            if answer is not None:
+                return answer
+        self.refused += refusal.code is RefusalCode.NO_SPACE
+        return refusal
+
+    async def _growth_of(self, command: Command) -> Growth:
+        growth = growth_of(command)
+        if growth is not Growth.RENEWAL:
+            return growth
+        return Growth.EXPIRING if await read_off_loop(self._store, partial(self._adds_record, command)) else Growth.NONE
+
+    def _adds_record(self, renewal: Command) -> bool:
+        """Return whether a renewal gives a permanent key its first ttl."""
+        check = renewal.operations[0]
+        if self._store.get(record_key(check.key)) is not None:
+            return False
+        item = self._store.get(check.key)
+        return item is not None and item[1] == check.condition
+
+    async def _wait_for_room(self, size_bytes: int, timeout_s: float, *, is_expiring: bool) -> Refusal | None:
+        """Return None when a write fits or this node no longer leads. Otherwise return why the write is refused."""
+        deadline = time.monotonic() + timeout_s
+        may_wait = self._waiting_bytes < self._raft.config.max_uncommitted_bytes
+        self._waiting_bytes += size_bytes
+        try:
+            while self._raft.is_leader:
+                quorum = self._voters.of_quorum(is_expiring=is_expiring)
+                if size_bytes <= quorum.room.now:
+                    break
+                if not quorum.does_answer:
+                    return Refusal(RefusalCode.NO_QUORUM, "no quorum answers the leader; nothing was written")
+                if size_bytes > quorum.room.soon:
+                    return _no_space(quorum, size_bytes)
+                if not may_wait or time.monotonic() >= deadline:
+                    detail = "the disks are nearly full, and the nodes are still freeing space; nothing was written"
+                    return Refusal(RefusalCode.OVERLOADED, detail, hint="try again later")
+                self._is_urgent.set()
+                await asyncio.sleep(POLL_S)
+        finally:
+            self._waiting_bytes -= size_bytes
+        return None
+
+    async def _first_answer(self, idempotency_key: bytes, data: bytes, timeout_s: float) -> WriteOutcome | Refusal | None:
+        """Return the answer to a repeated write without appending it, or None if the store does not remember its key."""
+        try:
+            await self._raft.read_index(timeout_s=timeout_s)  # a new leader may not have applied the first attempt yet
+        except Refused as error:
+            return Refusal(RefusalCode.NO_QUORUM, f"{error.refusal.detail}; nothing was written")
+        store = self._store
+        result = await read_off_loop(store, partial(store._result_of_repeat, idempotency_key, data))  # noqa: SLF001
+        return None if result is None else WriteOutcome(store.last_applied, result)
+
+
+def _no_space(quorum: QuorumRoom, size_bytes: int) -> Refusal:
+    full = [str(node_id) for node_id, room in sorted(quorum.of_voters.items()) if room.soon < size_bytes]
+    nodes = f"node {full[0]}" if len(full) == 1 else f"nodes {', '.join(full)}"
+    return Refusal(RefusalCode.NO_SPACE, f"{NO_SPACE}: this write would use the disk reserve of {nodes}, so it was refused")
+
+
+def _log_change(*, is_refusing: bool) -> None:
+    if is_refusing:
+        logger.warning("%s, so puts are refused (hint: delete keys, or enlarge the disks; see raftctl doctor)", NO_SPACE)
+    else:
+        logger.info("puts are no longer refused for lack of disk space")
