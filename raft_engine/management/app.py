@@ -291,7 +291,7 @@ class ManagementApp:
 
     async def close(self) -> None:
         """Close polls, streams and a backup, and complete the audit log."""
-        self.context.watchers.close()
+        await self.context.watchers.close()
         await self.events.close()
         await self.context.backups.close()
         await self.context.node.audit.close()

@@ -6,6 +6,9 @@ of other keys cost nothing, because they learn from the feed how far they have a
 
 A node that is cut off applies nothing, so its polls could not tell it from a quiet cluster. The feed therefore makes
 one linearizable read a second for all of them.
+
+A client's cursor grows old while its poll waits, and may leave the other nodes' windows. So a clean stop *finishes* the
+feed: polls with a cursor are answered as if their time were up. Other polls lose nothing by an error.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import asyncio
 import threading
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -27,11 +30,16 @@ from raft_engine.management.control import NodeControl
 from raft_engine.management.leader_changes import repeat_read
 from raft_engine.management.protocol.problems import IF_IT_LASTS, ProblemError, as_problem, unreadable
 from raft_engine.types.hints import Hint
+from raft_engine.types.metrics import ServerState
 from raft_engine.types.outcomes import Refusal, RefusalCode
 
 CHECK_INTERVAL_S: Final = 1.0
 NO_QUORUM_S: Final = 5.0
 """How long the shared read may fail before the polls end. An election takes far less."""
+LAST_BATCH_S: Final = 0.1
+"""How long a stopped engine may take to apply its last batch before the feed is finished. A cursor after that batch also
+works at this node when it returns. A long wait would outdate the cursor at the other nodes.
+"""
 WAKES_PER_ROUND: Final = 32
 """The most polls that are woken in one round of the event loop. Thousands of replies in a row would delay heartbeats."""
 
@@ -50,15 +58,17 @@ class Watch:
     """One wait for a change of the selected keys.
 
     Attributes:
+        has_cursor: Whether the poll's client continues from a revision.
         quiet_upto: The revision up to which the keys have not changed since the watch began. None until the watch ends.
         is_last: Whether the poll must be answered now, because its time is up or its client has closed the connection.
         problem: Why this node cannot follow the changes any more.
     """
 
-    __slots__ = ("is_last", "problem", "quiet_upto", "selection", "woken")
+    __slots__ = ("has_cursor", "is_last", "problem", "quiet_upto", "selection", "woken")
 
-    def __init__(self, selection: Selection, woken: asyncio.Future[None]) -> None:
+    def __init__(self, selection: Selection, woken: asyncio.Future[None], *, has_cursor: bool) -> None:
         self.selection = selection
+        self.has_cursor = has_cursor
         self.woken = woken
         self.quiet_upto: int | None = None
         self.is_last = False
@@ -70,11 +80,15 @@ class Feed:
 
     Args:
         running_engine: Returns the node's present engine, or raises why it has none.
+
+    Attributes:
+        is_finished: Whether the engine or the endpoint has stopped cleanly.
     """
 
     def __init__(self, raft: Raft, window: ChangeWindow, running_engine: Callable[[], Raft]) -> None:
         self.raft = raft
         self.window = window
+        self.is_finished = False
         self._running_engine = running_engine
         self._loop = asyncio.get_running_loop()
         self._loop_thread = threading.get_ident()
@@ -89,11 +103,12 @@ class Feed:
         self._to_wake: deque[Watch] = deque()
         """The watches that have ended, and whose polls wait for a later round."""
         self._checking: asyncio.Task[None] | None = None
+        self._finishing = self._loop.create_task(self._finish_with_engine(), name="management-watchers-end")
         self._problem: ProblemError | None = None
         """Why the feed is closed."""
 
     @contextmanager
-    def watch(self, selection: Selection) -> Iterator[Watch]:
+    def watch(self, selection: Selection, *, has_cursor: bool) -> Iterator[Watch]:
         """Begin a watch. It notices every change after the revision that is `window.upto` when this call has returned.
 
         Raises:
@@ -101,7 +116,7 @@ class Feed:
         """
         if self._problem is not None:
             raise _copy_of(self._problem)
-        watch = Watch(selection, self._loop.create_future())
+        watch = Watch(selection, self._loop.create_future(), has_cursor=has_cursor)
         watches = self._by_prefix if selection.is_prefix else self._by_key
         if selection.is_prefix and selection.start not in watches:
             self._prefix_lengths[len(selection.start)] += 1
@@ -130,7 +145,7 @@ class Feed:
         presence = presence or Presence()  # a mounted endpoint does not know its connections
         timer = self._loop.call_at(deadline, give_up)
         presence.on_leave = give_up
-        if presence.has_left:
+        if presence.has_left or (self.is_finished and watch.has_cursor):
             give_up()
         try:
             await watch.woken
@@ -143,11 +158,36 @@ class Feed:
         return watch.quiet_upto
 
     def close(self, problem: ProblemError) -> None:
-        """End all watches with a problem, and refuse new ones."""
+        """Finish the feed, end the remaining watches with a problem, and refuse new ones."""
         self._problem = problem
+        self._finishing.cancel()
+        self._finish()
         self._end_all(problem)
         if self._checking is not None:
             self._checking.cancel()
+
+    async def until_woken(self) -> None:
+        """Return when the polls of all ended watches have been woken. That depends on no client and no disk."""
+        while self._to_wake:  # noqa: ASYNC110 (each round wakes some)
+            await asyncio.sleep(0)
+
+    async def _finish_with_engine(self) -> None:
+        await self.raft.wait_over()
+        with suppress(Exception):  # the engine's owner reports an error of its stop
+            await asyncio.wait_for(self.raft.shutdown(), LAST_BATCH_S)
+        self._finish()
+
+    def _finish(self) -> None:
+        """End the watches that have a cursor, unless the engine has failed."""
+        if self.raft.fatal is not None:
+            return
+        self.is_finished = True
+        for watch in self._all_watches():
+            if watch.has_cursor:
+                self._end(watch, self._matched_upto)
+
+    def _all_watches(self) -> list[Watch]:
+        return [watch for group in (*self._by_key.values(), *self._by_prefix.values()) for watch in group]
 
     def _remove(self, watch: Watch) -> None:
         start, is_prefix = watch.selection
@@ -198,7 +238,7 @@ class Feed:
         return found
 
     def _end_all(self, problem: ProblemError | None) -> None:
-        for watch in [watch for group in (*self._by_key.values(), *self._by_prefix.values()) for watch in group]:
+        for watch in self._all_watches():
             watch.problem = problem
             self._end(watch, self._matched_upto)
 
@@ -229,15 +269,23 @@ class Feed:
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 if not self._is_watched:
                     return
-                try:
-                    if self._running_engine() is not self.raft:
-                        self._end_all(engine_restarted())
-                    else:
-                        await confirm_current(self.raft, NO_QUORUM_S)
-                except Exception as error:  # noqa: BLE001 (every poll gets it as its answer)
-                    self._end_all(as_problem(error))
+                problem = await self._why_not_current()
+                if problem is None:
+                    continue
+                if self.raft.metrics().state is ServerState.SHUTDOWN:
+                    await self._finishing
+                self._end_all(problem)
         finally:
             self._checking = None
+
+    async def _why_not_current(self) -> ProblemError | None:
+        try:
+            if self._running_engine() is not self.raft:
+                return engine_restarted()
+            await confirm_current(self.raft, NO_QUORUM_S)
+        except Exception as error:  # noqa: BLE001 (every poll gets it as its answer)
+            return as_problem(error)
+        return None
 
 
 class Watchers:
@@ -297,11 +345,12 @@ class Watchers:
             self._feed = Feed(raft, window, self._running_engine)
         return self._feed
 
-    def close(self) -> None:
-        """End all polls, because the endpoint stops."""
+    async def close(self) -> None:
+        """End all polls, because the endpoint stops. Thousands may need more time than other requests get."""
         self._is_closed = True
         if self._feed is not None:
             self._feed.close(_stopping())
+            await self._feed.until_woken()
 
 
 async def confirm_current(raft: Raft, timeout_s: float) -> None:

@@ -118,6 +118,8 @@ class FakeRaft:
         self.version = 1
         self.changed = asyncio.Event()
         self.watched = asyncio.Event()
+        self.over = asyncio.Event()
+        self.fatal = None
         self.write_answer = None
         self.takes_writes = True
         """Into its log, before it answers them or not."""
@@ -158,6 +160,13 @@ class FakeRaft:
             except TimeoutError:
                 pass
         return self.now
+
+    async def wait_over(self) -> None:
+        await self.over.wait()
+
+    async def shutdown(self) -> None:
+        self.now = msgspec.structs.replace(self.now, state=ServerState.SHUTDOWN)
+        self.over.set()
 
     def set_runtime_flags(self, flags: RuntimeFlags) -> None:
         if self.flags_stick:
@@ -321,11 +330,13 @@ class FakeNode:
 
         assert self.raft is not None, "what is stopped cannot fail"
         self.raft.submit_write = self.raft.submit_read = refuse
+        self.raft.fatal = why
 
     async def stop_raft(self) -> None:
         await self._record("stop_raft")
         if self.raft is not None:
             self.last_metrics = self.raft.metrics()
+            await self.raft.shutdown()
         self.raft = None
 
     async def start_raft(self) -> None:

@@ -366,11 +366,10 @@ async def test_a_damaged_node_passes_on_no_change(node, waiting, write, path):
     assert problem(await poll) == (503, "recovering")
 
 
-@both_polls
 @pytest.mark.usefixtures("quick_checks")
 @pytest.mark.parametrize("restarts", [False, True])
-async def test_a_waiting_poll_ends_with_its_engine(node, waiting, path, restarts):
-    poll = await waiting(path)
+async def test_a_waiting_read_ends_with_its_engine(node, waiting, restarts):
+    poll = await waiting(KEY)
     await node.stop_raft()
     if restarts:
         await node.start_raft()
@@ -383,7 +382,7 @@ async def test_polls_follow_the_store_of_a_new_engine(node, waiting, write):
     node.store._change_window = ChangeWindow(12)
     node.raft = FakeRaft(node.store)
     later = asyncio.create_task(waiting(KEY))
-    assert problem(await earlier) == (503, "raft_stopped")
+    assert brief(await earlier) == ([], 12)
     write(encode_put(b"k", b""))
     later.cancel()
     poll = await waiting("/v1/changes?after_revision=13&wait=10m")
@@ -391,11 +390,10 @@ async def test_polls_follow_the_store_of_a_new_engine(node, waiting, write):
     assert brief(await poll) == ([("delete", "k", 14)], 14)
 
 
-@both_polls
-async def test_a_waiting_poll_delays_no_shutdown(endpoint, monkeypatch, path):
+async def test_a_waiting_read_delays_no_shutdown(endpoint, monkeypatch):
     monkeypatch.setattr("raft_engine.management.http.server.GRACE_S", 3600)
     async with endpoint.connect() as (reader, writer):
-        writer.write(request("GET", path))
+        writer.write(request("GET", KEY))
         await until(lambda: watches(endpoint.server.app))
         await endpoint.server.stop()
         assert (await read_reply(reader)).problem == "shutting_down"
@@ -437,6 +435,77 @@ async def test_nothing_is_left_of_a_poll_whose_client_has_gone(endpoint, node, p
 async def test_a_client_that_closes_its_half_gets_the_reply_of_a_wait_that_is_over(endpoint):
     reply = await endpoint.send(request("GET", CHANGES))
     assert json.loads(reply.partition(b"\r\n\r\n")[2]) == {"changes": [], "upto_revision": 12}
+
+
+# --- clean stops ----------------------------------------------------------------------------------
+
+
+@pytest.mark.usefixtures("small_window")
+@pytest.mark.parametrize("what", ["engine", "endpoint"])
+async def test_a_clean_stop_advances_the_cursor_once(app, client, node, waiting, write, monkeypatch, what):
+    monkeypatch.setattr(watchers, "CHECK_INTERVAL_S", 3600)
+    poll = await waiting(CHANGES)
+    for _ in range(20):
+        write(encode_put(b"other", b""))
+    await (node.stop_raft() if what == "engine" else app.close())
+    assert brief(await poll) == ([], 32)
+    assert (await client.get("/v1/changes?after_revision=32&wait=10m")).status_code == 503
+
+
+async def test_a_poll_that_a_stop_finds_between_two_watches_keeps_its_cursor(app, waiting, write):
+    poll = await waiting("/v1/changes?after_revision=12&wait=10m")
+    write(encode_put(FLAG_KEY, b""))
+    await app.close()
+    assert brief(await poll) == ([], 13)
+
+
+@pytest.mark.usefixtures("quick_checks")
+async def test_the_cursor_covers_the_last_batch_although_a_check_fails_first(app, node, waiting, monkeypatch):
+    monkeypatch.setattr(watchers, "LAST_BATCH_S", 3600)
+    poll = await waiting(CHANGES)
+    raft = node.raft
+    checked = asyncio.Event()
+    app.context.watchers.feed()._running_engine = checked.set
+
+    async def apply_last_batch():
+        await checked.wait()
+        raft.apply(encode_put(b"other", b""))
+
+    await node.stop_raft()
+    raft.shutdown = apply_last_batch
+    assert brief(await poll) == ([], 13)
+
+
+async def test_an_engine_that_is_slow_to_close_holds_up_no_cursor(node, waiting, monkeypatch):
+    monkeypatch.setattr(watchers, "LAST_BATCH_S", 0.001)
+    poll = await waiting(CHANGES)
+    node.raft.shutdown = asyncio.Event().wait
+    node.raft.over.set()
+    assert brief(await poll) == ([], 12)
+
+
+async def test_a_damaged_node_advances_no_cursor_at_its_stop(node, waiting):
+    poll = await waiting(CHANGES)
+    node.raft.change(out_of_service="its data differs")
+    await node.stop_raft()
+    assert problem(await poll) == (503, "recovering")
+
+
+@pytest.mark.usefixtures("quick_checks")
+async def test_a_failed_engine_advances_no_cursor(node, waiting):
+    poll = await waiting(CHANGES)
+    node.fail("the disk failed")
+    await node.stop_raft()
+    assert problem(await poll) == (500, "fatal")
+
+
+async def test_an_endpoint_wakes_all_polls_before_it_stops(app, waiting, monkeypatch):
+    monkeypatch.setattr(watchers, "WAKES_PER_ROUND", 1)
+    polls = [await waiting(CHANGES) for _ in range(4)]
+    begun = watches(app)
+    await app.context.watchers.close()
+    assert all(watch.woken.done() for watch in begun)
+    assert [brief(await poll) for poll in polls] == [([], 12)] * 4
 
 
 # --- limits ---------------------------------------------------------------------------------------

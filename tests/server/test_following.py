@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from raft_engine.kv import recent
 from raft_engine.management import watchers
 from tests.polling import until
 from tests.server.node_cluster import Cluster
@@ -70,3 +71,27 @@ async def test_a_poll_ends_when_the_engine_is_stopped_for_a_wipe(cluster):
     poll = await waiting(cluster, follower := cluster.follower(), "/v1/kv/absent?wait=10m")
     await cluster.nodes[follower].stop_raft()
     assert 503 == (await poll).status_code
+
+
+@pytest.mark.parametrize("what", ["node", "engine"])
+async def test_a_quiet_watch_outlives_a_restart_of_each_node(cluster, monkeypatch, what):
+    monkeypatch.setattr(recent, "PART_BYTES", 1)
+    monkeypatch.setattr(recent, "WINDOW_BYTES", 5000)
+    revision = (await cluster.ask("GET", 1, "/v1/changes")).json()["upto_revision"]
+    for number in (1, 2, 3):
+        poll = await waiting(cluster, number, f"/v1/changes?prefix=app/&after_revision={revision}&wait=10m")
+        for _ in range(4):
+            await cluster.put("other", bytes(2000))
+        assert 410 == (await cluster.ask("GET", number, f"/v1/changes?after_revision={revision}")).status_code
+        if what == "node":
+            await cluster.stop(number)
+            await cluster.start(number)
+        else:
+            await cluster.nodes[number].stop_raft()
+            await cluster.nodes[number].start_raft()
+        await cluster.settle()
+        revision = (await poll).raise_for_status().json()["upto_revision"]
+    await cluster.put("app/colour", b"")
+    for number in (1, 2, 3):
+        reply = await cluster.ask("GET", number, f"/v1/changes?after_revision={revision}")
+        assert ["app/colour"] == [change["key"] for change in reply.json()["changes"]]

@@ -103,7 +103,7 @@ class ManagementServer:
         connections.
         """
         self.app.context.stopping = True
-        self.app.context.watchers.close()
+        await self.app.context.watchers.close()
         await self._acceptor.close()
         await self._port.close()
         await self.app.events.close()

@@ -96,7 +96,7 @@ class ChangeRoutes:
                 found = await self._wait_for_changes(feed, selection, after, deadline, presence)
             else:
                 found = await self._search(feed.window, selection, after)
-        self._check_may_reply(scope)
+        self._check_may_reply(scope, feed)
         if sum(len(change.value_base64 or b"") for change in found.changes) <= SMALL_BYTES_MAX:
             reply = json_reply(found)
             if len(reply.body) <= SMALL_BYTES_MAX:
@@ -108,14 +108,14 @@ class ChangeRoutes:
         self, feed: Feed, selection: Selection, after: int, deadline: float, presence: Presence | None
     ) -> schema.ChangeList:
         while True:
-            with feed.watch(selection) as watch:
+            with feed.watch(selection, has_cursor=True) as watch:
                 found = await self._search(feed.window, selection, after)
                 if found.changes:
                     return found
                 after = max(found.upto_revision, await feed.wait(watch, deadline, presence))
             # Search before the next watch begins, so that the usual case needs none.
             found = await self._search(feed.window, selection, after)
-            if found.changes or watch.is_last:
+            if found.changes or watch.is_last or feed.is_finished:
                 return found
             after = found.upto_revision
 
@@ -156,7 +156,7 @@ class ChangeRoutes:
             await confirm_current(feed.raft, timeout_s)
             is_last = has_waited = False
             while True:
-                with feed.watch(Selection(key, is_prefix=False)) as watch:
+                with feed.watch(Selection(key, is_prefix=False), has_cursor=False) as watch:
                     await prefetch(store, key)
                     item = _item_of(store, key)
                     if is_last or _is_news(item, wanted):
@@ -165,7 +165,7 @@ class ChangeRoutes:
                     await feed.wait(watch, deadline, presence)
                 is_last = watch.is_last
                 has_waited = True
-        self._check_may_reply(scope)
+        self._check_may_reply(scope, feed)
         if item is None or len(item[0]) <= SMALL_BYTES_MAX:
             return found_reply(item, wanted)
         state = state_of(scope)
@@ -182,15 +182,15 @@ class ChangeRoutes:
             raise engine_restarted()
         store = self._context.node.store
         await prefetch(store, key)
-        self._check_may_reply(scope)
+        self._check_may_reply(scope, feed)
         return found_reply(_item_of(store, key), wanted)
 
-    def _check_may_reply(self, scope: Scope) -> None:
+    def _check_may_reply(self, scope: Scope, feed: Feed) -> None:
         """Check again what may have changed during a wait: the client's access, and the soundness of the node's data."""
         problem = self._context.why_revoked(scope)
         if problem is not None:
             raise problem
-        check_has_data(self._context.node)
+        check_has_data(self._context.node, feed.raft)
 
 
 class _Search:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raft_engine.api.engine_view import outline_of
+from raft_engine.api.raft import Raft
 from raft_engine.common.pacer import Pacer
 from raft_engine.kv.blocks import Row
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed
@@ -103,15 +104,17 @@ def found_reply(found: tuple[bytes, int] | None, wanted: Preconditions | None) -
     return Reply(200, value, OCTETS.encode(), headers)
 
 
-def check_has_data(node: NodeControl) -> None:
+def check_has_data(node: NodeControl, source: Raft | None = None) -> None:
     """Refuse reads on a node that has no data yet, or is out of service.
 
-    Even a stale read must not report that keys are missing.
+    Even a stale read must not report that keys are missing. `source` is the engine that has supplied the data, if
+    that engine may have stopped since.
 
     Raises:
         ProblemError: The node cannot serve reads.
     """
-    metrics = metrics_of(node) if node.raft is None else outline_of(node.raft)
+    raft = source or node.raft
+    metrics = metrics_of(node) if raft is None else outline_of(raft)
     if metrics.recovery is not None:
         detail = f"the node is recovering until its log holds entry {metrics.recovery.until.index}"
         raise unreadable(Refusal(RefusalCode.RECOVERING, detail))
