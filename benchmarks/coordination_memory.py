@@ -19,9 +19,13 @@ VALUES: Final = 20
 VALUE_BYTES: Final = 200_000
 _POLL: Final = b"GET /v1/changes?prefix=burst/&after_revision=%d&wait=10m"
 _END_BYTES: Final = 100
+_CONNECTING: Final = 50
+"""How many watchers connect at once."""
+_BUFFER: Final = memoryview(bytearray(1024 * 1024))
+"""All connections receive into this buffer, which saves an allocation for each read."""
 
 
-class _Connection(asyncio.Protocol):
+class _Connection(asyncio.BufferedProtocol):
     """Sends one request at a time."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -38,7 +42,11 @@ class _Connection(asyncio.Protocol):
         self.transport.write(b"%b HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: %d\r\n\r\n%b" % (line, len(body), body))
         return self._reply
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002 (asyncio's signature)
+        return _BUFFER
+
+    def buffer_updated(self, nbytes: int) -> None:
+        data: bytes | memoryview = _BUFFER[:nbytes]
         if self._left_bytes is None:
             self._head, is_complete, data = (self._head + data).partition(b"\r\n\r\n")
             if not is_complete:
@@ -76,9 +84,10 @@ async def growth_mib(system: System, count: int) -> float:
             return made, _number(b'"upto_revision":', await made.ask(b"GET /v1/changes"))
 
         following = []
-        for _ in range(count):
-            following.append(asyncio.create_task(_follow(*await connect())))
-            stack.callback(following[-1].cancel)
+        for connected in range(0, count, _CONNECTING):
+            for watcher, after in await asyncio.gather(*(connect() for _ in range(min(_CONNECTING, count - connected)))):
+                following.append(asyncio.create_task(_follow(watcher, after)))
+                stack.callback(following[-1].cancel)
         writer, _ = await connect()
         (process / "clear_refs").write_text("5")  # resets the peak
         before_kib = _number(rb"VmRSS:\s*", (process / "status").read_bytes())
