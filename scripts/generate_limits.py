@@ -11,7 +11,7 @@ from raft_engine.kv import commands, recent, store
 from raft_engine.management import admission, authentication, client_load, events, large_replies
 from raft_engine.management.http import connection, flow, parser
 from raft_engine.management.protocol import request_response
-from raft_engine.management.routes import changes, kv, kv_replies
+from raft_engine.management.routes import changes, encoded_changes, kv, kv_replies
 from raft_engine.recipes.client import batches, endpoints
 from raft_engine.recipes.stored import state
 from raft_engine.runtime import waiting_writes
@@ -112,18 +112,28 @@ LIMITS: Final = {
         (
             f"replies above {size(large_replies.SMALL_BYTES_MAX)} to `/v1/changes`, and to reads that have waited",
             (
-                f"{size(large_replies.POLLS_BYTES_MAX)} together, in which equal changes count once. Each client takes up to "
+                f"{size(large_replies.POLLS_BYTES_MAX)} together, in which equal changes count once, and a cache of "
+                f"{size(encoded_changes.CACHE_BYTES_MAX)}. Each client takes up to "
                 f"about 40 KiB more, and {size(flow.KERNEL_UNSENT_BYTES)} in the kernel besides the bytes in flight."
             ),
             "The client that has been stalled longest is disconnected, and can repeat its request. No poll waits for memory.",
         ),
         (
             "such replies to lists, and to reads with `wait` that need not wait",
-            f"{size(large_replies.READS_BYTES_MAX)} together, in which equal replies count once",
             (
-                f"The reply waits up to {large_replies.ROOM_WITHIN_S:g} s, and is then refused as `overloaded`. Meanwhile, clients "
-                f"that read less than {size(large_replies.PIECE_BYTES)} in {large_replies.STALLED_S:g} s may be disconnected."
+                f"{size(large_replies.READS_BYTES_MAX)} together, in which equal replies count once. "
+                f"{1 - large_replies.QUEUE_SHARE:.0%} of that is kept for replies of up to {size(large_replies.SHORT_BYTES_MAX)}."
             ),
+            (
+                f"The reply waits for its `timeout`, or else {large_replies.ROOM_WITHIN_S:g} s, and is then refused as `overloaded`. "
+                f"Meanwhile, clients that read less than {size(large_replies.PIECE_BYTES)} in {large_replies.STALLED_S:g} s may be "
+                f"disconnected. If many do so, that time falls to {large_replies.STALLED_AMONG_MANY_S:g} s."
+            ),
+        ),
+        (
+            "requests that are pipelined behind polls and large replies",
+            f"{size(admission.PIPELINED_BYTES_MAX)} together",
+            "The node closes the connection.",
         ),
         (
             "other replies that clients have not read",

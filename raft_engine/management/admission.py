@@ -47,6 +47,8 @@ uncommitted writes (`max_uncommitted_bytes`).
 """
 UNSENT_BYTES_MAX: Final = 512 * 1024 * 1024
 """The limit for the total size of the replies that clients have not read."""
+PIPELINED_BYTES_MAX: Final = 32 * 1024 * 1024
+"""The limit for the memory of the requests that wait behind polls and large replies, which may take minutes."""
 _STALLED_BYTES: Final = 256 * 1024
 """The memory counted for a stalled client's pending requests, in addition to its unsent replies."""
 _CANDIDATES_MAX: Final = 256
@@ -117,11 +119,12 @@ class Admission:
     """Decides which clients may connect and stay. `clients` are the open connections, which the server maintains.
     `polling` are those among them that have carried a poll, which still count as such between two polls.
 
-    There are two independent limits:
+    There are three independent limits:
 
     - `admit` limits the number of connections, and closes an idle one to make room for a new one. A search for idle
       connections is slow, so each search queues many *candidates*, which the following calls use up.
     - `on_stalled` limits the memory of unsent replies. A client is *stalled* while its write buffer is full.
+    - `on_pipeline_waits` limits the memory of pipelined requests.
     """
 
     def __init__(self, clients: Collection[Client], bodies: Bodies, polling: Sized = ()) -> None:
@@ -134,6 +137,22 @@ class Admission:
         self._stalled: dict[Client, int] = {}
         """The memory of each client that does not keep up with its replies, the oldest first."""
         self._unsent_bytes = 0
+        self._pipelines: dict[Client, int] = {}
+        self._pipelined_bytes = 0
+
+    def on_pipeline_waits(self, client: Client, size_bytes: int) -> None:
+        """Count the requests that a client has pipelined, or disconnect the client if they exceed the limit."""
+        self.on_pipeline_moves(client)  # the new count replaces any earlier one
+        if self._pipelined_bytes + size_bytes > PIPELINED_BYTES_MAX:
+            _log.warning("a client at %s is disconnected: too many pipelined requests are waiting", client.host)
+            client.abort()
+            return
+        self._pipelines[client] = size_bytes
+        self._pipelined_bytes += size_bytes
+
+    def on_pipeline_moves(self, client: Client) -> None:
+        """Stop counting the pipelined requests of a client."""
+        self._pipelined_bytes -= self._pipelines.pop(client, 0)
 
     def on_stalled(self, client: Client, buffered: int) -> None:
         """Count the unsent bytes of a client. Beyond the limit, the clients that have been stalled

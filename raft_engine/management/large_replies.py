@@ -12,6 +12,8 @@ The body is written in small *pieces* as fast as its client reads, so no connect
 - `hold` never waits, and disconnects other clients if it must. It suits polls, whose budget has room for all changes
   that a node keeps. What exceeds it is usually held by clients that have fallen behind those changes.
 - `hold_in_turn` waits for room, and disconnects only clients that have stalled. It suits lists, which can all differ.
+  Only time tells a stalled client from a slow one. Two rules keep that time from adding up for other clients: short
+  replies have a part of the budget to themselves, and once many clients have stalled, the next ones get less time.
 """
 
 from __future__ import annotations
@@ -37,9 +39,15 @@ POLLS_BYTES_MAX: Final = 32 * 1024 * 1024
 READS_BYTES_MAX: Final = 64 * 1024 * 1024
 """The budget of lists, and of reads with `wait` that did not have to wait."""
 STALLED_S: Final = 2.0
-"""A client that has not taken a piece in this time has *stalled*."""
+"""A client that has not taken `PIECE_BYTES` in this time has *stalled*."""
+STALLED_AMONG_MANY_S: Final = 0.25
+"""Replaces `STALLED_S` once half a budget was taken from stalled clients, until no reply waits any more."""
+SHORT_BYTES_MAX: Final = 1024 * 1024
+"""A reply up to this size, such as any single value, passes the waiting replies if the budget has room for it."""
+QUEUE_SHARE: Final = 0.75
+"""The share of a budget that the other replies of `hold_in_turn` may fill."""
 ROOM_WITHIN_S: Final = 30.0
-"""How long a reply may wait for room."""
+"""How long a reply may wait for room, unless its request has a timeout."""
 ROUND_BYTES: Final = 1024 * 1024
 """All bodies of a budget together write about this much in one round of the event loop."""
 PIECE_BYTES: Final = 256 * 1024
@@ -101,6 +109,9 @@ class LargeBody:
         self._budget = budget
         self._index = self._offset = 0
         """The part with which the next piece begins, and the position in that part."""
+        self._waited_s = 0.0
+        self._written_bytes = 0
+        """How long the body was blocked, and how much was written, since its client last completed `PIECE_BYTES`."""
         self._interruption: asyncio.Timeout | None = None
 
     async def send(self, outlet: Outlet) -> None:
@@ -114,15 +125,23 @@ class LargeBody:
                 while self._index < len(self.parts):
                     await self._budget.turns.take(1)
                     if not self._write_turn(outlet):
-                        self._budget.blocked[self] = time.monotonic()
-                        await outlet.drain()
-                        self._budget.blocked.pop(self, None)
+                        await self._wait_for_client(outlet)
         except TimeoutError:
             raise ClientGoneError from None
         finally:
             self._interruption = None
         if not self.parts:  # it was dropped, and this task ran before the interruption
             raise ClientGoneError
+
+    async def _wait_for_client(self, outlet: Outlet) -> None:
+        """Wait until the last piece is sent. The waits for small pieces add up, so that a trickle counts as a stall."""
+        since = self._budget.blocked[self] = time.monotonic() - self._waited_s
+        await outlet.drain()
+        self._budget.blocked.pop(self, None)
+        self._waited_s = time.monotonic() - since
+        if self._written_bytes >= PIECE_BYTES:
+            self._waited_s = 0.0
+            self._written_bytes = 0
 
     def _write_turn(self, outlet: Outlet) -> bool:
         """Write the pieces of one turn, and return whether the outlet takes more."""
@@ -135,6 +154,7 @@ class LargeBody:
             written_bytes += len(piece)
             takes_more = outlet.write(piece)
         self._budget.turns.add(written_bytes)
+        self._written_bytes += written_bytes
         return takes_more
 
     def _next_piece(self, view_bytes: int, copy_bytes: int) -> bytes | memoryview:
@@ -171,7 +191,7 @@ class ReplyBudget:
     """The memory of large bodies. A body that exceeds the budget by itself is held alone. Used on the event loop.
 
     Attributes:
-        blocked: Since when each body has been blocked, the earliest first.
+        blocked: Since when each body has been blocked.
     """
 
     def __init__(self, bytes_max: int) -> None:
@@ -183,6 +203,9 @@ class ReplyBudget:
         """All bodies, the oldest first."""
         self._parts: dict[Hashable, _Part] = {}
         self._queue = asyncio.Lock()
+        self._queued = 0
+        self._stalled_bytes = 0
+        """The memory that was taken from stalled clients since the queue was last empty."""
         self._freed = asyncio.Event()
         self._warned_at = -math.inf
 
@@ -190,27 +213,35 @@ class ReplyBudget:
         """Return a body with these parts. To make room for it, drop the bodies that have been blocked longest."""
         held_before = self.held_bytes
         body = LargeBody(self, [self._share(data) for data in parts])
-        if self.held_bytes > held_before:
-            while self.held_bytes > self.bytes_max and self._bodies:
-                self._drop(next(iter(self.blocked or self._bodies)))
+        if self.held_bytes > max(held_before, self.bytes_max):
+            for other in dict.fromkeys([*self._longest_blocked_first(), *self._bodies]):
+                self._drop(other)
+                if self.held_bytes <= self.bytes_max:
+                    break
         self._bodies[body] = None
         return body
 
-    async def hold_in_turn(self, read: Callable[[], Awaitable[Reply]]) -> tuple[Reply, LargeBody | None]:
+    async def hold_in_turn(
+        self, read: Callable[[], Awaitable[Reply]], within_s: float | None = None
+    ) -> tuple[Reply, LargeBody | None]:
         """Return the reply of `read`, with its body apart if that is large.
 
         A reply that does not fit is discarded, and is read again when there is room.
 
         Raises:
-            ProblemError: There was no room in time.
+            ProblemError: There was no room within `within_s`, which is `ROOM_WITHIN_S` by default.
         """
         reply = await read()
         needed_bytes = self._needed_bytes(reply.body)
-        if not needed_bytes or (self._has_room(needed_bytes) and not self._queue.locked()):
+        may_pass = len(reply.body) <= SHORT_BYTES_MAX and self.held_bytes + needed_bytes <= self.bytes_max
+        if not needed_bytes or may_pass or (self._has_room(needed_bytes) and not self._queued):
             return self.hold_body_of(reply)
         del reply
+        if within_s is None:
+            within_s = ROOM_WITHIN_S
+        self._queued += 1
         try:
-            async with asyncio.timeout(ROOM_WITHIN_S), self._queue:
+            async with asyncio.timeout(within_s), self._queue:
                 while True:
                     await self._make_room(needed_bytes)
                     reply = await read()
@@ -219,9 +250,13 @@ class ReplyBudget:
                         return self.hold_body_of(reply)
                     del reply
         except TimeoutError:
-            detail = f"other clients' large replies have left no memory for this one within {ROOM_WITHIN_S:g} s"
+            detail = f"other clients' large replies have left no memory for this one within {within_s:g} s"
             hint = "try again later, ask another node, or list with a lower limit"
             raise ProblemError(RefusalCode.OVERLOADED.value, detail, hint=hint) from None
+        finally:
+            self._queued -= 1
+            if not self._queued:
+                self._stalled_bytes = 0
 
     def hold_body_of(self, reply: Reply) -> tuple[Reply, LargeBody | None]:
         """Return a reply, with its body apart if that is large. Room is made as in `hold`."""
@@ -259,17 +294,30 @@ class ReplyBudget:
         return 0 if is_free else len(body) + _PART_OVERHEAD_BYTES
 
     def _has_room(self, needed_bytes: int) -> bool:
-        return self.held_bytes + needed_bytes <= self.bytes_max or not self._bodies
+        return self.held_bytes + needed_bytes <= self.bytes_max * QUEUE_SHARE or not self._bodies
 
     async def _make_room(self, needed_bytes: int) -> None:
-        while not self._has_room(needed_bytes):
-            longest = next(iter(self.blocked), None)
-            blocked_s = 0.0 if longest is None else time.monotonic() - self.blocked[longest]
-            if longest is not None and blocked_s >= STALLED_S:
-                self._drop(longest)
-            else:
-                self._freed.clear()
-                await wait_set(self._freed, STALLED_S - blocked_s)
+        while True:
+            next_stall_in_s = self._drop_stalled(needed_bytes)
+            if self._has_room(needed_bytes):
+                return
+            self._freed.clear()
+            await wait_set(self._freed, next_stall_in_s)
+
+    def _drop_stalled(self, needed_bytes: int) -> float:
+        """Drop stalled bodies while there is no room. Return the seconds after which to look again."""
+        for body in self._longest_blocked_first():
+            allowed_s = STALLED_S if self._stalled_bytes < self.bytes_max / 2 else STALLED_AMONG_MANY_S
+            left_s = self.blocked[body] + allowed_s - time.monotonic()
+            if left_s > 0 or self._has_room(needed_bytes):
+                return left_s
+            held_before = self.held_bytes
+            self._drop(body)
+            self._stalled_bytes += held_before - self.held_bytes
+        return STALLED_AMONG_MANY_S
+
+    def _longest_blocked_first(self) -> list[LargeBody]:
+        return sorted(self.blocked, key=self.blocked.__getitem__)
 
     def _drop(self, body: LargeBody) -> None:
         body.drop()

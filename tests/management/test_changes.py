@@ -141,6 +141,7 @@ async def test_a_reply_ends_at_its_size(client, write, monkeypatch):
 
 async def test_a_change_is_found_behind_many_of_other_keys(client, write, monkeypatch):
     monkeypatch.setattr(recent, "READ_ENTRIES", 2)
+    monkeypatch.setattr(routes, "READ_BYTES", 1)
     for _ in range(9):
         write(encode_put(b"other", b""))
     write(encode_put(b"k", b""))

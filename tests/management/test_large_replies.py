@@ -10,13 +10,18 @@ import socket
 import tracemalloc
 from contextlib import suppress
 from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from raft_engine.kv.commands import Put, encode_operations, encode_put
 from raft_engine.management import admission, large_replies
 from raft_engine.management.http import connection, server
+from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.large_replies import AsgiOutlet, ReplyBudget
+from raft_engine.management.protocol.request_response import Reply
+from raft_engine.management.routes import encoded_changes
 from tests.management.wire import read_reply, request, until
 
 VALUE = random.Random(1).randbytes(400_000)
@@ -146,6 +151,103 @@ class TestReadsThatDiffer:
         node.raft.apply(encode_put(b"small", b"v"))
         for other in (path.format("small"), CHANGES):
             assert (await http.get(other)).status_code == 200
+
+    @pytest.mark.usefixtures("first")
+    async def test_they_wait_no_longer_than_their_timeout(self, http, monkeypatch, path):
+        monkeypatch.setattr(large_replies, "ROOM_WITHIN_S", 3600)
+        monkeypatch.setattr("raft_engine.management.routes.kv._timeout_s", lambda _: 3600)  # that of the quorum
+        assert (await http.get(path.format("b") + "&timeout=1ms")).json()["code"] == "overloaded"
+
+    @pytest.mark.usefixtures("first")
+    async def test_a_short_one_passes_those_that_wait(self, context, stall, http, node, path):
+        stall(path.format("b"))
+        await until(context.read_replies._queue.locked)
+        node.raft.apply(encode_put(b"short", VALUE[:40_000]))
+        assert (await http.get(path.format("short") + "&timeout=10m")).status_code == 200
+        assert context.read_replies._queue.locked()
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(large_replies, "time", clock)
+    return clock
+
+
+@pytest.mark.usefixtures("clock")
+async def test_clients_get_less_time_only_while_many_stall():
+    async def blocked_for(blocked_s, mark):
+        _, body = await budget.hold_in_turn(AsyncMock(return_value=Reply(200, mark + VALUE)))
+        budget.blocked[body] = -blocked_s
+        return body
+
+    budget = ReplyBudget(600_000)
+    first = await blocked_for(1, b"a")
+    queue = asyncio.gather(blocked_for(1, b"b"), blocked_for(1, b"c"))
+    await until(budget._queue.locked)
+    assert first.parts
+    budget.blocked[first] = -large_replies.STALLED_S
+    budget._freed.set()
+    second, third = await queue
+    assert not second.parts
+    later = asyncio.create_task(blocked_for(0, b"d"))
+    await until(lambda: budget._queue.locked() or later.done())
+    assert third.parts
+    later.cancel()
+
+
+@pytest.mark.parametrize(("piece_s", "stalls"), [(0.5, True), (0.05, False)])
+async def test_a_trickle_of_small_pieces_counts_as_a_stall(clock, monkeypatch, piece_s, stalls):
+    async def take(_message):
+        clock.now += piece_s
+        blocked_s.append(clock.now - budget.blocked[body])
+
+    monkeypatch.setattr(large_replies, "CROWD", 0)
+    blocked_s = []
+    budget = ReplyBudget(2**20)
+    body = budget.hold([VALUE])
+    await body.send(AsgiOutlet(take))
+    assert (max(blocked_s) >= large_replies.STALLED_S) == stalls
+
+
+async def test_requests_behind_polls_share_a_limit(context, stall, endpoint, node, monkeypatch):
+    monkeypatch.setattr(admission, "PIPELINED_BYTES_MAX", 60_000)
+    served = endpoint.server._server
+
+    async def pipeline():
+        client = stall("/livez", get("/v1/kv/x?wait=10m") + get("/livez") * 9)
+        clients.append(client)
+        await until(lambda: sum(bool(one.presence.on_leave) for one in served.server_state.connections) == len(clients))
+        connection._check_all(served.server_state.connections, 0)
+
+    endpoint.server._sweeping.cancel()
+    clients = []
+    await pipeline()
+    await pipeline()
+    write = Mock(side_effect=LingeringTransport.write)
+    monkeypatch.setattr(LingeringTransport, "write", lambda *arguments: write(*arguments))  # noqa: PLW0108 (binds self)
+    await until(lambda: context.watchers.count == 1)
+    write.assert_not_called()  # uvloop raises an error for a write to a closed connection
+    node.raft.apply(encode_put(b"x", b""))
+    assert [(await (await client.rest()).read()).count(b"HTTP/1.1 200") for client in clients] == [11, 0]
+    assert served._admission._pipelined_bytes == 0
+
+
+@pytest.mark.usefixtures("context")
+@pytest.mark.parametrize(("cache_bytes", "decodings"), [(2**21, 3), (2**20, 5)])
+async def test_polls_of_the_same_keys_share_the_encodings_that_fit(client, monkeypatch, cache_bytes, decodings):
+    monkeypatch.setattr(encoded_changes, "CACHE_BYTES_MAX", cache_bytes)
+    monkeypatch.setattr(encoded_changes, "changes_in", decode := Mock(wraps=encoded_changes.changes_in))
+    first, second = [values_in((await client.get(f"/v1/changes?after_revision={after}")).content) for after in (12, 13)]
+    assert (second, decode.call_count) == (first[1:], decodings)
+    assert values_in((await client.get(CHANGES + "&key=b")).content) == [b"b" + VALUE]
+
+
+@pytest.mark.usefixtures("context")
+async def test_a_quiet_node_keeps_no_encoding(app, client, monkeypatch):
+    monkeypatch.setattr(encoded_changes, "CACHE_S", 0.001)
+    assert len(values_in((await client.get(CHANGES)).content)) == 3
+    await until(lambda: not app._key_values._changes._cache.held_bytes)
 
 
 async def test_a_half_closed_client_gets_its_whole_reply_however_late(context, stall, endpoint):

@@ -46,6 +46,8 @@ request every minute can reuse its connection.
 """
 HALF_CLOSED_S: Final = 5.0
 """How long a half-closed connection stays open: the client may be gone, or be reading the reply."""
+_CYCLE_BYTES: Final = 4096
+"""About the memory of a parsed request without its body."""
 
 
 class Connection(ParsingConnection):
@@ -299,6 +301,7 @@ class Connection(ParsingConnection):
         self._close_if_answered()
 
     def on_response_complete(self) -> None:
+        self._admission.on_pipeline_moves(self)
         super().on_response_complete()
         if self._deferred is not None and not self.pipeline:
             self.loop.call_soon(self._process_deferred)
@@ -317,9 +320,11 @@ class Connection(ParsingConnection):
 
     def check_timeouts(self, now: float) -> None:
         """Answer requests that waited too long, and close a connection on which nothing arrives."""
-        if self.presence.on_leave is not None:  # a waiting poll has its own timer, and there may be thousands
-            return
-        if self.flow.is_pacing:  # the client may take its time, until others need the memory or the connection
+        # A waiting poll has its own timer, and there may be thousands. The client of a large body may take its time,
+        # until others need the memory or the connection.
+        if self.presence.on_leave is not None or self.flow.is_pacing:
+            if self.pipeline:
+                self._admission.on_pipeline_waits(self, self._pipelined_bytes)
             return
         overdue = [slot for slot in self._slots if slot.reply is None and slot.started_at < now - DEFAULT_WAIT_S]
         for slot in overdue:
@@ -333,6 +338,12 @@ class Connection(ParsingConnection):
         elif is_request_late or has_idled_too_long or is_half_closed_too_long:
             self.transport.close()
         self.lingering.check_timeouts(now)
+
+    @property
+    def _pipelined_bytes(self) -> int:
+        """The memory of the requests that wait for their turn."""
+        parsed_bytes = sum(_CYCLE_BYTES + len(cycle.body) for cycle, _ in self.pipeline)
+        return parsed_bytes + self._header_bytes + len(self._deferred or b"")
 
     @property
     def _has_incomplete_request(self) -> bool:
@@ -366,9 +377,11 @@ class Connection(ParsingConnection):
         for slot in self._slots:
             slot.forget()
         self._slots.clear()
+        self.pipeline.clear()
         self._deferred = None
         self._release_partial()
         self._admission.on_drained(self)
+        self._admission.on_pipeline_moves(self)
         super().connection_lost(exc)
         self.presence.leave()
         self.lingering.release()

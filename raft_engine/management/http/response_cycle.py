@@ -63,6 +63,8 @@ class Cycle(RequestResponseCycle):
         await super().send(message)
 
     def _send_whole(self, start: Any, body: bytes) -> None:
+        if self.transport.is_closing():  # uvicorn tells only the last of several pipelined requests
+            self.disconnected = True
         if self.disconnected:
             return
         self._begin_reply(start, b"" if self.scope["method"] == "HEAD" else body)

@@ -5,7 +5,7 @@ change can fall between the look and the wait. A poll that was woken needs no se
 entries that are committed.
 
 Thousands of polls may be in progress. So none keeps changes or a value across an `await`, except in a budget
-(`large_replies.py`), and except for the one search that is collecting.
+(`large_replies.py`), and except for the one search that is collecting. No search waits for a client.
 """
 
 from __future__ import annotations
@@ -13,26 +13,21 @@ from __future__ import annotations
 import asyncio
 from contextlib import nullcontext
 from functools import partial
-from itertools import groupby
-from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
-import msgspec
-
-from raft_engine.common.ttl_keys import is_ttl_bookkeeping
-from raft_engine.kv.commands import PUT, REVISION_MAX, WireOperation
-from raft_engine.kv.recent import RECORD_OVERHEAD_BYTES, ChangeWindow, OutsideWindowError, changes_in
+from raft_engine.kv.commands import REVISION_MAX
+from raft_engine.kv.recent import READ_BYTES, RECORD_OVERHEAD_BYTES, ChangeWindow, OutsideWindowError
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.kv.views import Item
 from raft_engine.management.admission import Presence
 from raft_engine.management.context import Context
 from raft_engine.management.large_replies import SMALL_BYTES_MAX
-from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.conditions import Preconditions
 from raft_engine.management.protocol.problems import ProblemError, malformed
-from raft_engine.management.protocol.request_response import Reply, Scope, json_reply, parse_count, parse_duration
+from raft_engine.management.protocol.request_response import Reply, Scope, parse_count, parse_duration
 from raft_engine.management.request_state import state_of
-from raft_engine.management.routes.kv_replies import check_has_data, found_reply, key_as_text
+from raft_engine.management.routes.encoded_changes import EncodingCache, list_parts
+from raft_engine.management.routes.kv_replies import check_has_data, found_reply
 from raft_engine.management.watchers import Feed, Selection, confirm_current, engine_restarted
 from raft_engine.runtime.yielding import Turns
 from raft_engine.store_access.store_reads import check_absence_is_proved, prefetch
@@ -42,11 +37,25 @@ CHANGES_BYTES_MAX: Final = 4 * 1024 * 1024
 """A reply ends with the entry that reaches this size of keys and values, or `CHANGES_MAX`."""
 ROUND_BYTES: Final = 256 * 1024
 """All polls together search this much of the window in one round of the event loop, which takes some milliseconds."""
+_CACHE_SPEEDUP: Final = 128
+"""A record that is already encoded counts as this many times smaller, so that a full reply of large values is one step."""
+
+
+class _Found(NamedTuple):
+    """A `ChangeList` whose `changes` are the JSON of each revision."""
+
+    changes: list[bytes]
+    upto_revision: int
 
 
 def wait_of(query: dict[str, bytes]) -> float:
     """Return the seconds of `wait`, which are 0 by default."""
     return parse_duration(query["wait"], "wait") if "wait" in query else 0.0
+
+
+def room_within_s(query: dict[str, bytes]) -> float | None:
+    """Return how long the client lets a large reply wait for memory, if it says so."""
+    return parse_duration(query["timeout"], "timeout") if "timeout" in query else None
 
 
 def selection_of(query: dict[str, bytes], key: bytes, prefix: bytes) -> Selection:
@@ -70,6 +79,7 @@ class ChangeRoutes:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._turns = Turns(ROUND_BYTES)
+        self._cache = EncodingCache()
         self._collecting = asyncio.Semaphore(1)
         """Held by the search that keeps changes from one turn to the next. Unlike a lock, it tells if one would wait."""
 
@@ -91,22 +101,21 @@ class ChangeRoutes:
             feed = watchers.feed()
             await confirm_current(feed.raft, timeout_s)
             if after is None:
-                found = schema.ChangeList([], feed.window.upto)
+                found = _Found([], feed.window.upto)
             elif wait_s:
                 found = await self._wait_for_changes(feed, selection, after, deadline, presence)
             else:
                 found = await self._search(feed.window, selection, after)
         self._check_may_reply(scope, feed)
-        if sum(len(change.value_base64 or b"") for change in found.changes) <= SMALL_BYTES_MAX:
-            reply = json_reply(found)
-            if len(reply.body) <= SMALL_BYTES_MAX:
-                return reply
-        state_of(scope).large_body = self._context.poll_replies.hold(_parts_of(found))
+        parts = list_parts(found.changes, found.upto_revision)
+        if sum(map(len, parts)) <= SMALL_BYTES_MAX:
+            return Reply(200, b"".join(parts))
+        state_of(scope).large_body = self._context.poll_replies.hold(parts)
         return Reply(200)
 
     async def _wait_for_changes(
         self, feed: Feed, selection: Selection, after: int, deadline: float, presence: Presence | None
-    ) -> schema.ChangeList:
+    ) -> _Found:
         while True:
             with feed.watch(selection, has_cursor=True) as watch:
                 found = await self._search(feed.window, selection, after)
@@ -119,9 +128,9 @@ class ChangeRoutes:
                 return found
             after = found.upto_revision
 
-    async def _search(self, window: ChangeWindow, selection: Selection, after: int) -> schema.ChangeList:
+    async def _search(self, window: ChangeWindow, selection: Selection, after: int) -> _Found:
         """Return the changes from `after` to the present end of the window, or as many as fit into a reply."""
-        search = _Search(window, selection, after)
+        search = _Search(window, selection, after, self._cache)
         while not search.is_done and not search.changes:
             after = search.revision
             await self._take_step(search)
@@ -131,7 +140,7 @@ class ChangeRoutes:
             async with self._collecting:
                 while not search.is_done:
                     await self._take_step(search)
-        return schema.ChangeList(search.changes, search.revision)
+        return _Found(search.changes, search.revision)
 
     async def _take_step(self, search: _Search) -> None:
         await self._turns.take(RECORD_OVERHEAD_BYTES)
@@ -174,7 +183,7 @@ class ChangeRoutes:
         else:  # the value need not be among the latest changes, so any number of such values may differ
             del item
             read = partial(self._read_again, scope, feed, key, wanted)
-            reply, state.large_body = await self._context.read_replies.hold_in_turn(read)
+            reply, state.large_body = await self._context.read_replies.hold_in_turn(read, room_within_s(query))
         return reply
 
     async def _read_again(self, scope: Scope, feed: Feed, key: bytes, wanted: Preconditions | None) -> Reply:
@@ -196,29 +205,46 @@ class ChangeRoutes:
 class _Search:
     """A search of the window up to its present end. `changes` are all that it has found up to `revision`."""
 
-    __slots__ = ("_goal", "_selection", "_size_bytes", "_window", "changes", "is_done", "revision")
+    __slots__ = (
+        "_cache",
+        "_change_count",
+        "_goal",
+        "_selection",
+        "_size_bytes",
+        "_window",
+        "changes",
+        "is_done",
+        "revision",
+    )
 
-    def __init__(self, window: ChangeWindow, selection: Selection, after: int) -> None:
+    def __init__(self, window: ChangeWindow, selection: Selection, after: int, cache: EncodingCache) -> None:
+        self._cache = cache
         self._window = window
         self._selection = selection
         self._goal = window.upto
-        self._size_bytes = 0
-        self.changes: list[schema.Change] = []
+        self._change_count = self._size_bytes = 0
+        self.changes: list[bytes] = []
         self.revision = after
         self.is_done = after == self._goal
 
     def go_back_to(self, revision: int) -> None:
         """Forget the changes, all of which came after `revision`."""
-        self._size_bytes = 0
+        self._change_count = self._size_bytes = 0
         self.changes = []
         self.revision = revision
 
     def step(self) -> int:
-        """Search the next records, and return their memory.
+        """Search the next records, and return the work in bytes.
 
         Raises:
             ProblemError: The window does not have them, and nothing was found before.
         """
+        work_bytes = 0
+        while work_bytes < READ_BYTES and not self.is_done:
+            work_bytes += self._search_one_read()
+        return work_bytes
+
+    def _search_one_read(self) -> int:
         try:
             records, read_bytes = self._window.read(self.revision, self._goal)
         except OutsideWindowError:
@@ -232,26 +258,21 @@ class _Search:
             revision += 1
             if not record or selection.start not in record:  # saves decoding most records of other keys
                 continue
-            for operation in changes_in(record):
-                if selection.has(operation.key) and not is_ttl_bookkeeping(operation.key):
-                    self.changes.append(_change(operation, revision))
-                    self._size_bytes += len(operation.key) + len(operation.value)
-            if len(self.changes) >= CHANGES_MAX or self._size_bytes >= CHANGES_BYTES_MAX:
+            encoded = self._cache.get(self._window, selection, revision)
+            if encoded is None:
+                encoded = self._cache.encode(self._window, selection, revision, record)
+            else:
+                read_bytes -= len(record) - len(record) // _CACHE_SPEEDUP
+            if encoded.change_count:
+                self.changes.append(encoded.json)
+                self._change_count += encoded.change_count
+                self._size_bytes += encoded.size_bytes
+            if self._change_count >= CHANGES_MAX or self._size_bytes >= CHANGES_BYTES_MAX:
                 self._goal = revision
                 break
         self.revision = revision
         self.is_done = revision == self._goal
         return read_bytes + RECORD_OVERHEAD_BYTES * len(records)
-
-
-def _parts_of(found: schema.ChangeList) -> list[bytes]:
-    """Return the JSON of a list with changes. Each revision is a part, which replies share wherever they begin and end."""
-    opening, _, closing = msgspec.json.encode(schema.ChangeList([], found.upto_revision)).partition(b"[]")
-    parts = [opening + b"["]
-    for _, changes in groupby(found.changes, attrgetter("revision")):
-        parts += (b",".join(map(msgspec.json.encode, changes)), b",")
-    parts[-1] = b"]" + closing
-    return parts
 
 
 def _item_of(store: KeyValueStore, key: bytes) -> Item | None:
@@ -269,13 +290,6 @@ def _is_news(item: Item | None, wanted: Preconditions | None) -> bool:
         return True
     tag = b"%d" % item[1]
     return wanted.none_match(tag) or not wanted.match(tag)
-
-
-def _change(operation: WireOperation, revision: int) -> schema.Change:
-    text, exact = key_as_text(operation.key)
-    if operation.kind == PUT:
-        return schema.Change(op="put", key=text, value_base64=operation.value, revision=revision, key_base64=exact)
-    return schema.Change(op="delete", key=text, revision=revision, key_base64=exact)
 
 
 def _unavailable(after: int, window: ChangeWindow) -> ProblemError:

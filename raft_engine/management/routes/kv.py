@@ -75,7 +75,7 @@ from raft_engine.management.protocol.request_response import (
     wants_redirect,
 )
 from raft_engine.management.request_state import state_of
-from raft_engine.management.routes.changes import ChangeRoutes, selection_of, wait_of
+from raft_engine.management.routes.changes import ChangeRoutes, room_within_s, selection_of, wait_of
 from raft_engine.management.routes.kv_expiry import read_expiry_scan, read_renewed_revision, read_ttl_ms, renewed_reply
 from raft_engine.management.routes.kv_operations import operations_of
 from raft_engine.management.routes.kv_replies import (
@@ -549,7 +549,7 @@ class KeyValueRoutes:
                     read_off_loop(store, partial(read_page, store)) if packed is None else in_thread(read_page, store)
                 )
 
-        reply, state_of(scope).large_body = await self._context.read_replies.hold_in_turn(read)
+        reply, state_of(scope).large_body = await self._context.read_replies.hold_in_turn(read, room_within_s(query))
         return reply
 
     async def _until_readable(self, query: dict[str, bytes], left_s: float | None = None) -> None:
