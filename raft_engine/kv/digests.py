@@ -85,6 +85,8 @@ class Digest:
         """Whether a caller has requested this digest."""
         self.created_at = time.monotonic()
         """The time from which the wait for a request is counted."""
+        self.view: View | None = view
+        """The view, until it is released."""
         self._steps: Generator[None, None, Hashes] | None = digest_steps(view, hashing)
         """The computation. Each step hashes one block, and the generator returns the hashes at its end."""
 
@@ -108,7 +110,8 @@ class Digest:
 
     def release_view(self) -> None:
         """Free the view of a digest that is over."""
-        self._steps = None  # the generator holds the view
+        self.view = None
+        self._steps = None  # the generator holds the view too
 
     def publish(self, outcome: str | Exception) -> None:
         """Pass the outcome on to `value`, unless a caller has just cancelled that future."""
@@ -207,6 +210,16 @@ class Digests:
         if self.on_mark is not None:
             self.on_mark(newest)
         return newest
+
+    def drop_unrequested(self, before: LogIndex) -> None:
+        """Drop the earlier marks that wait for a request, such as the scrub's. Blocks until their views are closed."""
+        with self._changed:
+            dropped = [digest for digest in self._unrequested_marks() if digest.log_id.index < before]
+            views = [digest.view for digest in dropped if digest.view is not None]
+            for digest in dropped:
+                self._abandon(self._marks.pop(digest.log_id.index))
+        for view in views:
+            view.close()
 
     def offer(self, index: LogIndex, hashes: Hashes) -> None:
         """Offer the leader's hashes at a mark. A SHA-256 that this node has, or is computing, is never replaced."""

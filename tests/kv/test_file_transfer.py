@@ -389,6 +389,26 @@ def reserve(log: Log) -> LogId:
     return log.store.last_applied
 
 
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_a_reservation_ends_the_read_of_an_earlier_mark_unless_a_caller_waits_for_it(stores, monkeypatch, is_requested):
+    is_reading, may_go_on = threading.Event(), threading.Event()
+    monkeypatch.setattr(Pinned, "check_structure", lambda _: is_reading.set() or may_go_on.wait(60))
+    log = stores("sm")
+    fill(log, b"a")
+    log.append(MARK_DATA, EntryKind.BLANK)
+    requested = log.store.digest_at(log.store.last_applied.index) if is_requested else None
+    assert is_reading.wait(60)
+    fill(log, b"b")
+    log.store.reserve_file_at_next_mark(for_early_copy=True)
+    log.append(MARK_DATA, EntryKind.BLANK)
+    is_in_file = log.store.lend_reserved_file(log.store.last_applied.index).is_in_file.result()
+    may_go_on.set()
+    assert is_in_file == (not is_requested)
+    assert log.store.digest_at(log.store.last_applied.index).value.result() == digest(log.store)
+    assert requested is None or len(requested.value.result()) == 64
+    assert not log.store.damage
+
+
 def test_a_reserved_file_has_the_verified_state_at_its_mark_and_is_taken_once(stores, tmp_path):
     log = stores("sm")
     reserve(log)
