@@ -51,7 +51,7 @@ install_tools() {
     from_debian "make make" "git git" "curl curl" "jq jq" "gcc gcc" "/usr/include/zlib.h zlib1g-dev" \
         "/usr/include/sqlite3ext.h libsqlite3-dev" "java default-jre-headless" "javac default-jdk-headless" "node nodejs" \
         "strace strace" "zsh zsh" "mount mount" "nginx nginx-light" "haproxy haproxy" \
-        "etcd etcd-server" "etcdctl etcd-client" \
+        "etcd etcd-server" "etcdctl etcd-client" "mkfs.ext4 e2fsprogs" "mkfs.xfs xfsprogs" \
         "shellcheck shellcheck" "systemd-analyze systemd" "groff groff-base"
     make .venv/tools-installed
     sh scripts/install_etcd.sh

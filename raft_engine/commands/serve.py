@@ -24,7 +24,7 @@ from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
 from raft_engine.common.signals import defer_hangup, had_hangup
 from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
-from raft_engine.lifecycle.retries import may_pass
+from raft_engine.lifecycle.retries import is_disk_full, may_pass
 from raft_engine.node_config import NodeConfig, load_node_config
 
 SUMMARY: Final = "Run a node in the foreground."
@@ -84,6 +84,8 @@ def run(options: argparse.Namespace) -> int:
         return _serve(options)
     except (StorageError, StorageFailed) as error:
         hint = sandbox_hint(os.environ) if _failed_with(error, "EROFS") else ""
+        if is_disk_full(error) and os.environ.get("RAFT_ENGINE_STAY_ON_FULL_DISK") != "1":
+            hint = "to free the space of the log, start the node with RAFT_ENGINE_STAY_ON_FULL_DISK=1, and purge its log"
         log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
         # `DIRECTORY` tells the service manager not to restart the node. That would be wrong for an error that may
         # pass, such as a disk that is still full at the first restart.

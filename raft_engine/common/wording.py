@@ -1,8 +1,10 @@
-"""Lists of nodes in words, for the messages of nodes and of raftctl."""
+"""Phrases that the messages of nodes and of raftctl share, such as lists of nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+
+from raft_engine.common.quantities import human_bytes
 
 
 def listed(items: Iterable[object]) -> str:
@@ -27,3 +29,11 @@ def voter_sets(configs: Iterable[Iterable[int]], learners: Iterable[int] = ()) -
     voters = ", changing to ".join(listed(sorted(config)) for config in configs)
     others = sorted(learners)
     return f"voters {voters or 'none'}" + (f" (learners: {listed(others)})" if others else "")
+
+
+def to_make_space(free_bytes: int, needed_bytes: int) -> str:
+    """Return the advice for a node whose disk is full, if a purge does not help."""
+    if free_bytes >= needed_bytes:
+        return f"the disk has {human_bytes(free_bytes)} free, so check the quota and the inodes (df -i)"
+    lacking = human_bytes(needed_bytes - free_bytes)
+    return f"enlarge the disk by {lacking}, or delete that much of other files; then purge again unless the node returns by itself"

@@ -21,6 +21,8 @@ Who acts on the error depends on the kind of start:
 - A start in the background (`_replace_engine`) follows the table, and reports a final failure through `on_failure`.
 - A requested start (`start_raft`) raises every error to its caller, and plans no retry.
 
+While a full disk keeps the engine stopped, an operator may purge the log (`purge_full_disk`).
+
 Source: docs/internals/design.md; docs/rejoin.md.
 """
 
@@ -42,22 +44,24 @@ from raft_engine.common.tasks import Tasks
 from raft_engine.common.threads import in_thread
 from raft_engine.config import Config
 from raft_engine.core.quorum import has_quorum
-from raft_engine.errors import Damaged, RaftError, WouldLose
+from raft_engine.errors import Damaged, RaftError, StorageFailed, WouldLose
 from raft_engine.lifecycle import bootstrap
 from raft_engine.lifecycle.admission import admits
 from raft_engine.lifecycle.bootstrap import BootstrapResponder
 from raft_engine.lifecycle.copied_directory import CopiedDirectory
 from raft_engine.lifecycle.first_members import LATER_S, FirstMembers
+from raft_engine.lifecycle.full_disk import FullDisk, measure
 from raft_engine.lifecycle.kind_guard import KindGuard
 from raft_engine.lifecycle.known_starts import KnownStarts
 from raft_engine.lifecycle.last_contact import note_contacts
 from raft_engine.lifecycle.lost_snapshot import replace_lost_snapshots
 from raft_engine.lifecycle.moved_members import commit_new_addresses
 from raft_engine.lifecycle.replaced_clusters import ReplacedClusters
-from raft_engine.lifecycle.retries import Pauses, may_pass
+from raft_engine.lifecycle.retries import Pauses, is_disk_full, may_pass
 from raft_engine.lifecycle.stopped_status import StoppedStatus
 from raft_engine.runtime.fatal_error import failure_alarm
 from raft_engine.storage.directory.address_file import read_moved, write_moved
+from raft_engine.storage.directory.closed_log import purge_closed_log
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.storage.directory.new_cluster import join_cluster
 from raft_engine.storage.files import Files
@@ -147,6 +151,8 @@ class Member:
         self._lock = asyncio.Lock()
         """Held while the engine is started or stopped, and while its data is moved."""
         self._tasks = Tasks()
+        self.start_task = self._tasks.start
+        """Starts work that `close` waits for."""
         self._is_closing = False
 
         # Failures and retries.
@@ -155,6 +161,8 @@ class Member:
         self._retry: asyncio.Task[None] | None = None
         """The next start of a failed engine. An operator's stop or wipe calls it off."""
         self.pauses = Pauses()
+        self._full_disk: FullDisk | None = None
+        """The value of `full_disk` while no engine runs. It ends with the retries."""
         self._rebuild_alarm: Alarm | None = None
         """The alarm about the damage that made the last start fail, until the files are replaced."""
 
@@ -215,6 +223,15 @@ class Member:
         """Why the engine failed, or could not start again."""
         raft = self.raft
         return self._error if raft is None else raft._loop.fatal  # noqa: SLF001 (not for applications)
+
+    @property
+    def full_disk(self) -> FullDisk | None:
+        """The state of the files if only a full disk keeps the engine from running, and otherwise None."""
+        if self.final_failure():
+            return None
+        if self.raft is not None:  # a failed engine takes a moment to end
+            return FullDisk() if is_disk_full(self.error) else None
+        return self._full_disk
 
     def final_failure(self) -> str | None:
         """Return why the engine failed, unless the cause may pass."""
@@ -289,6 +306,7 @@ class Member:
         except RaftError as error:
             if may_pass(error):
                 await self.stay_stopped()
+                await self._note_if_disk_full(error)
                 self._report_failure(error)
                 self._plan_retry()
             elif on_damage and (damage := self._as_rebuildable_damage(error)) is not None:
@@ -343,6 +361,43 @@ class Member:
             if self.raft is not None:
                 await self._stop("the engine was stopped")
                 await self._stopped_status.open()
+
+    async def purge_full_disk(self, upto: int) -> int:
+        """Purge whole segments up to an index, try to start the engine at once, and return the bytes freed.
+
+        Nothing is done unless a full disk keeps the engine stopped. The call must not be cancelled, because a
+        start could then meet the thread that deletes the files.
+
+        Raises:
+            StorageError: The data is damaged, and nothing was deleted.
+            StorageFailed: The disk failed.
+        """
+        if self.raft is not None:
+            await self._stop_if_failed(self.raft)
+        async with self._lock:
+            if self.raft is not None or self.full_disk is None:
+                return 0
+            try:
+                await in_thread(self.data_dir.check_in_place)
+                await in_thread(self.data_dir.check_vote)
+                freed = await in_thread(purge_closed_log, self.data_dir.path, upto, Files())
+            except StorageFailed as error:
+                if not may_pass(error):
+                    self._end_retries()
+                    self._handle_failed_restart(error)
+                raise
+            self._cancel_retry()
+            await self._start_unattended()
+            return freed
+
+    async def _note_if_disk_full(self, error: Exception | None) -> None:
+        """Set `full_disk` after the engine or its start has failed with this error."""
+        if self.raft is not None or self.last_metrics is None or not is_disk_full(error):
+            self._full_disk = None
+            return
+        self._full_disk = self._full_disk or FullDisk()
+        self._full_disk = await in_thread(measure, self.data_dir.path)
+        self.last_metrics = self._full_disk.correct(self.last_metrics)
 
     async def wipe(self, recover_until: LogId, reason: str) -> str:
         """Move log, snapshots and state machine to a directory and return its name. The vote is
@@ -475,6 +530,7 @@ class Member:
                 await self._start_engine()
         except RaftError as error:
             if may_pass(error):  # the caller may plan a retry
+                await self._note_if_disk_full(error)
                 raise
             self._end_retries()
             if self._is_first_start:  # the caller decides whether the process goes on at all
@@ -672,6 +728,7 @@ class Member:
             await self._stop(raft.fatal)
             if self._is_closing:
                 return
+            await self._note_if_disk_full(self._error)
             await self._stopped_status.open()
             if may_pass(self._error):
                 self._plan_retry()
@@ -709,6 +766,11 @@ class Member:
         await self._replace_engine(None, "its disk may work again")
 
     def _end_retries(self) -> None:
+        """Let neither a retry nor a purge start the engine."""
+        self._full_disk = None
+        self._cancel_retry()
+
+    def _cancel_retry(self) -> None:
         """Call off the planned start. The caller holds the lock, so no start is interrupted.
 
         A retry gets here too, through its own `_start`, and must not cancel itself.
@@ -725,12 +787,16 @@ class Member:
             if self.raft is not old or self.final_failure():
                 return
             await self._stop(f"the engine is restarting because {why}")
-            try:
-                await self._start()
-            except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
-                await self._stopped_status.open()
-                self._handle_failed_restart(error)
-            self._carry_over_runtime_flags()
+            await self._start_unattended()
+
+    async def _start_unattended(self) -> None:
+        """Start the engine, and deal with a failure instead of raising it. The caller holds the lock."""
+        try:
+            await self._start()
+        except Exception as error:  # noqa: BLE001 (an application's state machine may raise anything)
+            await self._stopped_status.open()
+            self._handle_failed_restart(error)
+        self._carry_over_runtime_flags()
 
     def _carry_over_runtime_flags(self) -> None:
         """Give a new engine the runtime flags of the previous one, so that a drained node stays drained."""

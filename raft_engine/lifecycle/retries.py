@@ -10,11 +10,17 @@ PAUSE_MIN_S = 1.0
 PAUSE_MAX_S = 30.0
 CALM_S = 30.0
 """A failure this long after the last attempt counts as a new one, and gets the shortest pause."""
+_NO_SPACE = ("ENOSPC", "EDQUOT", "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
 
 
 def may_pass(error: BaseException | None) -> bool:
     """Return whether the engine is started again after this error."""
     return isinstance(error, StorageFailed) and error.may_pass
+
+
+def is_disk_full(error: BaseException | None) -> bool:
+    """Return whether a write has found no space. A failed sync does not count, because it may have lost data."""
+    return isinstance(error, StorageFailed) and error.may_pass and error.error_name in _NO_SPACE
 
 
 class Pauses:

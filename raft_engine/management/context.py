@@ -218,7 +218,7 @@ class Context:
         node = self.node
         raft = self.node.raft
         alarms = [(alarm.code, alarm.node) for alarm in node.alarms]  # their texts may contain the time
-        seen = (raft, node.fatal, node.member.bootstrap_state, node.tls.loaded, alarms)
+        seen = (raft, node.fatal, node.member.full_disk, node.member.bootstrap_state, node.tls.loaded, alarms)
         if seen != self._node_seen:
             self._node_seen = seen
             self._node_changes += 1

@@ -14,6 +14,7 @@ from raft_engine.common.certificates import Certificate, utc
 from raft_engine.common.deployment import here
 from raft_engine.common.pacer import is_reading
 from raft_engine.lifecycle.early_copy import CopyProgress
+from raft_engine.lifecycle.full_disk import FullDisk
 from raft_engine.management.control import NodeControl
 from raft_engine.management.protocol import schema
 from raft_engine.store_access.store_reads import Counts
@@ -92,6 +93,8 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
     alarms = (*node.alarms, *metrics.alarms)
     fatal = node.fatal or metrics.fatal
     early_copy = node.early_copy.progress
+    full_disk = node.member.full_disk
+    log_bytes = counts.log_bytes if full_disk is None or full_disk.log is None else full_disk.log.size_bytes
     return schema.Status(
         cluster=node.cluster,
         cluster_id=node.cluster_id,
@@ -129,10 +132,11 @@ def status_body(node: NodeControl, metrics: RaftMetrics, counts: Counts) -> sche
         runtime_config=runtime_config_body(metrics.runtime_flags),
         alarms=[_alarm_body(alarm) for alarm in alarms],
         excluded=exclusion(alarm.code for alarm in alarms),
+        full_disk=_full_disk_body(full_disk),
         fatal=fatal,
         fatal_code=node.fatal_code if fatal else None,
         free_bytes=counts.free_bytes,
-        log_bytes=UNSET if counts.log_bytes is None else counts.log_bytes,
+        log_bytes=UNSET if log_bytes is None else log_bytes,
         reserve=reserve_body(node) or UNSET,
         kv=schema.KeyValueCounts(counts.keys, counts.data_bytes, counts.file_bytes or UNSET),
         run=_run_body(counts, node.cluster_id),
@@ -178,6 +182,12 @@ def _replication_bodies(metrics: RaftMetrics) -> dict[int, schema.ReplicationBod
     if metrics.replication is None:
         return UNSET
     return {node_id: _replication_body(target) for node_id, target in sorted(metrics.replication.items())}
+
+
+def _full_disk_body(full_disk: FullDisk | None) -> schema.FullDiskBody | UnsetType:
+    if full_disk is None or not full_disk.may_purge:
+        return UNSET
+    return schema.FullDiskBody(full_disk.purgeable_bytes, full_disk.needed_bytes)
 
 
 def _scrub_body(comparison: Comparison) -> schema.ScrubBody:

@@ -80,7 +80,7 @@ def purge_log(
     """Purge the log of one node.
 
     No confirmation is needed if the entries are already purged. A snapshot that was taken first stays, even if
-    the node then refuses the purge.
+    the node then refuses the purge. A node that a full disk has stopped also starts its engine.
 
     Args:
         upto: The last entry to delete, or None for all entries that the snapshot covers.
@@ -100,24 +100,32 @@ def purge_log(
         extent = extent.after_snapshot
 
     findings = purge_rules(observed, status, extent.wanted_upto, strict=strict, everywhere=everywhere)
-    if not extent.is_done and status.is_started:
+    starts_engine = status.full_disk is not None
+    if not extent.is_done and status.is_started and not starts_engine:
         findings += foreseen(session, observed, status)
+    # Engines on full disks come and go, and the purges themselves bring them back, so no term or leader would last.
+    expect = None if any(one.full_disk is not None for one in observed.statuses) else expectation(status)
 
     def send() -> ActionReply:
         # A new snapshot may cover more than the plan names, so the request then stops where the plan does.
         sent_upto = extent.wanted_upto if snapshot_action is None else extent.reachable_upto
-        reply = session.engine.purge_log(node, sent_upto, strict=strict, expect=expectation(status), wait_s=wait_s(session))
+        reply = session.engine.purge_log(node, sent_upto, strict=strict, expect=expect, wait_s=wait_s(session))
         # The result names the operator's limit, even if a lower one was sent.
         as_wanted = reply.requested | {"upto": extent.wanted_upto}
-        return replace(reply, requested=as_wanted, detail=_result(reply, extent, sent_upto))
+        # A running engine says itself that its snapshot ends too early.
+        reported_upto = extent.reachable_upto if starts_engine else sent_upto
+        return replace(reply, requested=as_wanted, detail=_result(reply, extent, reported_upto))
 
     def seen(after: Observation) -> str | None:
         now = after.status(node)
         if now is None or index_of(now.purged) < extent.reachable_upto:
             return None
+        if starts_engine and (now.stopped or now.fatal is not None):
+            return None
         return "; ".join([f"purged up to {index_of(now.purged)}{_shortfall(extent)}", *_how_to_purge_more(extent)])
 
     snapshot_steps = snapshot_action.steps if snapshot_action else ()
+    start_steps = [f"node {node}: start the engine, which a full disk has stopped"] if starts_engine else []
     return Action(
         name="purge_log",
         what=f"purge the log of node {node} of cluster {observed.cluster} up to {_named_limit(extent, strict=strict)}",
@@ -129,14 +137,14 @@ def purge_log(
         seen=seen,
         findings=findings,
         first=snapshot_action,
-        has_work=extent.deletes_entries,
-        steps=[*snapshot_steps, *_steps(status, extent), *_how_to_purge_more(extent)],
+        has_work=extent.deletes_entries or starts_engine,
+        steps=[*snapshot_steps, *_steps(status, extent), *start_steps, *_how_to_purge_more(extent)],
     )
 
 
 def _extent(status: NodeStatus, upto: int | None) -> Extent:
     covered = index_of(status.snapshot)
-    coverable = covered if status.stopped else index_of(status.applied)
+    coverable = covered if status.stopped or status.full_disk is not None else index_of(status.applied)
     return Extent(typed_upto=upto, purged=index_of(status.purged), covered=covered, coverable=coverable)
 
 

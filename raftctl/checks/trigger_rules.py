@@ -9,18 +9,19 @@ from collections.abc import Collection
 from typing import Final
 
 from raft_engine.common.limits import LAG_MAX
+from raft_engine.common.wording import to_make_space
 from raftctl.advice import Advice, Command, see
 from raftctl.checks.findings import Finding, Verdict, finding, warning
 from raftctl.checks.leader_fitness import lasting_fault
 from raftctl.checks.member_rules import no_other_recovering
 from raftctl.checks.recovery_advice import TO_GROW, for_new_incarnation, no_leader, to_add_again, voters_up
 from raftctl.cluster.majority import majority
-from raftctl.cluster.models import NodeStatus, Replication, index_of
+from raftctl.cluster.models import FullDisk, NodeStatus, Replication, index_of
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.quorum import count
 from raftctl.cluster.states import Flow
 from raftctl.errors import CtlError
-from raftctl.text import are, listed, node_list
+from raftctl.text import are, human_bytes, listed, node_list
 
 _WAIT: Final = Advice("to wait until the node has caught up", Command("health", wait=True, timeout="15m"))
 
@@ -367,6 +368,8 @@ def purge_rules(
     node = status.node_id
     snapshot_end = index_of(status.snapshot)
     purged = index_of(status.purged)
+    if status.full_disk is not None and (upto <= snapshot_end or not strict):
+        return [_frees_space(status, status.full_disk)]
     if upto <= purged:
         return [finding("snapshot-covers", True, f"already purged up to {purged}", "nothing to do")]
     if _engine_runs(status) and not snapshot_end and not index_of(status.applied):
@@ -379,6 +382,24 @@ def purge_rules(
         return [finding("snapshot-covers", upto <= snapshot_end, measured, f"a snapshot up to {upto} (--strict)", hint=hint)]
     hint = _to_take_snapshot(status, everywhere=everywhere)
     return [finding("snapshot-covers", snapshot_end > 0, measured, "a snapshot", hint=hint)]
+
+
+def _frees_space(status: NodeStatus, disk: FullDisk) -> Finding:
+    """Check that a purge can help a node whose engine a full disk has stopped."""
+    node = status.node_id
+    free = status.free_bytes or 0
+    required = f"log to delete, or {human_bytes(disk.needed_bytes)} free"
+    if disk.purgeable_bytes is None:
+        return finding("frees-space", True, f"node {node} is still measuring its log, and will decide itself", required)
+    if disk.purgeable_bytes:
+        return finding("frees-space", True, f"node {node} can free up to {human_bytes(disk.purgeable_bytes)}", required)
+    why = "its snapshot covers no whole log file" if status.snapshot else "it has no snapshot"
+    measured = (
+        f"node {node} has {human_bytes(free)} of the {human_bytes(disk.needed_bytes)} of free space that it needs, and {why}"
+    )
+    if free >= disk.needed_bytes:
+        return finding("frees-space", True, f"node {node} has {human_bytes(free)} free", required)
+    return finding("frees-space", False, measured, required, hint=to_make_space(free, disk.needed_bytes))
 
 
 def _engine_runs(status: NodeStatus) -> bool:
@@ -394,6 +415,8 @@ def _to_take_snapshot(status: NodeStatus, *, everywhere: bool) -> Advice:
 
 def _to_purge_strictly(status: NodeStatus, upto: int, *, everywhere: bool) -> Advice:
     """Return what to do if --strict is given and the snapshot ends before `upto`."""
+    if status.full_disk is not None:
+        return Advice("leave out --strict, because a stopped engine takes no snapshot")
     applied = index_of(status.applied)
     if upto > applied:
         return Advice(

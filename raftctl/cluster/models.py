@@ -162,6 +162,13 @@ class EngineRun(msgspec.Struct, frozen=True):
     engine_starts: int
 
 
+class FullDisk(msgspec.Struct, frozen=True):
+    """What a purge would free on a node that a full disk has stopped (None until measured), and the free space it needs."""
+
+    purgeable_bytes: int | None = None
+    needed_bytes: int = 0
+
+
 class KeyValueCounts(msgspec.Struct, frozen=True):
     keys: int = 0
     bytes: int = 0
@@ -299,6 +306,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     alarms: tuple[Alarm, ...] = ()
     excluded: str | None = None
     out_of_service: str | None = None
+    full_disk: FullDisk | None = None
     fatal: str | None = None
     fatal_code: str | None = None
     free_bytes: int | None = None

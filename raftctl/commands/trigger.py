@@ -226,8 +226,8 @@ def purge_log(
 ) -> None:
     """Delete log entries that a snapshot covers.
 
-    This frees disk space. On a terminal, raftctl offers to take a snapshot first if necessary. You can leave
-    out the word --upto before the index.
+    This frees disk space, even on a full disk. On a terminal, raftctl offers to take a snapshot first if necessary.
+    You can leave out the word --upto before the index.
     """
     example = Command("purge-log", upto="snapshot", node=node, all=everywhere, strict=strict, snapshot=snapshots)
     # The bare argument `word` stands in for one of two options.
@@ -237,7 +237,7 @@ def purge_log(
         node = _word_as_node(session, word, node_of_option=node)
     index = None if upto == "snapshot" else int(upto)
     offers_snapshot = is_interactive(session.settings)
-    observed, chosen = _observe_and_choose(session, node, everywhere=everywhere)
+    observed, chosen = _observe_and_choose(session, node, everywhere=everywhere, on_full_disks=True)
     is_default_node = node is None and not everywhere
     plan = partial(purge.purge_log, session, observed, upto=index, strict=strict, everywhere=everywhere)
     actions = [plan(one, snapshots=snapshots, offers=offers_snapshot) for one in chosen]
@@ -377,10 +377,12 @@ def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, str
     return refusals
 
 
-def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool) -> tuple[Observation, Sequence[int]]:
+def _observe_and_choose(
+    session: Session, node: int | None, *, everywhere: bool, on_full_disks: bool = False
+) -> tuple[Observation, Sequence[int]]:
     """Poll the cluster, and choose the nodes to act on: the named node, all fit nodes, or the leader.
 
-    The named nodes get the full timeout.
+    The named nodes get the full timeout. With `on_full_disks`, a node that a full disk has stopped is fit too.
 
     Raises:
         CtlError: Both `--node` and `--all` were given, there is no leader to use as the default, or no engine
@@ -390,16 +392,21 @@ def _observe_and_choose(session: Session, node: int | None, *, everywhere: bool)
         observed = session.observe(full_timeout_for=ALL_NODES)
         if node is not None:
             raise usage("--node and --all are mutually exclusive")
-        return observed, _nodes_for_all(observed)
+        return observed, _nodes_for_all(observed, on_full_disks=on_full_disks)
     if node is not None:
         return session.observe(full_timeout_for=[node]), [node]
     observed = session.observe_with_leader()
     return observed, [default_node_with_warning(session, observed, _leader(observed))]
 
 
-def _nodes_for_all(observed: Observation) -> list[int]:
+def _nodes_for_all(observed: Observation, *, on_full_disks: bool) -> list[int]:
     """Return the nodes on which `--all` acts."""
-    if fit := [report.status.node_id for report in observed.nodes if report.status and not why_unfit(observed, report)]:
+    fit = [
+        report.status.node_id
+        for report in observed.nodes
+        if report.status and (not why_unfit(observed, report) or (on_full_disks and report.status.full_disk is not None))
+    ]
+    if fit:
         return fit
     # Without a fit node, the refusal of a running node says what is wrong.
     if running := [status.node_id for status in observed.statuses if not status.stopped]:

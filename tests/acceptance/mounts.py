@@ -58,6 +58,42 @@ def leaving_free(disk: Path, free_bytes: int) -> Iterator[None]:
         filler.unlink()
 
 
+@contextmanager
+def disk_of_kind(path: Path, kind: str) -> Iterator[Path]:
+    """A tmpfs, ext4 or xfs of 300 MiB at `path`, which is the least that xfs allows; skips the test if there can be none."""
+    if kind == "tmpfs":
+        with small_disk(path, "300m"):
+            yield path
+        return
+    image = path.with_suffix(".img")
+    path.mkdir(mode=0o700, parents=True)
+    with image.open("wb") as file:
+        file.truncate(300 * 2**20)
+    try:
+        program = shutil.which(f"mkfs.{kind}")
+        if not (program and ran(program, "-q", str(image)) and ran("mount", "-o", "loop", str(image), str(path))):
+            pytest.skip(f"this process may not mount file systems, or there is no mkfs.{kind}")
+    finally:
+        image.unlink()  # the loop device keeps it until the unmount
+    try:
+        yield path
+    finally:
+        ran("umount", "--lazy", str(path))
+
+
+def fill_up(disk: Path) -> None:
+    """Take every free block of a file system, as another program would."""
+    assert disk.is_mount()
+    with (disk / "filler").open("ab", buffering=0) as file:
+        for size in (2**24, 2**20, 2**16, 2**12, 2**10):
+            with suppress(OSError):
+                while True:
+                    os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
+        with suppress(OSError):
+            while True:
+                file.write(bytes(1024))
+
+
 def make_read_only(path: Path) -> None:
     assert ran("mount", "-o", "remount,ro", str(path))
 

@@ -20,6 +20,7 @@ import msgspec
 
 from raft_engine.errors import StorageError
 from raft_engine.runtime.startup_recovery import restore_node
+from raft_engine.storage.directory.closed_log import purge_closed_log
 from raft_engine.storage.directory.data_dir import STATE_MACHINE_DIRECTORY, DataDir
 from raft_engine.storage.directory.replacement import INCOMING_NAME, REPLACED_NAME, REPLACEMENT_NAME
 from raft_engine.storage.directory.wipe_plans import PLAN_NAMES, RETIRED_PATTERN, WIPE_NAME
@@ -332,6 +333,17 @@ def restart() -> NodeCall:
     return node_call("restart", OpenedNode.start, lambda before: [before, _started_again(before)])
 
 
+def purge_closed(upto: int, reached: int) -> NodeCall:
+    """Purge as on a full disk, while the stores are closed. `reached` is the end of the last segment that is deleted."""
+
+    def do(opened: OpenedNode) -> None:
+        opened.directory.close_stores()
+        purge_closed_log(opened.directory.path, upto, opened.files)
+        opened.directory.open_stores()
+
+    return node_call(f"purge the closed log up to {upto}", do, partial(_log_stages, [log_scripts.purge(log_id(1, reached))]))
+
+
 def wipe(until: LogId) -> NodeCall:
     """Retire log, snapshots and state machine. Keep the vote."""
 
@@ -498,6 +510,7 @@ RICH: Final = (*WITH_ENTRIES, *_PURGED, machine(b"mine"))
 _APPEND: Final = on_log(log_scripts.append(large(3, 1, 3)))
 _WIPE: Final = wipe(log_id(3, 30))
 _APPEND_LATER: Final = on_log(log_scripts.append(large(3, 10, 12)))
+_LONG: Final = (*WITH_ENTRIES, on_log(log_scripts.append(large(1, 10, 19))), snapshot(18, *_CHUNKS))
 _WIPED_TWICE: Final = (*WITH_ENTRIES, _WIPE, _APPEND, wipe(log_id(4, 40)))
 
 NODE_SCRIPTS: Final[tuple[NodeScript, ...]] = (
@@ -508,6 +521,12 @@ NODE_SCRIPTS: Final[tuple[NodeScript, ...]] = (
     Script("a log that comes by replication", [on_log(log_scripts.append(large(1, 1, 9))), restart()]),
     Script("snapshot and purge", [*WITH_ENTRIES, *_PURGED, restart(), on_log(log_scripts.append(large(2, 10, 11)))]),
     later("purge of everything", WITH_ENTRIES, [snapshot(9, *_CHUNKS), on_log(log_scripts.purge(log_id(1, 9)))]),
+    later("purge on a full disk", _LONG, [purge_closed(99, reached=16)]),
+    later(
+        "purge on a full disk with a spare file, in two steps",
+        [*_LONG, on_log(log_scripts.purge(log_id(1, 7)))],
+        [purge_closed(12, reached=11), purge_closed(18, reached=16)],
+    ),
     later("snapshot after snapshot", RICH, [snapshot(8, *_CHUNKS), on_log(log_scripts.purge(log_id(1, 8))), restart()]),
     Script("install on a blank node", [install(40, *_CHUNKS, resets=True), on_log(log_scripts.append(large(2, 41, 43)))]),
     later("install behind the log's end", WITH_ENTRIES, [install(40, *_CHUNKS, resets=True), restart()]),

@@ -296,6 +296,7 @@ class FakeNode:
         self.store._change_window = ChangeWindow(12)
         self.raft: FakeRaft | None = FakeRaft(self.store)
         self.last_metrics: RaftMetrics | None = None
+        self.full_disk = None
         self.fatal: str | None = None
         self.fatal_code = "engine_failed"
         self.alarms = ()

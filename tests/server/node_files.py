@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+import os
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
+
+import pytest
 
 from raft_engine.node_config import load_node_config
 from raft_engine.server.key_value_host import KeyValueHost
@@ -68,3 +71,15 @@ async def running(files: Files, *node_ids: int):
         for ending in endings:
             ending.set()
         await asyncio.gather(*ends)
+
+
+@contextmanager
+def failing(call, number):
+    """Make every use of this function of `os` fail with this errno."""
+
+    def fail(*_arguments):
+        raise OSError(number, os.strerror(number))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, call, fail)
+        yield

@@ -6,7 +6,7 @@ import asyncio
 import errno
 import os
 import shutil
-from contextlib import ExitStack, asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager
 
 import pytest
 
@@ -23,7 +23,7 @@ from raft_engine.types.bootstrap import BootstrapState
 from raft_engine.types.log_id import LogId
 from tests.polling import until
 from tests.runtime.scripted import turns
-from tests.server.node_files import Files, running
+from tests.server.node_files import Files, failing, running
 from tests.service.services import Counter, Services
 
 pytestmark = pytest.mark.slow
@@ -42,16 +42,6 @@ async def node(tmp_path):
         await until(lambda: node.raft and node.raft.is_leader)
         await node.raft.barrier()
         yield node
-
-
-@contextmanager
-def failing(call, number):
-    def fail(*_arguments):
-        raise OSError(number, os.strerror(number))
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(os, call, fail)
-        yield
 
 
 async def fail_a_write(node):

@@ -171,6 +171,15 @@ class ReserveBody(msgspec.Struct, frozen=True):
     keeps_log: bool
 
 
+class FullDiskBody(msgspec.Struct, frozen=True):
+    """The space of a node whose engine a full disk has stopped. `purgeable_bytes` is what a purge up to the snapshot
+    frees, or null until it is measured. `needed_bytes` estimates the free space that the engine needs.
+    """
+
+    purgeable_bytes: int | None
+    needed_bytes: int
+
+
 class KeyValueCounts(msgspec.Struct, frozen=True):
     """The number of keys in the store, and the total size of keys and values. Under heavy load
     these figures may be a few seconds old. `file_bytes` is the size of the database file, and is
@@ -491,6 +500,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         birth: The deprecated name of `bootstrap_state`. Nodes of version 0.1 send only this name.
         fatal_code: The kind of the failure in `fatal`, which is `directory_gone` or `engine_failed`.
             The field is null if there is no failure.
+        full_disk: Present while a full disk keeps the engine stopped, and the node would accept a purge.
         continues: After a recovery, this maps each old cluster's id to its last surviving log entry.
         run: The running or interrupted runbook, as far as this node knows.
         out_of_service: Why the node refuses reads and writes, or null. A node that is out of service still
@@ -501,7 +511,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
         application: The version of the application's state machine. The key-value store omits this field.
         set_aside: The attributes of a replicated class whose changes are discarded during a deploy. Without
             such attributes, the field is omitted.
-        log_bytes: The size of the log's segment files. A node whose log is not open omits this field.
+        log_bytes: The size of the log's segment files. A stopped engine has this field only with `full_disk`.
         deployment: How the node is run, so that a client can print commands that fit its machine.
         waiting_ms: How long the leader has been waiting for each member to store an entry. For the leader
             itself, waiting to apply a committed entry also counts.
@@ -564,6 +574,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     waiting_ms: dict[int, int] | UnsetType = UNSET
     stalled_members: tuple[int, ...] | UnsetType = UNSET
     sync_ms: float | UnsetType = UNSET
+    full_disk: FullDiskBody | UnsetType = UNSET
     early_copy: EarlyCopyBody | UnsetType = UNSET
     leader_priority: int = 0
     stalled_recently: bool = False

@@ -9,11 +9,13 @@ from typing import Final
 import msgspec
 
 from raft_engine.common.wording import node_list
-from raft_engine.management.convert import address_of, runtime_config_body
+from raft_engine.errors import Fatal
+from raft_engine.lifecycle.full_disk_purge import purge_and_start
+from raft_engine.management.convert import address_of, metrics_of, runtime_config_body
 from raft_engine.management.endpoint import ANY_NODE, LEADER_ONLY, Call, Routes, acted, check_address
 from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
-from raft_engine.management.protocol.problems import malformed
+from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import Reply
 from raft_engine.types.ids import LogIndex, NodeId
 from raft_engine.types.metrics import RuntimeFlags
@@ -58,14 +60,30 @@ async def snapshot(call: Call) -> Reply:
 @routes.action(
     "POST /v1/trigger/purge-log",
     Role.ADMIN,
-    "Purge the log up to and including index `upto`. Entries newer than the snapshot are kept.",
-    codes=("no_snapshot", "beyond_snapshot", *ANY_NODE),
+    "Purge the log up to and including index `upto`. Entries newer than the snapshot are kept. "
+    "If a full disk has stopped the engine, the node purges without it, and then starts it.",
+    codes=("no_snapshot", "beyond_snapshot", "storage_failed", *ANY_NODE),
 )
 async def purge_log(call: Call, body: schema.PurgeLogRequest) -> Reply:
-    trigger = call.context.raft().trigger
-    outcome = await trigger.purge_log(LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect)
+    try:
+        trigger = call.context.raft().trigger
+        outcome = await trigger.purge_log(LogIndex(body.upto), body.strict, wait_s=call.wait_s, expect=call.expect)
+    except (ProblemError, Fatal):
+        if call.context.node.member.full_disk is None:
+            raise
+        outcome = await _purge_full_disk(call, body)
     requested: dict[str, object] = {"upto": body.upto, "strict": True} if body.strict else {"upto": body.upto}
     return acted(call, "purge_log", requested, outcome)
+
+
+async def _purge_full_disk(call: Call, body: schema.PurgeLogRequest) -> TriggerOutcome:
+    node = call.context.node
+    call.context.check_expectation(body.expect)
+    covered = metrics_of(node).snapshot.index
+    if body.strict and body.upto > covered:
+        detail = f"cannot purge up to {body.upto}: the snapshot ends at {covered}"
+        raise ProblemError("beyond_snapshot", detail, hint="leave out strict, because a stopped engine takes no snapshot")
+    return await purge_and_start(node.member, min(body.upto, covered), call.wait_s)
 
 
 @routes.action(

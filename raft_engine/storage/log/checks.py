@@ -12,6 +12,7 @@ Source: protocol-aware recovery (Alagappan et al., FAST 2018).
 from __future__ import annotations
 
 from bisect import bisect_right
+from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -71,6 +72,18 @@ def segment_paths(directory: Path, files: Files) -> dict[LogIndex, Path]:
     """Return the segments in a log directory by their first index."""
     paths = (directory / name for name in files.names(directory) if name.endswith(SEGMENT_SUFFIX))
     return {LogIndex(int(path.stem)): path for path in paths if path.stem.isdecimal()}
+
+
+def paths_in_log(on_disk: dict[LogIndex, Path], marks: LogMarks) -> list[Path]:
+    """Return the segment files that belong to the log, oldest first.
+
+    A crash may have left other files: segments whose entries are all purged, and segments after the
+    newest, which a truncation or a reset was about to remove.
+    """
+    first_indexes = sorted(on_disk)
+    # A segment ends just before the next one begins.
+    purged = {first for first, next_first in pairwise(first_indexes) if next_first - 1 <= marks.purged.index}
+    return [on_disk[first] for first in first_indexes if first <= marks.newest and first not in purged]
 
 
 def decode_marks(value: bytes, path: Path) -> LogMarks:

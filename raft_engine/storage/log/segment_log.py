@@ -66,6 +66,7 @@ from raft_engine.storage.log.checks import (
     damaged_log,
     decode_marks,
     load_segment,
+    paths_in_log,
     read_segment_header,
     segment_paths,
 )
@@ -684,7 +685,7 @@ class SegmentLog:
     def _load(self, on_disk: dict[LogIndex, Path]) -> None:
         """Check and load the segments that the marks name. `on_disk` has all segment files, by their first index."""
         marks = self._marks
-        paths = _paths_in_log(on_disk, marks)
+        paths = paths_in_log(on_disk, marks)
         check_segment_names(paths, marks, self.directory)
         self._refuse_noted_damage(paths)
         segment_files = [_SegmentFile(path, *read_segment_header(path, self._files)) for path in paths]
@@ -806,18 +807,6 @@ class SegmentLog:
             self._files.zero(_descriptor_of(segment), scan.end, segment.size)
         elif scan.data_end > scan.end:  # a seal or an incomplete write follows
             self._files.zero(_descriptor_of(segment), scan.end, scan.data_end)
-
-
-def _paths_in_log(on_disk: dict[LogIndex, Path], marks: LogMarks) -> list[Path]:
-    """Return the segment files that belong to the log, oldest first.
-
-    A crash may have left other files: segments whose entries are all purged, and segments after the
-    newest, which a truncation or a reset was about to remove.
-    """
-    first_indexes = sorted(on_disk)
-    # A segment ends just before the next one begins.
-    purged = {first for first, next_first in pairwise(first_indexes) if next_first - 1 <= marks.purged.index}
-    return [on_disk[first] for first in first_indexes if first <= marks.newest and first not in purged]
 
 
 def _warn_of_incomplete_write(segment: Segment, scan: Scan) -> None:

@@ -36,6 +36,13 @@ PIECE_BYTES: Final = 1024 * 1024
 """The number of bytes of a new file that are zero-filled and synced at a time."""
 
 
+def spare_paths(directory: Path, files: Files) -> list[Path]:
+    """Return the spare files in a log's directory, including an unfinished one."""
+    return [
+        directory / name for name in files.names(directory) if name in {NAME, _BUILDING_NAME} or name.endswith(OLD_SUFFIX)
+    ]
+
+
 class SpareSegment:
     """Holds the files for the next segments: purged segments, or one zero-filled file that a
     separate thread prepares. Any thread may call `drop`. Everything else is for the log's writer.

@@ -1,0 +1,97 @@
+"""`purge-log` brings back real processes whose disks have no free block."""
+
+from __future__ import annotations
+
+import os
+from contextlib import ExitStack
+
+import pytest
+
+from tests.acceptance.cluster import CALM, ROOT, Cluster, wait_until
+from tests.acceptance.mounts import disk_of_kind, fill_up
+from tests.acceptance.releases import RELEASED, source_of
+
+pytestmark = pytest.mark.full
+
+VALUE = os.urandom(1_000_000)
+COUNT = 52
+PURGE = ("purge-log", "--upto", "snapshot", "--yes")
+STAYING = ("env", "RAFT_ENGINE_STAY_ON_FULL_DISK=1")
+
+
+@pytest.fixture
+def on_disks(make_cluster):
+    """Start a cluster with one node for each given kind of file system."""
+    with ExitStack() as stack:
+
+        def begin(*kinds: str, source=ROOT, **raft: int) -> Cluster:
+            cluster = make_cluster(len(kinds), **CALM, **raft)
+            for node, kind in zip(cluster, kinds, strict=True):
+                node.source = source
+                cluster.write_config(node, stack.enter_context(disk_of_kind(node.data, kind)) / "node")
+            stack.callback(cluster.end)
+            cluster.begin()
+            return cluster
+
+        yield begin
+
+
+def write_and_snapshot(cluster: Cluster) -> None:
+    for number in range(COUNT):
+        cluster.put(f"k{number}", VALUE)
+    cluster.settled()
+    cluster.raftctl("snapshot", "--all")
+    cluster.put("after", b"the snapshot")
+
+
+def restart_on_full_disks(cluster: Cluster) -> None:
+    for node in cluster:
+        node.kill()
+    for node in cluster:
+        fill_up(node.data)
+        node.source = ROOT
+        node.launch("--exit-on-failure", before=STAYING)
+    for node in cluster:
+        node.wait(lambda status: "full_disk" in status, "the engine cannot start")
+
+
+def assert_all_is_back(cluster: Cluster) -> None:
+    cluster.put("again", b"1")
+    for node in cluster:
+        assert node.read("after") == b"the snapshot"
+        assert all(node.read(f"k{number}") == VALUE for number in range(COUNT))
+
+
+def test_upgraded_nodes_return_without_a_leader_on_each_file_system(on_disks, tmp_path):
+    cluster = on_disks("tmpfs", "ext4", "xfs", source=source_of(RELEASED["0.7.0"], tmp_path))
+    write_and_snapshot(cluster)
+    restart_on_full_disks(cluster)
+    cluster.raftctl(*PURGE, "--all", "--endpoint", cluster[1].url)
+    assert_all_is_back(cluster)
+
+
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4", "xfs"])
+def test_a_follower_whose_disk_another_program_has_filled_returns(on_disks, kind):
+    cluster = on_disks(kind, "tmpfs", "tmpfs", snapshot_logs_since_last=0)  # so no node gives up its log by itself
+    write_and_snapshot(cluster)
+    node = cluster[1]
+
+    def has_stopped() -> bool:
+        fill_up(node.data)
+        cluster.put(os.urandom(4).hex(), VALUE)
+        return "full_disk" in node.status()
+
+    wait_until(has_stopped, "the engine stops")
+    cluster.raftctl(*PURGE, "--node", "1")
+    assert_all_is_back(cluster)
+
+
+def test_a_node_that_can_free_nothing_returns_with_the_space_that_it_asks_for(on_disks):
+    cluster = on_disks("tmpfs")
+    cluster.put("key", b"value")
+    restart_on_full_disks(cluster)
+    assert "64.0 MiB" in cluster.raftctl(*PURGE, "--all", "-o", "json", code=5).error["hint"]
+    filler = cluster[1].data / "filler"
+    os.truncate(filler, filler.stat().st_size - 64 * 2**20)
+    cluster.put("again", b"1")
+    assert cluster[1].read("key") == b"value"

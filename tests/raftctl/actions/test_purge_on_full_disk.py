@@ -1,0 +1,63 @@
+"""`purge-log` on nodes whose engines a full disk has stopped."""
+
+from __future__ import annotations
+
+import httpx
+import pytest
+
+MIB = 2**20
+PURGE = "purge-log --upto snapshot -o json"
+
+
+def fill(cluster, *nodes, purgeable=32 * MIB, free=4 * MIB):
+    cluster.lead(None)
+    for node in nodes:
+        cluster.nodes[node] |= {
+            "state": "shutdown",
+            "fatal": "writing failed with ENOSPC",
+            "free_bytes": free,
+            "full_disk": {"purgeable_bytes": purgeable, "needed_bytes": 64 * MIB},
+        }
+
+
+@pytest.mark.parametrize("options", ["", "--snapshot", "--strict"])
+def test_all_nodes_are_purged_without_a_leader_or_a_new_snapshot(cluster, raftctl, options):
+    fill(cluster, 1, 2, 3)
+    assert [item["node"] for item in raftctl(f"{PURGE} --all --yes {options}").data["items"]] == [1, 2, 3]
+    assert len(cluster.mutations) == 3
+
+
+def test_no_request_relies_on_a_term_that_the_returning_nodes_will_end(cluster, raftctl):
+    fill(cluster, 1, 2)
+    raftctl(f"{PURGE} --all --yes")
+    assert ["expect" in body for *_, body in cluster.mutations] == [False] * 3
+
+
+@pytest.mark.parametrize("disk", [{}, {"purgeable": None}, {"purgeable": 0, "free": 99 * MIB}])
+def test_a_dry_run_passes_if_the_node_may_return(cluster, raftctl, disk):
+    fill(cluster, 1, **disk)
+    assert raftctl(f"{PURGE} --node 1 --dry-run").data["changed"]
+
+
+def test_with_nothing_to_free_the_refusal_names_the_missing_space(cluster, raftctl):
+    fill(cluster, 1, 2, 3, purgeable=0)
+    assert "60.0 MiB" in raftctl(f"{PURGE} --all --yes", code=5).error["hint"]
+    assert not cluster.mutations
+
+
+def test_a_node_with_nothing_to_free_does_not_hold_up_the_others(cluster, raftctl):
+    fill(cluster, 1, purgeable=0)
+    fill(cluster, 2, 3)
+    assert [item["changed"] for item in raftctl(f"{PURGE} --all --yes", code=10).data["items"]] == [False, True, True]
+
+
+def test_a_purged_log_is_no_success_while_the_engine_is_stopped(cluster, raftctl):
+    fill(cluster, 1)
+    cluster.nodes[1]["purged"] = cluster.nodes[1]["snapshot"]
+    cluster.answers("/v1/trigger/purge-log", httpx.Response(202, json={"action": "purge_log", "node": 1, "observed": False}))
+    raftctl(f"{PURGE} --node 1 --yes --timeout 1s", code=7)
+
+
+def test_a_snapshot_is_still_refused(cluster, raftctl):
+    fill(cluster, 1, 2, 3)
+    raftctl("snapshot --all", code=5)
