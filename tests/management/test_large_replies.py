@@ -17,7 +17,7 @@ import pytest
 
 from raft_engine.kv.commands import Put, encode_operations, encode_put
 from raft_engine.management import admission, large_replies
-from raft_engine.management.http import connection, server
+from raft_engine.management.http import connection, flow, server
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.large_replies import AsgiOutlet, ReplyBudget
 from raft_engine.management.protocol.request_response import Reply
@@ -322,3 +322,14 @@ async def test_only_a_stalled_client_gives_its_connection_to_a_new_one(context, 
 async def test_a_python_without_the_socket_option_s_name_sends_large_replies(http, monkeypatch):
     monkeypatch.delattr(socket, "TCP_NOTSENT_LOWAT", raising=False)
     assert len(values_in((await http.get(CHANGES)).content)) == 3
+
+
+async def test_the_kernel_s_limit_ends_when_it_slows_another_reply(context, stall, endpoint):
+    client = stall("/v1/kv/b", get(CHANGES) + get("/v1/kv/a") * 50)
+    await until(lambda: context.poll_replies.blocked)
+    (served,) = endpoint.server._server.server_state.connections
+    limit = partial(served.socket.get_extra_info("socket").getsockopt, socket.IPPROTO_TCP, flow._TCP_NOTSENT_LOWAT)
+    assert limit() == flow.KERNEL_UNSENT_BYTES
+    while context.poll_replies.held_bytes:
+        await asyncio.get_running_loop().sock_recv(client.socket, 2**20)
+    await until(lambda: not limit())

@@ -39,6 +39,8 @@ class Flow(FlowControl):
     is_deferred = False
     is_pacing = False
     paced_at = 0.0
+    _head = b""
+    _kernel_bytes = _KERNEL_DEFAULT
 
     def __init__(self, lingering: asyncio.Transport, real: asyncio.Transport, on_stalled: Callable[[int], None]) -> None:
         super().__init__(lingering)
@@ -50,6 +52,12 @@ class Flow(FlowControl):
         if not self.is_deferred:
             super().resume_reading()
 
+    def pause_writing(self) -> None:
+        """Pause, and lift the kernel's limit if it slows another reply. Lifting it after each large body would cost more."""
+        super().pause_writing()
+        if not self.is_pacing:
+            self._limit_kernel(_KERNEL_DEFAULT)
+
     async def drain_holding(self, reply_bytes: int) -> None:
         """Wait until the client has read the earlier replies, and count the next one meanwhile."""
         if self.on_stalled is not None:
@@ -57,20 +65,24 @@ class Flow(FlowControl):
         await self.drain()
 
     @contextmanager
-    def pacing(self) -> Iterator[None]:
+    def pacing(self, head: bytes) -> Iterator[None]:
         """Pause writing as soon as anything is unsent. An error closes the connection, because its reply is incomplete.
+
+        The reply's `head` goes out with the first piece, which saves a system call.
 
         Raises:
             ClientGoneError: The connection is closed.
         """
         self._check_is_open()
+        self._head = head
         self.is_pacing = True
         self.paced_at = asyncio.get_running_loop().time()
         try:
-            self._limit_buffers(0, KERNEL_UNSENT_BYTES)
+            self._real.set_write_buffer_limits(0)
+            self._limit_kernel(KERNEL_UNSENT_BYTES)
             yield
             self._check_is_open()
-            self._limit_buffers(None, _KERNEL_DEFAULT)
+            self._real.set_write_buffer_limits(None)
         except BaseException:
             self._real.abort()
             raise
@@ -79,7 +91,13 @@ class Flow(FlowControl):
 
     def write(self, piece: bytes | memoryview) -> bool:
         self._check_is_open()
-        self._real.write(piece)
+        if not self._head:
+            self._real.write(piece)
+        elif self.copies:
+            self._real.write(self._head + piece)
+        else:
+            self._real.writelines((self._head, piece))
+        self._head = b""
         self.paced_at = asyncio.get_running_loop().time()
         return not self.write_paused
 
@@ -87,7 +105,9 @@ class Flow(FlowControl):
         if self._transport.is_closing():
             raise ClientGoneError
 
-    def _limit_buffers(self, own_bytes: int | None, kernel_bytes: int) -> None:
-        self._real.set_write_buffer_limits(own_bytes)
+    def _limit_kernel(self, kernel_bytes: int) -> None:
+        if kernel_bytes == self._kernel_bytes:
+            return
+        self._kernel_bytes = kernel_bytes
         with suppress(OSError):  # some sandboxes lack the option
             self._real.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, kernel_bytes)

@@ -67,20 +67,20 @@ class Cycle(RequestResponseCycle):
             self.disconnected = True
         if self.disconnected:
             return
-        self._begin_reply(start, b"" if self.scope["method"] == "HEAD" else body)
+        self.transport.write(self._begin_reply(start, b"" if self.scope["method"] == "HEAD" else body))
         self._end_reply()
 
     async def _send_large(self, start: Any, body: LargeBody) -> None:
         try:
-            with self.flow.pacing():
-                self._begin_reply(start, b"")
+            with self.flow.pacing(self._begin_reply(start, b"")):
                 await body.send(self.flow)
         except BaseException:
             self.disconnected = True  # no other reply may follow a part of this one
             raise
         self._end_reply()
 
-    def _begin_reply(self, start: Any, content: bytes) -> None:
+    def _begin_reply(self, start: Any, content: bytes) -> bytes:
+        """Mark the reply as begun, and return its head followed by `content`."""
         headers = [*self.default_headers, *start["headers"]]
         if _CLOSE in headers:
             self.keep_alive = False
@@ -89,7 +89,7 @@ class Cycle(RequestResponseCycle):
         lines = b"".join([b"%b: %b\r\n" % header for header in headers])
         self.response_started = True
         self.waiting_for_100_continue = False
-        self.transport.write(b"%b%b\r\n%b" % (STATUS_LINE[start["status"]], lines, content))
+        return b"%b%b\r\n%b" % (STATUS_LINE[start["status"]], lines, content)
 
     def _end_reply(self) -> None:
         self.response_complete = True
