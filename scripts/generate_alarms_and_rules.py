@@ -18,6 +18,7 @@ from raftctl.checks import (
     doctor_machine_rules,
     doctor_node_rules,
     doctor_settings_rules,
+    doctor_space_rules,
     doctor_speed_rules,
     doctor_tls_rules,
 )
@@ -34,6 +35,7 @@ _OWN_DOCTORS: Final = (
     doctor_tls_rules,
     doctor_settings_rules,
     doctor_node_rules,
+    doctor_space_rules,
     doctor_speed_rules,
     doctor_machine_rules,
 )

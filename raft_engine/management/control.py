@@ -18,6 +18,7 @@ from raft_engine.lifecycle.member import Member
 from raft_engine.lifecycle.uploaded_backup import Part, Received
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.protocol.access import Security
+from raft_engine.storage.directory.disk_usage import DiskUsage
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.store_access.forwarded_keys import KeyForwarder
 from raft_engine.store_access.reserve import Reserve
@@ -174,6 +175,13 @@ class NodeControl(Protocol):
 
     async def check_log(self) -> list[str]:
         """Read the whole log from disk, and return what is wrong with it."""
+
+    async def disk_usage(self) -> DiskUsage:
+        """Return what takes the space on the disk of the data directory.
+
+        Raises:
+            StorageFailed: The disk failed.
+        """
 
     async def retired(self) -> list[Retired]:
         """Return the directories with retired data, oldest first.

@@ -39,6 +39,7 @@ from raft_engine.server.settings_file import SettingsFile
 from raft_engine.server.token_file import TokenFile
 from raft_engine.storage.directory.audit_file import AuditFile
 from raft_engine.storage.directory.data_dir import DataDir
+from raft_engine.storage.directory.disk_usage import DiskUsage, measure_disk
 from raft_engine.storage.directory.new_cluster import StateKind
 from raft_engine.storage.directory.retired import Retired, list_retired, remove_retired
 from raft_engine.storage.files import Files
@@ -585,6 +586,9 @@ class Node:
 
     async def check_log(self) -> list[str]:
         return await in_thread(log_problems, self.data_dir.path)
+
+    async def disk_usage(self) -> DiskUsage:
+        return await in_thread(measure_disk, self.data_dir.path)
 
     async def retired(self) -> list[Retired]:
         return await in_thread(list_retired, self.data_dir.path, self.continues, Files())

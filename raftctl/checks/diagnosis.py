@@ -12,7 +12,7 @@ from raft_engine.common.run_record import RunSummary
 from raftctl.advice import Advice, Hint
 from raftctl.checks.findings import Finding
 from raftctl.cluster.etcd_vitals import Vitals
-from raftctl.cluster.models import Certificate, Client, NodeSettings, RetiredList
+from raftctl.cluster.models import Certificate, Client, NodeSettings, RetiredList, Space
 from raftctl.cluster.observation import Observation
 from raftctl.credentials.renewal import FOLDER
 
@@ -150,6 +150,8 @@ class DoctorInput(msgspec.Struct, frozen=True, kw_only=True):
     leftovers: Leftovers = msgspec.field(default_factory=Leftovers)
     retired: Mapping[int, RetiredList] = {}
     """The retired data that each node reports."""
+    space: Mapping[int, Space] = {}
+    """What takes the space of the nodes that are short of it. Nodes before 0.8 do not report that."""
     broken_links: Collection[tuple[int, int]] = ()
     """The pairs of voters that are up, of which the first cannot reach the second."""
 

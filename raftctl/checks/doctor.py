@@ -16,6 +16,7 @@ from raftctl.checks import (
     doctor_machine_rules,
     doctor_node_rules,
     doctor_settings_rules,
+    doctor_space_rules,
     doctor_speed_rules,
     doctor_tls_rules,
 )
@@ -79,6 +80,7 @@ def _engine_rules() -> Mapping[str, Rule]:
         **doctor_tls_rules.RULES,
         **doctor_settings_rules.RULES,
         **doctor_node_rules.RULES,
+        **doctor_space_rules.RULES,
         **doctor_speed_rules.RULES,
         **doctor_machine_rules.RULES,
     }

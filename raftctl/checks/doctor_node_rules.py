@@ -22,9 +22,8 @@ from raft_engine.common.limits import LAG_MAX
 from raftctl.advice import NODE, URL, Advice, Command, EngineCommand, Hint, Placeholder
 from raftctl.checks.diagnosis import Diagnosis, DoctorInput, Rule, Severity
 from raftctl.checks.doctor_link_advice import to_check_dns, to_check_link
+from raftctl.checks.doctor_space_rules import fix_for_disk
 from raftctl.checks.doctor_tls_rules import known_certificates, renewing_of_node
-from raftctl.checks.leader_fitness import space_needed_bytes
-from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.checks.member_rules import permission_expiry
 from raftctl.checks.recovery_advice import (
     for_missing_directory,
@@ -168,6 +167,8 @@ def _engine(facts: DoctorInput) -> Iterator[Diagnosis]:
 def _for_failed_engine(facts: DoctorInput, status: NodeStatus) -> Hint:
     if status.directory_gone:
         return for_missing_directory(facts.now, status.node_id)
+    if status.full_disk is not None:
+        return fix_for_disk(facts, status)
     site = site_of(status)
     check = site.fit(EngineCommand("inspect", config="node.toml"))
     remedy = status.remedy or "fix the cause, then restart its process unless it returns by itself"
@@ -536,44 +537,6 @@ def _campaigning(facts: DoctorInput) -> list[int]:
     return [status.node_id for status in voters if status.runtime_config.enable_elect and facts.now.is_up(status.node_id)]
 
 
-# --- disk space -----------------------------------------------------------------------------------
-
-
-def _disk(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report nodes that are short of disk space."""
-    for status in facts.now.statuses:
-        if status.free_bytes is None:
-            continue
-        needed = space_needed_bytes(status)
-        if status.free_bytes < needed:
-            consumer = "its log" if status.snapshot_is_point else "a snapshot"
-            evidence = f"has {human_bytes(status.free_bytes)} of free disk space, but {consumer} needs {human_bytes(needed)}"
-            severity = Severity.BAD if status.free_bytes < SPACE_RESERVE_BYTES else Severity.WARN
-            yield Diagnosis(severity, evidence, _free_space_hint(status), node=status.node_id)
-
-
-def _retired(facts: DoctorInput) -> Iterator[Diagnosis]:
-    """Report data that was set aside, except data that a run may still need or that must be kept."""
-    if facts.unfinished_runs or facts.now.absences or any(status.run for status in facts.now.statuses):
-        return
-    for node, listing in facts.retired.items():
-        if sizes := [one.size_bytes for one in listing.items if one.kept is None]:
-            evidence = f"keeps {human_bytes(sum(sizes))} of old data that the cluster no longer needs"
-            yield Diagnosis(Severity.INFO, evidence, Command("retired remove", node=node), node=node)
-
-
-def _free_space_hint(status: NodeStatus) -> Hint:
-    """Return how to free space. A purge is suggested only if it would delete something."""
-    end = index_of(status.snapshot)
-    if status.stopped or status.fatal is not None:
-        free = f"free disk space or enlarge the disk, by at least {human_bytes(SPACE_RESERVE_BYTES)}"
-        return f"{free}, then restart its process unless it returns by itself"
-    ways = "free disk space, delete keys, or enlarge the disk" if status.kv else "free disk space, or enlarge the disk"
-    if end > index_of(status.purged):
-        return Advice(ways, "to delete old log entries", Command("purge-log", upto=end, node=status.node_id))
-    return f"{ways} (there are no old log entries to delete)"
-
-
 # --- alarms ---------------------------------------------------------------------------------------
 
 
@@ -666,6 +629,4 @@ RULES: Final[Mapping[str, Rule]] = {
     "snapshots": _snapshots,
     "armed": _armed,
     "timers": _timers,
-    "disk": _disk,
-    "retired": _retired,
 }

@@ -27,6 +27,7 @@ from raftctl.checks.limits import tolerates
 from raftctl.cluster.models import Replication
 from raftctl.cluster.observation import Absence, NodeReport, Observation
 from raftctl.cluster.states import Flow
+from raftctl.cluster.wording import STORE_IS_FULL
 from raftctl.errors import ExitCode
 from raftctl.text import by_count, counted, human_ms, listed, node_list
 
@@ -89,6 +90,8 @@ def health_of(observed: Observation, *besides: Check) -> Health:
     ]
     if observed.went_back_from:
         checks.append(_ok_or_degraded("revision", False, went_back(observed)))
+    if observed.is_store_full:
+        checks.append(_ok_or_degraded("space", False, STORE_IS_FULL))
     checks += besides
     worst = max((check.condition for check in checks), key=_ORDER.index)
     return Health(worst, tuple(checks))

@@ -40,6 +40,7 @@ from typing import Final
 from raft_engine.common.deployment import SHIPPED
 from raftctl.advice import FILE, HOST, REPORT, URL, Advice, Command, EngineCommand, Hint, Step, see
 from raftctl.checks.diagnosis import DoctorInput
+from raftctl.checks.space_advice import to_purge_full_disk
 from raftctl.cluster import pods
 from raftctl.cluster.majority import majority
 from raftctl.cluster.models import Membership, NodeStatus
@@ -408,7 +409,7 @@ def _to_reactivate_voters(observed: Observation, silent: list[int], answering: l
     """Return how to bring back the voters that may still have their data, the quickest way first."""
     stopped = [_to_count_again(observed, status) for status in answering if status.stopped]
     running = [_to_count_again(observed, status) for status in answering if not status.stopped]
-    return Advice(*stopped, _to_start(observed, silent), *running)
+    return Advice(*dict.fromkeys(stopped), _to_start(observed, silent), *running)
 
 
 def _to_start(observed: Observation, silent: list[int]) -> Advice:
@@ -432,6 +433,8 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     """
     node = status.node_id
     absence = observed.absence(node)
+    if status.full_disk is not None:
+        return to_purge_full_disk(observed, status) or f"free disk space on node {node}, which then returns by itself"
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:

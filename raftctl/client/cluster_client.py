@@ -142,6 +142,10 @@ class HttpClusterClient:
         """Return the end of the audit log of each node, or its error."""
         return self._get_each(nodes, "/v1/history?limit=10000", models.AuditLines)
 
+    def space(self, nodes: Sequence[int]) -> Mapping[int, models.Space | CtlError]:
+        """Return what takes the space on the disk of each node, or its error."""
+        return self._get_each(nodes, "/v1/node/space", models.Space)
+
     def retired(self, nodes: Sequence[int]) -> Mapping[int, models.RetiredList | CtlError]:
         """Return the directories with retired data of each node, or its error."""
         return self._get_each(nodes, "/v1/node/retired", models.RetiredList)

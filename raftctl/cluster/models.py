@@ -175,6 +175,22 @@ class KeyValueCounts(msgspec.Struct, frozen=True):
     file_bytes: int = 0
 
 
+class Reserve(msgspec.Struct, frozen=True):
+    """The disk space that a node keeps back from clients' writes.
+
+    Attributes:
+        available_bytes: The free space of the disk, and the unused space in the node's own files.
+        refuses_writes: The node leads, and the voters that have space form no quorum.
+        keeps_log: The node would give up log entries, but its automatic snapshots or purges are switched off.
+    """
+
+    reserve_bytes: int = 0
+    available_bytes: int = 0
+    has_space: bool = True
+    refuses_writes: bool = False
+    keeps_log: bool = False
+
+
 class Certificate(msgspec.Struct, frozen=True):
     """A certificate as a node reports it. Times are in RFC 3339."""
 
@@ -314,6 +330,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     reading: bool = False
     log_bytes: int | None = None
     kv: KeyValueCounts | None = None
+    reserve: Reserve | None = None
     snapshot_is_point: bool = False
     deployment: Deployment | None = None
     tls: Tls | None = None
@@ -332,6 +349,10 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def data_bytes(self) -> int | None:
         """Size of the state machine, None if it is not reported."""
         return self.kv.bytes if self.kv is not None else None
+
+    @property
+    def is_at_reserve(self) -> bool:
+        return self.reserve is not None and not self.reserve.has_space
 
     @property
     def positions(self) -> dict[int, int]:
@@ -443,6 +464,11 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename={"bootstrap_s
     def coordinates(self) -> bool:
         """Whether the node's version has watches and expiring keys, on which locks are built."""
         return not self._is_before("0.7")
+
+    @property
+    def purges_on_full_disk(self) -> bool:
+        """Whether the node's version can purge its log after a full disk has stopped its engine."""
+        return not self._is_before("0.8")
 
     @property
     def knows_early_copies(self) -> bool:
@@ -643,6 +669,16 @@ class RestoreReply(msgspec.Struct, frozen=True):
     """The reply to the undo of a wipe. It says where the node keeps the data that the undo replaced."""
 
     set_aside_to: str
+
+
+class Space(msgspec.Struct, frozen=True):
+    """What takes the space on a node's disk. `other_bytes` is None if it is unknown."""
+
+    log_bytes: int = 0
+    state_bytes: int = 0
+    snapshot_bytes: int = 0
+    retired_bytes: int = 0
+    other_bytes: int | None = None
 
 
 class Retired(msgspec.Struct, frozen=True):

@@ -433,6 +433,12 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         reports = [status.set_aside for status in believed if status.set_aside]
         return max(reports, key=lambda report: len(report.attributes), default=None)
 
+    @property
+    def is_store_full(self) -> bool:
+        """Whether the leader refuses writes that would grow the key-value store."""
+        reserve = None if self.leader is None else self.leader.reserve
+        return reserve is not None and reserve.refuses_writes
+
     def has_alarm(self, *codes: str) -> bool:
         """Return whether any node reports one of these alarms."""
         return any(status.has_alarm(*codes) for status in self.statuses)

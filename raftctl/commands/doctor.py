@@ -29,6 +29,7 @@ from raftctl.checks.backup_rules import age_check, dated_ahead
 from raftctl.checks.diagnosis import Clock, Diagnosis, DoctorInput, Leftovers, Severity
 from raftctl.checks.doctor import Report, examine, exit_code, title_of
 from raftctl.checks.doctor_settings_rules import admitted_by_name
+from raftctl.checks.doctor_space_rules import short_of_space
 from raftctl.checks.doctor_tls_rules import lasting_authorities
 from raftctl.checks.findings import Finding
 from raftctl.checks.health import EXIT_OF, Check, Condition, Health
@@ -37,7 +38,7 @@ from raftctl.client.links import with_links
 from raftctl.client.tls import certificates_due_for_renewal
 from raftctl.cluster.etcd_vitals import Vitals
 from raftctl.cluster.history import revoked_names
-from raftctl.cluster.models import Certificate, Client, NodeSettings
+from raftctl.cluster.models import Certificate, Client, NodeSettings, Space
 from raftctl.cluster.observation import Observation
 from raftctl.commands.all_contexts import show_all
 from raftctl.commands.doctor_fix import heal, healing_view
@@ -203,6 +204,7 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
         has_expiring_keys=_has_expiring_keys(session, now),
         settings=node_settings,
         retired={} if now.is_etcd else Reports(now, "retired data", session.engine.retired).found,
+        space=_space(session, now),
         uses_admins_tokens=_uses_admins_tokens(session, node_settings, tokens),
         own_clients=[Client(*one.words, one.host or None) for one in tokens or ()],
         latest_certificates=_latest_certificates(folder, now) if folder and tokens is not None else {},
@@ -214,6 +216,14 @@ def _gather(session: Session, *, only_judged: bool = False, polls_twice: bool = 
 def _clocks(session: Session, observed: Observation) -> dict[int, Clock]:
     answering = [node.node_id for node in observed.nodes if node.status is not None and node.node_id]
     return {node: Clock(*ahead_s) for node, ahead_s in session.client.clocks(answering).items()}
+
+
+def _space(session: Session, observed: Observation) -> dict[int, Space]:
+    """Return what takes the space of each node that is short of it. The finding says if a node has not reported that."""
+    nodes = [status.node_id for status in short_of_space(observed)]
+    if observed.is_etcd or not nodes:
+        return {}
+    return {node: reply for node, reply in session.engine.space(nodes).items() if isinstance(reply, Space)}
 
 
 def _remembered_ids(session: Session) -> tuple[str, str]:

@@ -206,6 +206,8 @@ def note_of(observed: Observation, node: NodeReport) -> tuple[str, Tone]:
         return f"failed: {status.fatal}", Tone.BAD
 
     notes = _notes_on_progress(observed, status, replication)
+    if status.is_at_reserve:
+        notes.append("disk reserve reached")
     if permission:
         notes.append(permission)
     if switched_off := status.runtime_config.switched_off:
@@ -302,6 +304,8 @@ def condition(observed: Observation) -> str:
         return f"{up}, {quorum.needed} needed; {doubt}"
     if quorum.reached and observed.has_alarm("nospace", "corrupt", LEFTOVER_ALARM):
         return f"{leadership}, but AN ALARM STOPS WRITES; {up}"
+    if quorum.reached and observed.is_store_full:
+        return f"{leadership}, but THE STORE IS FULL; {up}"
     if leader is None and quorum.reached:  # voters that are up may still be unable to elect a leader
         if quorum.unknown:
             return f"{leadership}; {up} ({observed.not_polled})"

@@ -22,6 +22,7 @@ from raft_engine.lifecycle.uploaded_backup import Received
 from raft_engine.management.audit import AuditLog
 from raft_engine.management.protocol.access import Security
 from raft_engine.storage.backup_format import BackupDescription
+from raft_engine.storage.directory.disk_usage import DiskUsage
 from raft_engine.storage.directory.retired import Retired
 from raft_engine.storage.memory import MemorySnapshots
 from raft_engine.store_access.room import Space
@@ -352,6 +353,9 @@ class FakeNode:
 
     async def check_log(self) -> list[str]:
         return []
+
+    async def disk_usage(self) -> DiskUsage:
+        return DiskUsage(100, 1, 2, 3, 20, 5)
 
     async def retired(self) -> list[Retired]:
         return [Retired("retired-1", 10, "rejoin", None), Retired("retired-2", 10, "recovery", "it is the only copy")]

@@ -65,6 +65,7 @@ async def test_the_roles_are_those_of_the_contract():
 def test_a_token_for_monitoring_reads_no_data():
     rows = (*ENDPOINTS, DESCRIPTION, *KV_ENDPOINTS)
     monitored = {"/metrics", "/v1/status", "/v1/cluster", "/v1/events", "/v1/settings", "/v1/node/retired", "/openapi.json"}
+    monitored.add("/v1/node/space")
     assert monitored == {row.path for row in rows if row.role is Role.MONITOR}
 
 

@@ -181,6 +181,7 @@ function checksOf(cluster, leader) {
     check("replication", leader ? named([stalled, "not storing entries"], [slow, `over ${count(limits.lag_max, "entry", "entries")} behind`]) : "unknown: no node leads", "no node is far behind"),
     check("recovery", named([recovering, "recovering"], [blank, "blank"], [armed, "allowed to rejoin with less data"]), "no node is recovering"),
     check("alarms", alarms.length && count(alarms.length, "alarm", "alarms"), "none"),
+    ...(leader?.reserve?.refuses_writes ? [check("space", "too few voters have disk space, so writes that add data are refused")] : []),
   ];
 }
 
@@ -285,7 +286,7 @@ function show(cluster) {
   const leader = leaderOf(cluster);
   const checks = checksOf(cluster, leader);
   const worst = checks.some(([, state]) => state === "no quorum") ? "NO QUORUM" : checks.some(([, state]) => state !== "ok") ? "degraded" : "ok";
-  const writes = worst === "NO QUORUM" ? "writes are not possible" : tolerates(cluster.failure_tolerance);
+  const writes = worst === "NO QUORUM" ? "writes are not possible" : leader?.reserve?.refuses_writes ? "the store is full" : tolerates(cluster.failure_tolerance);
   document.title = `${worst === "ok" ? "" : `${worst}: `}${cluster.cluster}`;
   byId("title").textContent = `Cluster ${cluster.cluster}`;
   byId("summary").textContent = cluster.voters

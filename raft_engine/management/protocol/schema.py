@@ -746,6 +746,19 @@ class RestoreReply(msgspec.Struct, frozen=True):
     set_aside_to: str
 
 
+class Space(msgspec.Struct, frozen=True):
+    """The size of the data directory's disk, and what takes its space. `log_bytes` includes the log's spare files,
+    `state_bytes` covers the state machine's files, and `other_bytes` is all else that is in use on the disk.
+    """
+
+    disk_bytes: int
+    log_bytes: int
+    state_bytes: int
+    snapshot_bytes: int
+    retired_bytes: int
+    other_bytes: int
+
+
 class RetiredBody(msgspec.Struct, frozen=True):
     """A directory with retired data. `kept` says why the directory must not be removed, and is null
     if it may be removed.

@@ -1,5 +1,5 @@
 """Routes that stop, start, wipe or restore the engine of this node, retire its directory, list and remove its retired data,
-check its log, or end its process.
+check its log, measure its disk, or end its process.
 """
 
 from __future__ import annotations
@@ -122,6 +122,18 @@ async def retire(call: Call, body: schema.RetireRequest) -> Reply:
 async def check_log(call: Call) -> Reply:
     async with call.context.lifecycle_lock:  # one check at a time, and no wipe during it
         return json_reply(schema.LogCheck(await call.context.node.check_log()))
+
+
+@routes.add(
+    "GET /v1/node/space",
+    Role.MONITOR,
+    "What takes the space on the node's disk, also while its engine is stopped.",
+    replies={200: schema.Space},
+    codes=("storage_failed",),
+)
+async def measure_space(call: Call) -> Reply:
+    usage = await call.context.node.disk_usage()
+    return json_reply(schema.Space(**usage._asdict()))
 
 
 @routes.add(

@@ -97,7 +97,7 @@ CASES = {
         "gets a snapshot",
     ),
     "applying": (lambda c: c.nodes[2].update(committed=log_id(90_000)), "raftctl top"),
-    "disk": (lambda c: c.nodes[2].update(free_bytes=10**8, kv={"keys": 1, "bytes": 10**8}), "purge-log --upto 50 --node 2"),
+    "disk": (lambda c: c.nodes[2].update(free_bytes=10**8, kv={"keys": 1, "bytes": 10**8}), "--upto snapshot --node 2"),
     "life": (blank, "rejoin-node 3"),
     "stale-leader": (two_leaders, "watch --node 3"),
     "config-settled": (joint, "finishes the change"),

@@ -14,6 +14,7 @@ from raftctl.checks import (
     doctor_cluster_rules,
     doctor_node_rules,
     doctor_settings_rules,
+    doctor_space_rules,
     doctor_speed_rules,
     doctor_tls_rules,
 )
@@ -277,6 +278,19 @@ def far_away(world):
     world.target(3)["round_trip_min_ms"] = 80.0
 
 
+def retired_data_fills_the_disk(world):
+    def measure(_request):
+        is_full = bool(world.retired[1])
+        world.nodes[1]["reserve"] = {
+            "available_bytes": 0 if is_full else 10**9,
+            "has_space": not is_full,
+            "refuses_writes": is_full,
+        }
+
+    world.retired[1] = [{"name": "retired-1", "size_bytes": 10**9}]
+    world.hooks.append(measure)
+
+
 CASES = {
     "leader": {
         "none": lambda w: w.lead(None),
@@ -395,6 +409,7 @@ CASES = {
         "no heartbeats": lambda w: w.nodes[1]["runtime_config"].update(enable_heartbeat=False),
         "a drained node": lambda w: w.nodes[3]["runtime_config"].update(enable_elect=False),
     },
+    "store-full": {"retired data": retired_data_fills_the_disk},
     "disk": {"full": lambda w: w.nodes[2].update(free_bytes=10**6, purged=log_id(50))},
     "preferred-leader": {"a follower is preferred": lambda w: w.nodes[3].update(leader_priority=1)},
     "slow-disk": {"of a follower": lambda w: w.nodes[2].update(sync_ms=500.0)},
@@ -413,6 +428,7 @@ def test_every_rule_has_a_case():
         *doctor_tls_rules.RULES,
         *doctor_settings_rules.RULES,
         *doctor_node_rules.RULES,
+        *doctor_space_rules.RULES,
         *doctor_speed_rules.RULES,
     } == CASES.keys()
 
