@@ -34,8 +34,8 @@ class Clients:
         self._connect = connect
         self._store = connect()
         self._numbers = itertools.count()
-        self._turns: list[threading.Lock] = []
-        """Each thread holds its lock during a request."""
+        self._turns: dict[threading.Lock, bool] = {}
+        """Each thread holds its lock during a request. The value says whether the thread writes."""
 
     def fill(self, megabytes: int) -> None:
         """Add data: a tenth of the bytes in small values, and the rest in large ones."""
@@ -45,7 +45,9 @@ class Clients:
 
     def start(self) -> None:
         for client, step in itertools.product(range(CLIENTS), (self._write_once, self._read_once)):
-            threading.Thread(target=self._repeat, args=(partial(step, self._connect(), client),), daemon=True).start()
+            turn = threading.Lock()
+            self._turns[turn] = step == self._write_once
+            threading.Thread(target=self._repeat, args=(partial(step, self._connect(), client), turn), daemon=True).start()
 
     def wait_for_progress(self) -> None:
         """Wait until each client has finished its present write and read, and one more of each."""
@@ -58,11 +60,12 @@ class Clients:
         )
 
     @contextmanager
-    def resting(self) -> Iterator[None]:
+    def resting(self, *, only_writers: bool = False) -> Iterator[None]:
         """Let the clients finish their requests, and send no others meanwhile."""
         with ExitStack() as held:
-            for turn in self._turns:
-                held.enter_context(turn)
+            for turn, writes in self._turns.items():
+                if writes or not only_writers:
+                    held.enter_context(turn)
             yield
 
     def judge_node(self, address: str) -> list[str]:
@@ -76,8 +79,7 @@ class Clients:
         self.write_times_s.append(time.monotonic() - began)
         return result
 
-    def _repeat(self, step: Callable[[], None]) -> None:
-        self._turns.append(turn := threading.Lock())
+    def _repeat(self, step: Callable[[], None], turn: threading.Lock) -> None:
         try:
             while True:
                 with turn:

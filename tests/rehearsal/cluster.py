@@ -36,7 +36,7 @@ class Cluster:
 
     def store(self) -> Store:
         """Return a new connection of an application."""
-        return Store(self._connect(), self._addresses)
+        return Store(self.connect(), self._addresses)
 
     def start_clients(self) -> None:
         self.clients.start()
@@ -82,7 +82,7 @@ class Cluster:
         """Ask a node under its name. `at` chooses one of the name's addresses."""
         name = self.hosts[node].address
         try:
-            with self._connect() as http:
+            with self.connect() as http:
                 url = f"https://{at or name}:9101{path}"
                 return http.get(url, headers={"Host": f"{name}:9101", **headers}, extensions={"sni_hostname": name})
         except httpx.HTTPError as error:
@@ -112,9 +112,10 @@ class Cluster:
         """Return whether a node won a term. On a busy machine, another election may already have followed."""
         return self.leadership() == (term, node) or f"node {node} leads term {term}\n" in self.hosts[node].journal()
 
-    def _connect(self) -> httpx.Client:
+    def connect(self, application: str = "shop") -> httpx.Client:
+        token = (self.operator.home / f"{application}.token").read_text().strip()
         return httpx.Client(
             verify=ssl.create_default_context(cafile=self.operator.home / "certs/ca.crt"),
-            headers={"Authorization": f"Bearer {(self.operator.home / 'shop.token').read_text().strip()}"},
+            headers={"Authorization": f"Bearer {token}"},
             trust_env=False,
         )

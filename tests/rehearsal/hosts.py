@@ -34,8 +34,9 @@ class Host:
     image: object = IMAGE
     """The directory with its files, or several with colons between them, the top one first."""
 
-    def __init__(self, name: str, number: int) -> None:
+    def __init__(self, name: str, number: int, volume_size: str = VOLUME_SIZE) -> None:
         self.name = name
+        self._volume_size = volume_size
         self.ipv4 = self.address = f"10.0.0.{number}"
         self._directory = HOSTS / name
         self._cgroup = cgroup() / name
@@ -51,7 +52,7 @@ class Host:
     def replace_volume(self) -> None:
         """Give the host an empty volume for its next boot."""
         (self._directory / "volume").unlink(missing_ok=True)
-        run("mkfs.ext4", "-q", self._directory / "volume", VOLUME_SIZE)
+        run("mkfs.ext4", "-q", "-T", "default", self._directory / "volume", self._volume_size)
 
     def boot(self) -> None:
         """Start systemd, and wait until it has started every enabled unit."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Final
 
-from tests.rehearsal.hosts import Host
+from tests.rehearsal.hosts import VOLUME_SIZE, Host
 from tests.rehearsal.programs import require, run
 from tests.rehearsal.sandbox import HOSTS
 
@@ -28,9 +28,9 @@ _RESOLV_CONF: Final = "".join(f"nameserver {address}\n" for address in NAME_SERV
 class NamedHost(Host):
     """A host whose `address` is its name in the DNS. Programs prefer its IPv6 address."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, volume_size: str = VOLUME_SIZE) -> None:
         number = _NUMBERS[name]
-        super().__init__(name, number)
+        super().__init__(name, number, volume_size)
         _ipv4, self.ipv6 = _addresses(number)
         self.address = f"{name}.{DOMAIN}"
         run("ip", "-n", name, "address", "add", f"{self.ipv6}/64", "dev", "eth0", "nodad")

@@ -13,7 +13,8 @@ rest until the survivor is back, and during a restore.
 
 A second cluster begins on the last release, and is upgraded and downgraded. A third one is set up by
 hand, and adopted. A fourth serves an application's watches, expiring keys and locks, also through
-HAProxy. A fifth grows to five voters, and is recovered from two. The last is Debian's etcd service, which is rebuilt, restarted and restored
+HAProxy. A fifth has small disks, which an application fills. A sixth grows to five voters, and is recovered from two.
+The last is Debian's etcd service, which is rebuilt, restarted and restored
 under the same clients and a watcher, and again with each other layout of its unit.
 
 A table shows the longest pause of each event, which is the longest time that a write took with its
@@ -42,8 +43,8 @@ from tests.rehearsal.cluster import Cluster
 from tests.rehearsal.deployment import deploy
 from tests.rehearsal.etcd.cluster import EtcdCluster
 from tests.rehearsal.etcd.deployment import deploy_etcd
-from tests.rehearsal.events import ETCD_EVENTS, EVENTS, OWN_CLUSTERS, PAUSES_MAX_S
-from tests.rehearsal.hosts import Host, create_network
+from tests.rehearsal.events import ETCD_EVENTS, EVENTS, OWN_CLUSTERS, PAUSES_MAX_S, full_store
+from tests.rehearsal.hosts import VOLUME_SIZE, Host, create_network
 from tests.rehearsal.names import NamedHost, serve_names
 from tests.rehearsal.programs import Failure, require
 from tests.rehearsal.shell import Shell
@@ -67,7 +68,8 @@ def rehearse(events: list[str], *, megabytes: int, is_calm: bool, is_timed: bool
     create_network()
     serve_names()
     operator = Shell(NamedHost("desk"), logs / "operator.log")
-    hosts = {node: NamedHost(f"n{node}") for node in (1, 2, 3)}
+    volume_size = full_store.volume_size(megabytes) if events[0] == "full-store" else VOLUME_SIZE
+    hosts = {node: NamedHost(f"n{node}", volume_size) for node in (1, 2, 3)}
     try:
         print(f"Deploying {kind.unit} with {'long' if is_calm else 'default'} election timeouts.")
         print(f"The deployment took {form(operator, hosts, is_calm=is_calm):.0f} s.")

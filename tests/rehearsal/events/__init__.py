@@ -20,6 +20,7 @@ from tests.rehearsal.events import (
     disks,
     etcd,
     etcd_layouts,
+    full_store,
     machines,
     mistakes,
     network,
@@ -37,6 +38,7 @@ OWN_CLUSTERS: Final = {
     "upgrade": deploy_last_release,
     "adopt": deploy_by_hand,
     "coordination": deploy,
+    "full-store": deploy,
     "two-survivors": deploy,
 }
 """Each of these events begins a cluster of its own. Events that are named after it use that cluster."""
@@ -93,6 +95,7 @@ EVENTS: Final[dict[str, Callable[[Cluster], str]]] = {
     "way-back": versions.way_back,
     "adopt": versions.adopt,
     "coordination": coordination.three_jobs,
+    "full-store": full_store.one_application_fills_it,
     "two-survivors": recovery.two_survivors,
     **ETCD_EVENTS,
 }

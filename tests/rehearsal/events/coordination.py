@@ -45,16 +45,16 @@ FIRST_DAY, SECOND_DAY = "2030-01-01", "2030-01-02"
 
 
 def three_jobs(cluster: Cluster) -> str:
-    direct, balanced = machines = _arrange(cluster)
-    with dropped_requests_to_nodes(balanced.host), _journals_kept(machines):
+    direct, balanced = machines = arrange(cluster)
+    with dropped_requests_to_nodes(balanced.host), journals_kept(machines):
         _begin_day(machines, FIRST_DAY)
         with ThreadPoolExecutor() as terminals:
             poll = terminals.submit(_poll_for_longer_than_the_timeout, balanced)
             for machine in machines:
                 _type_the_guide(machine)
-            _start_services(direct, balanced)
-            _wait(machines, partial(_reporter, machines, after=0), "cron has begun a report")
-            _wait(machines, lambda: all(map(Machine.cron_jobs_begun, machines)), "cron has begun a job on each machine")
+            start_services(direct, balanced)
+            wait(machines, partial(_reporter, machines, after=0), "cron has begun a report")
+            wait(machines, lambda: all(map(Machine.cron_jobs_begun, machines)), "cron has begun a job on each machine")
             poll.result()
 
         with _counting(cluster) as count:
@@ -62,12 +62,12 @@ def three_jobs(cluster: Cluster) -> str:
         _check_followers(cluster, machines, count)
         _finish_first_report(machines)
         _begin_day(machines, SECOND_DAY)
-        _stop_mailers(cluster, holder=balanced, waiter=direct)
+        stop_mailers(cluster, holder=balanced, waiter=direct)
         _lose_the_reporter(machines)
     return f"followed {len(count)} changes; the locks passed on"
 
 
-def _arrange(cluster: Cluster) -> list[Machine]:
+def arrange(cluster: Cluster) -> list[Machine]:
     cluster.operator.type(inline(PAGE, INTRODUCTION, "raftctl token create", WORDS))
     direct, balanced, balancer = Machine("app1", cluster), Machine("app2", cluster), Balancer(cluster)
     cluster.operator.type(APPLY)
@@ -103,15 +103,15 @@ def _poll_for_longer_than_the_timeout(machine: Machine) -> None:
     require(reply["changes"] == [], f"a poll for keys that nobody writes got {reply}")
 
 
-def _start_services(direct: Machine, balanced: Machine) -> None:
+def start_services(direct: Machine, balanced: Machine) -> None:
     machines = [direct, balanced]
     for machine in machines:
         machine.start_followers()
     balanced.start_mailer()
-    _wait(machines, lambda: balanced.ticks("mailer"), "the mailer runs")
+    wait(machines, lambda: balanced.ticks("mailer"), "the mailer runs")
     direct.start_mailer()
     registered = {INSTANCES + machine.name for machine in machines}
-    _wait(
+    wait(
         machines,
         lambda: all(_instances(machine) == registered and machine.changes("config") for machine in machines),
         "each machine sees the configuration and both instances",
@@ -157,7 +157,7 @@ def _check_followers(cluster: Cluster, machines: list[Machine], count: list[str]
     items = cluster.get(min(cluster.hosts), f"/v1/kv?prefix={CONFIGURATION}").json()["items"]
     stored = {item["key"]: base64.b64decode(item["value_base64"]).decode() for item in items}
     require(stored[COUNTER] == count[-1], f"the store has {stored}, although the counter has reached {count[-1]}")
-    _wait(
+    wait(
         machines,
         lambda: all(replayed(machine.changes("config")) == machine.copy_of_example() == stored for machine in machines),
         "each copy of the configuration equals the store",
@@ -166,7 +166,7 @@ def _check_followers(cluster: Cluster, machines: list[Machine], count: list[str]
         seen = [change["value"] for change in machine.changes("config") if change["key"] == COUNTER]
         require(seen == count, f"kv watch on {machine.name} has not printed 0 to {count[-1]} once each: {seen}")
         for other in machines:
-            require(not _has_seen_expiry(machine, other), f"the registration of {other.name} vanished while it ran")
+            require(not has_seen_expiry(machine, other), f"the registration of {other.name} vanished while it ran")
 
 
 def _begin_day(machines: list[Machine], day: str) -> None:
@@ -183,7 +183,7 @@ def _let_finish(machines: list[Machine]) -> None:
     for machine in machines:
         machine.host.run("systemctl", "stop", "cron")  # its jobs go on
         machine.type("rm busy")
-    _wait(
+    wait(
         machines,
         lambda: not any(machine.host.attempt("pgrep", "--full", "CRON|report-once").stdout for machine in machines),
         "the jobs have ended",
@@ -198,48 +198,48 @@ def _finish_first_report(machines: list[Machine]) -> None:
     _require_reports(machines, [FIRST_DAY], holders=1)
 
 
-def _stop_mailers(cluster: Cluster, *, holder: Machine, waiter: Machine) -> None:
+def stop_mailers(cluster: Cluster, *, holder: Machine, waiter: Machine) -> None:
     machines = [holder, waiter]
-    tokens = _holders(machines, "mailer")
+    tokens = holders_of(machines, "mailer")
     require(len(tokens) == 1, f"the mailer's lock has passed on while its holder ran: {tokens}")
     holder.stop_mailer()
     reply = cluster.get(min(cluster.hosts), f"/v1/kv/{MAILER}")
     is_freed = reply.status_code == 404 or (reply.is_success and reply.headers["ETag"] != f'"{tokens[0]}"')
     require(is_freed, f"systemctl stop has left the lock to expire: {reply.status_code} {reply.text}")
-    _wait(machines, lambda: waiter.ticks("mailer"), "the other mailer runs")
+    wait(machines, lambda: waiter.ticks("mailer"), "the other mailer runs")
 
     def waits() -> int:
         return holder.journal("mailer").count("; waiting")
 
     before = waits()
     holder.start_mailer()
-    _wait(machines, lambda: waits() > before, "the stopped mailer waits")
+    wait(machines, lambda: waits() > before, "the stopped mailer waits")
     holder.stop_mailer()
     holder.start_mailer()
 
 
 def _lose_the_reporter(machines: list[Machine]) -> None:
     """A machine dies in the middle of the second report, and the other takes over all three jobs."""
-    first_report = _holders(machines, "report")[0]
-    dead = _wait(machines, partial(_reporter, machines, after=first_report), "cron has begun the second report")
+    first_report = holders_of(machines, "report")[0]
+    dead = wait(machines, partial(_reporter, machines, after=first_report), "cron has begun the second report")
     (survivor,) = (machine for machine in machines if machine is not dead)
-    _wait(machines, lambda: survivor.cron_jobs_begun() > len(survivor.lines("checks")), "a job waits on the other machine")
+    wait(machines, lambda: survivor.cron_jobs_begun() > len(survivor.lines("checks")), "a job waits on the other machine")
     dead.power_off()
     mailed = len(survivor.ticks("mailer"))
     _let_finish([survivor])
-    _wait([survivor], lambda: _has_seen_expiry(survivor, dead), "the dead machine's registration is gone")
-    _wait([survivor], lambda: len(survivor.ticks("mailer")) > mailed, "the mailer runs on the other machine")
-    require(not _has_seen_expiry(survivor, survivor), f"the registration of {survivor.name} vanished while it ran")
+    wait([survivor], lambda: has_seen_expiry(survivor, dead), "the dead machine's registration is gone")
+    wait([survivor], lambda: len(survivor.ticks("mailer")) > mailed, "the mailer runs on the other machine")
+    require(not has_seen_expiry(survivor, survivor), f"the registration of {survivor.name} vanished while it ran")
     dead.host.boot()
     dead.host.run("systemctl", "is-active", "mailer")
     _require_reports(machines, [FIRST_DAY, SECOND_DAY], holders=3)
-    _holders(machines, "mailer")
+    holders_of(machines, "mailer")
 
 
 def _require_reports(machines: list[Machine], days: list[str], *, holders: int) -> None:
     reports = sorted(day for machine in machines for day in machine.lines("reports"))
     require(reports == days, f"there are reports for {reports}, instead of {days}")
-    tokens = _holders(machines, "report")
+    tokens = holders_of(machines, "report")
     require(len(tokens) == holders, f"{len(tokens)} reports were begun, instead of {holders}")
 
 
@@ -248,7 +248,7 @@ def _reporter(machines: list[Machine], *, after: int) -> Machine | None:
     return next((machine for machine in machines if any(token > after for _, token in machine.ticks("report"))), None)
 
 
-def _holders(machines: list[Machine], job: str) -> list[int]:
+def holders_of(machines: list[Machine], job: str) -> list[int]:
     return holders_in_turn(tick for machine in machines for tick in machine.ticks(job))
 
 
@@ -256,11 +256,11 @@ def _instances(machine: Machine) -> set[str]:
     return set(replayed(machine.changes("instances")))
 
 
-def _has_seen_expiry(watcher: Machine, instance: Machine) -> bool:
+def has_seen_expiry(watcher: Machine, instance: Machine) -> bool:
     return any((one["op"], one["key"]) == ("delete", INSTANCES + instance.name) for one in watcher.changes("instances"))
 
 
-def _wait(machines: list[Machine], condition: Callable[[], Any], what: str) -> Any:
+def wait(machines: list[Machine], condition: Callable[[], Any], what: str) -> Any:
     """Wait for a condition, but not for a job that has failed."""
 
     def holds() -> Any:
@@ -273,7 +273,7 @@ def _wait(machines: list[Machine], condition: Callable[[], Any], what: str) -> A
 
 
 @contextmanager
-def _journals_kept(machines: list[Machine]) -> Iterator[None]:
+def journals_kept(machines: list[Machine]) -> Iterator[None]:
     """Afterwards, add the machines' journals to the transcript, and switch the machines off."""
     try:
         yield
