@@ -194,6 +194,7 @@ def verdicts_of_raftctl(reply) -> dict[str, str]:
     [
         pytest.param(cluster(), id="healthy"),
         pytest.param(cluster(errors=(3,)), id="unreachable"),
+        pytest.param(cluster(n1={"reserve": {"refuses_writes": True}}), id="full store"),
         pytest.param(cluster(leader=None), id="no leader"),
         pytest.param(cluster(n2={"term": 6}), id="dissent"),
         pytest.param(cluster(n1={"last_quorum_acked_ms_ago": LIMITS.quorum_silent_ms_max + 1}), id="silent quorum"),

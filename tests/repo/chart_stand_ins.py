@@ -192,6 +192,7 @@ def load_jobs(platform: Platform, monkeypatch, directory: Path) -> SimpleNamespa
         script.log_in = lambda _secret: None
     jobs.guard.Kubernetes = lambda: platform
     jobs.guard.exit_code_of = lambda *words: platform.health() if "health" in words else jobs.release.exit_code_of(*words)
+    jobs.guard.failed_checks = lambda: {"members"}
     jobs.setup.error_of = platform.init
     names = ("ca.crt", "ca.key", "tokens", "node-1.key", "raftctl.token", "app.token", "prometheus.token")
     jobs.setup.new_credentials = lambda *_: {name: uuid.uuid4().hex for name in names}

@@ -317,3 +317,12 @@ def test_the_guard_keeps_the_class_that_the_cluster_was_formed_with(setup, guard
 def test_the_guard_lets_the_image_check_the_settings(jobs, release, platform, heartbeat_ms, is_refused):
     settings = f'trusted_proxies = ["10.0.0.1"]\n[raft]\nheartbeat_interval_ms = {heartbeat_ms}'
     assert bool(jobs.guard.why_refused(replace(release, settings=settings), platform)) == is_refused
+
+
+@pytest.mark.parametrize(("failed", "is_refused"), [({"space"}, False), ({"space", "alarms"}, True), (set(), True)])
+def test_a_full_store_alone_refuses_no_upgrade(setup, guard, release, platform, failed, is_refused):
+    platform.apply(NEW, 3)
+    setup.set_up(release, platform)
+    platform.health = lambda: guard.DEGRADED
+    guard.failed_checks = lambda: failed
+    assert bool(guard.why_refused(replace(release, pod_template="next"), platform)) is is_refused

@@ -16,6 +16,7 @@ from release import (
     Kubernetes,
     Release,
     exit_code_of,
+    failed_checks,
     id_of_class,
     log_in,
     nodes,
@@ -136,7 +137,7 @@ def why_pods_must_stay(release: Release, kubernetes: Kubernetes, rollout: Rollou
     if secret is None:
         return f"The secret {release.admin_secret} does not exist, so the cluster cannot be checked."
     log_in(secret)
-    health = exit_code_of("raftctl", "health", "--quiet", *([] if rollout.is_under_way else ["--wait"]))
+    health = health_for_restarts(waits=not rollout.is_under_way)
     if health not in {HEALTHY, DEGRADED}:
         return NOT_HEALTHY
     members = [node for node in nodes() if node["role"] in {"voter", "learner"}]
@@ -150,6 +151,12 @@ def why_pods_must_stay(release: Release, kubernetes: Kubernetes, rollout: Rollou
     if health == HEALTHY and all(pod.is_ready for pod in latest.pods):
         return ""  # the rollout has halted at a surplus pod, whose node is no member
     return why_no_repair(latest, members)
+
+
+def health_for_restarts(*, waits: bool) -> int:
+    """Return the exit code of `raftctl health`. A full store alone counts as healthy, because the change may be its repair."""
+    health = exit_code_of("raftctl", "health", "--quiet", *(["--wait"] if waits else []))
+    return HEALTHY if health == DEGRADED and failed_checks() == {"space"} else health
 
 
 def reaches_all_pods(rollout: Rollout) -> bool:

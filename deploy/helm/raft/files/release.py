@@ -138,6 +138,13 @@ def error_of(*arguments: str) -> str:
     return done.stderr.strip().removeprefix("error: ") or f"raftctl exited with {done.returncode}"
 
 
+def failed_checks() -> set[str]:
+    """Return the names of the checks of `raftctl health` that fail."""
+    done = subprocess.run(["raftctl", "health", "-o", "json"], capture_output=True, check=False)
+    checks = json.loads(done.stdout)["data"]["checks"] if done.stdout else []
+    return {check["name"] for check in checks if check["condition"] != "ok"}
+
+
 def nodes() -> list[dict[str, Any]]:
     """Return the nodes as `raftctl nodes` reports them. The list is empty if raftctl reaches none."""
     done = subprocess.run(["raftctl", "nodes", "-o", "json"], capture_output=True, check=False)
