@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (b7377bb54545). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (1d0a149fcdbc). docs/kubernetes.md says how to use your copy.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: raft}

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/raft (e3f23039a98e). docs/kubernetes.md says how to use your copy.
+# Generated from deploy/helm/raft (7ffd3c2aff54). docs/kubernetes.md says how to use your copy.
 # A pod in which raftctl reaches the nodes.
 apiVersion: apps/v1
 kind: Deployment
@@ -199,6 +199,13 @@ data:
         if done.returncode == 0:
             return ""
         return done.stderr.strip().removeprefix("error: ") or f"raftctl exited with {done.returncode}"
+  
+  
+    def failed_checks() -> set[str]:
+        """Return the names of the checks of `raftctl health` that fail."""
+        done = subprocess.run(["raftctl", "health", "-o", "json"], capture_output=True, check=False)
+        checks = json.loads(done.stdout)["data"]["checks"] if done.stdout else []
+        return {check["name"] for check in checks if check["condition"] != "ok"}
   
   
     def nodes() -> list[dict[str, Any]]:
