@@ -18,12 +18,14 @@ from raftctl.actions.action import Action, same_members_as, wait_s
 from raftctl.actions.triggers import leader_of
 from raftctl.advice import HOST, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, enforce, finding, unknown, warning
+from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
 from raftctl.checks.trigger_rules import check_member, has_leader
+from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
-from raftctl.cluster.models import ActionReply, Address, Expect, Membership
+from raftctl.cluster.models import ActionReply, Address, Expect, Membership, NodeStatus
 from raftctl.cluster.observation import ALL_NODES, Observation
 from raftctl.cluster.quorum import Count, count
 from raftctl.cluster.states import Flow, Role
@@ -307,7 +309,12 @@ def _change(
         if gives_up_working_voter:
             quorum_after = _test_quorum_with_write(session, observed, voters)
             enforce([quorum_after], what)
-        return send(None if leader is None else same_members_as(leader))
+        if leader is None:
+            return send(None)
+        expect = same_members_as(leader)
+        if leader.node_id not in voters and (successor := _transfer_past_unfit_voters(session, observed, leader, voters)):
+            expect = replace(expect, term=successor.term, leader=successor.node_id)
+        return send(expect)
 
     def seen(polled: Observation) -> str | None:
         is_settled = polled.membership.committed and len(polled.membership.configs) == 1
@@ -328,6 +335,37 @@ def _change(
         steps=[f"before: {_quorum_text(before)}", f"after:  {_quorum_text(after)}", *further_steps],
         voters=tuple(sorted(voters)),
     )
+
+
+def _transfer_past_unfit_voters(
+    session: Session, planned: Observation, leader: NodeStatus, voters: Collection[int]
+) -> NodeStatus | None:
+    """Transfer leadership ahead of a change that leaves only `voters`, if one of them is unfit to lead.
+
+    The leader would otherwise choose by itself, without knowing their free space or their links. It still does so if
+    this transfer fails. etcd's client always transfers first.
+
+    Returns:
+        The node that leads after the attempt, or None if there was no attempt, or no node leads.
+    """
+    heirs = [node for node in voters if planned.is_up(node)]
+    if planned.is_etcd or len(heirs) < 2:
+        return None
+    observed = with_links_for_handover(session.client, planned, session.deadline)
+    best = best_successor(observed, heirs)
+    faults = [why for node in heirs if node != best and (why := why_unfit_to_lead(observed, node))]
+    if not faults:
+        return None
+    session.output.note(f"{faults[0]}, so leadership is first transferred to node {best}")
+    try:
+        session.client.transfer_leader(best, expect=same_members_as(leader), wait_s=wait_s(session))
+        session.observe_with_leader()
+        session.client.append_entry(wait_s=wait_s(session))  # a leader changes no members before its first commit
+    except CtlError as error:
+        if error.code == "precondition_failed":
+            raise
+        session.output.warn(f"the transfer to node {best} is not confirmed: {error.message}")
+    return session.observe_with_leader().leader
 
 
 def _test_quorum_with_write(session: Session, planned: Observation, voters: Collection[int]) -> Finding:
@@ -385,7 +423,7 @@ def _warnings_if_even(voters: Collection[int]) -> list[Finding]:
 def _handover_steps(observed: Observation, node: int) -> list[str]:
     if not observed.leads(node):
         return []
-    return [f"node {node} is the leader, and hands over leadership once the change is committed"]
+    return [f"node {node} is the leader, and hands over leadership to another voter"]
 
 
 def _addresses_text(membership: Membership, node: int) -> str:

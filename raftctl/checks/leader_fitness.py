@@ -15,6 +15,7 @@ from typing import NamedTuple
 from raft_engine.common.limits import LAG_MAX
 from raft_engine.common.succession import rank
 from raftctl.checks.limits import SPACE_RESERVE_BYTES, SYNC_MS_SLOW
+from raftctl.cluster.majority import majority
 from raftctl.cluster.models import NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.text import human_bytes, human_ms, node_list
@@ -92,8 +93,22 @@ def space_needed_bytes(status: NodeStatus) -> int:
 
 
 def _cut_off_from(observed: Observation, node: int) -> list[int]:
+    """Return the members whose broken link with a node counts against that node.
+
+    A member without any working link is at fault itself, and no choice of a leader helps it. It counts against
+    the others only if they are no majority without it.
+    """
+    unlinked = _unlinked(observed, node)
+    up = {member for member in observed.membership.members if observed.is_up(member)}
+    isolated = {member for member in up if _unlinked(observed, member) >= up - {member}}
+    voters = observed.membership.voters
+    has_majority = len(up.intersection(voters) - unlinked) >= majority(len(voters))
+    return sorted(unlinked - isolated if has_majority else unlinked)
+
+
+def _unlinked(observed: Observation, node: int) -> set[int]:
     """Return the members that a node does not reach, or that do not reach it. A leader needs both directions."""
-    return sorted({other for link in observed.broken_links or () if node in link for other in link} - {node})
+    return {other for link in observed.broken_links or () if node in link for other in link} - {node}
 
 
 def _delay(observed: Observation, status: NodeStatus) -> str:

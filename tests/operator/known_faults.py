@@ -102,7 +102,7 @@ FAULTS = (
         3,
         "member add, member promote, member demote, second operator",
         "a change of members undoes one that was made since its plan",
-        ("actions.membership", "return send(None if leader is None else same_members_as(leader))", "return send(None)"),
+        ("actions.membership", "return send(expect)", "return send(None)"),
     ),
     fault(
         "dry_run_acts",

@@ -47,6 +47,8 @@ _UNAIMED = re.compile(r"raftctl (?:rejoin-node|replace-node|member|trigger|drain
 _ADVICE_FIELD = re.compile(r'"(?:hint|fix)": "([^"]*)')
 _MAY_BE_IN_PART = frozenset({"rolling-restart", "runbook run", "backup restore", "retired remove", "member add"})
 """Their steps stand each by itself, and stay when a later one is refused."""
+_PREPARATIONS = {"purge-log": "snapshot", "member demote": "transfer-leader", "member remove": "transfer-leader"}
+"""The harmless change that may precede a refused request."""
 _ORDER_OF_CONFIRMATIONS = ("", "yes", "name")
 _FACETS = {
     "add": ("role",),
@@ -209,7 +211,7 @@ def _judge_changes(world, command):
     if _ORDER_OF_CONFIRMATIONS.index(command.confirmation) < _ORDER_OF_CONFIRMATIONS.index(asks):
         world.fail("unconfirmed", f"{command} has caused {command.changes} without the confirmation that this needs")
     is_in_part = command.has("--all") or command.origin.name in _MAY_BE_IN_PART or len(command.named) > 1
-    is_in_part |= command.name == "purge-log" and all(change[0] == "snapshot" for change in command.changes)
+    is_in_part |= all(kind == _PREPARATIONS.get(command.name) for kind, _ in command.changes)
     error = "" if command.code in {0, KILLED} or command.has("--fix") else command.err.text.rpartition("error")[2]
     if (command.code in _REFUSALS and not is_in_part) or (_SAYS_UNCHANGED.search(error) and command.code not in {8, 9}):
         world.fail("changed", f"{command} is refused with {command.code}, but has caused {command.changes}")

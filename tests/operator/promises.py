@@ -299,14 +299,14 @@ def _promote(world, command):
 def _demote(world, command):
     node = command.node
     is_sound = node in world.voters and len(world.voters) > 1
-    return Promise({("unvote", node)}, _has_role(world, node, "learner"), asks="yes", is_sound=is_sound)
+    return Promise(_HANDS_OVER | {("unvote", node)}, _has_role(world, node, "learner"), asks="yes", is_sound=is_sound)
 
 
 @promises("member remove")
 def _remove(world, command):
     node = command.node
     is_sound = node in world.members and world.voters != [node]
-    return Promise({("remove", node)}, _has_role(world, node, None), asks="yes", is_sound=is_sound)
+    return Promise(_HANDS_OVER | {("remove", node)}, _has_role(world, node, None), asks="yes", is_sound=is_sound)
 
 
 @promises("member start")

@@ -81,7 +81,7 @@ def has_peer_url(observed: Observation, url: str) -> bool:
 
 
 def drain(session: Session, observed: Observation, node: int) -> Action:
-    """If the node leads, transfer leadership to the voter with the smallest lag."""
+    """If the node leads, transfer leadership to its best successor."""
     leader = leader_of(session, observed)
     check_member(observed, node)
     if leader is None:

@@ -111,6 +111,41 @@ def test_doctor_names_the_fault_of_the_preferred_voter(cluster, raftctl, fault):
     assert "; node 3 has" in found["evidence"]
 
 
+@pytest.mark.parametrize(("unreached", "leader"), [(2, 3), (3, 1)])
+def test_a_member_that_nobody_reaches_is_the_only_unfit_one(cluster, raftctl, unreached, leader):
+    for source in {1, 2, 3} - {unreached}:
+        cut(cluster, source, unreached)
+    raftctl("trigger elect --yes")
+    assert cluster.leader == leader
+
+
+def test_a_voter_is_unfit_if_it_needs_the_vote_of_a_member_that_nobody_reaches(cluster, raftctl):
+    cluster.voters, cluster.learners = [1, 3], [2]
+    cluster.lead(1)
+    for source in (2, 3):
+        cut(cluster, source, 1)
+    raftctl("trigger elect --yes")
+    assert cluster.leader == 1
+
+
+@pytest.mark.parametrize("fault", [FAULTS["full"], UNFIT["slow to sync"]])
+@pytest.mark.parametrize("verb", ["remove", "demote"])
+def test_a_leader_that_leaves_the_voters_is_followed_by_a_fit_one(cluster, raftctl, verb, fault):
+    fault(cluster)
+    without_1 = {"voters": [2, 3], "retain": False}
+    cluster.answers("/v1/membership/1", lambda _: cluster._membership_voters(cluster.leader, without_1), method="DELETE")
+    raftctl(f"member {verb} 1 --yes --confirm demo")
+    assert [body["to"] for _, _, path, body in cluster.mutations if path == TRANSFER] == [2]
+    assert (cluster.mutations[-1][1], cluster.voters) == (2, [2, 3])
+
+
+def test_a_leader_leaves_the_voters_although_the_transfer_fails(cluster, raftctl):
+    FAULTS["full"](cluster)
+    cluster.answers(TRANSFER, problem(504, "transfer_timed_out"))
+    assert "not confirmed" in raftctl("member demote 1 --yes --confirm demo").err
+    assert cluster.voters == [2, 3]
+
+
 def test_one_lost_probe_is_no_broken_link(cluster, raftctl):
     cut(cluster, 3, 2, probes=1)
     raftctl("trigger elect --yes")
