@@ -452,7 +452,7 @@ class Rejoin(Rebuild):
             compared = check_source(run, node, copy)
             copied = copy.finish()
             if isinstance(copied, NoCopy) and copied.is_spoiled:
-                run.note(f"{copied.why}; copying the data once more")
+                run.note(f"{copied.why}; trying the copy once more")
                 self._prepare_second_copy(run)
                 compared = check_source(run, node, copy)
                 copied = copy.finish() or NoCopy(f"{copied.why}, and no second copy is possible")

@@ -28,6 +28,9 @@ from raftctl.views.catch_up import show_catch_up
 
 STALL_S: Final = 30.0
 """A node without progress for this time is stuck. The time is far longer than an election or a slow disk write."""
+_READ_BASE_S: Final = 15 * 60.0
+_READ_S_PER_GIB: Final = 3600.0
+"""Together, these are far more time than any read of a snapshot takes."""
 LAG_SMALL: Final = 500
 """The number of entries that a node may lag and still count as caught up. Under load, some entries are always in flight."""
 _POLL_EVERY_S: Final = 0.1
@@ -61,7 +64,7 @@ class Watch:
 
     The wait ends in three cases:
 
-    - The node has made no progress at all for `STALL_S`. A long read on the node or its leader counts as progress.
+    - The node has made no progress at all for `STALL_S`. A long read counts as progress (`is_snapshot_being_read`).
     - The operator gave `--timeout`, and that time has passed since the start.
     - The node has come no closer to the leader for `timeout_s`, for example because its transfer keeps starting over.
       A long read does not count towards that time, unless it follows such a setback.
@@ -73,6 +76,7 @@ class Watch:
         self._limit = limit
         self.begun = time.monotonic()
         self._last_activity_at = self.begun
+        self._moved_at = self.begun
         self._came_closer_at = self.begun
         self._headway = Headway()
         self._has_moved_in_vain = False
@@ -86,10 +90,12 @@ class Watch:
         if (replication := observed.replication(node)) is not None:
             self.snapshot_bytes = max(self.snapshot_bytes, replication.snapshot_size_bytes)
         progress = (*observed.progress(node), *more)
-        is_reading = is_snapshot_being_read(observed, node)
         has_moved = progress != self.progress
-        if has_moved or is_reading:
+        if has_moved:
             self.progress = progress
+            self._moved_at = time.monotonic()
+        is_reading = is_snapshot_being_read(observed, node, self._moved_at)
+        if has_moved or is_reading:
             self._last_activity_at = time.monotonic()
         has_come_closer = self._headway.note(observed, node)
         self._has_moved_in_vain = not has_come_closer and (has_moved or self._has_moved_in_vain)
@@ -103,8 +109,8 @@ class Watch:
 
     @property
     def still_s(self) -> float:
-        """The time since the node last made any progress."""
-        return time.monotonic() - self._last_activity_at
+        """The time since the node last changed any position."""
+        return time.monotonic() - self._moved_at
 
     @property
     def waited_s(self) -> float:
@@ -113,7 +119,7 @@ class Watch:
     def why_give_up(self) -> str:
         """Return why to wait no longer, or an empty string."""
         limit_s = self._limit.timeout_s
-        if self.still_s >= STALL_S:
+        if time.monotonic() - self._last_activity_at >= STALL_S:
             return f"no progress for {human_seconds(self.still_s)}"
         if self._limit.has_timeout and self.waited_s >= limit_s:
             return f"not done after {human_seconds(self.waited_s)}, and --timeout allows {human_seconds(limit_s)}"
@@ -122,10 +128,21 @@ class Watch:
         return ""
 
 
-def is_snapshot_being_read(observed: Observation, node: int) -> bool:
-    """Return whether the leader may be preparing a snapshot, or the node may be verifying it. No position moves meanwhile."""
+def is_snapshot_being_read(observed: Observation, node: int, moved_at: float) -> bool:
+    """Return whether the leader may be preparing a snapshot, or the node may be verifying it. No position moves meanwhile.
+
+    A node does not say what it reads for, and backups or digests may follow each other without end. So reads explain
+    a standstill only for a time in proportion to the data.
+
+    Args:
+        moved_at: When a position of the node last changed, on the monotonic clock.
+    """
     status = observed.status(node)
     if status is None or status.stopped:
+        return False
+    sizes_bytes = [max(one.file_bytes, one.data_bytes or 0) for one in observed.statuses]
+    sizes_bytes += [one.snapshot_size_bytes for one in observed.targets.values()]
+    if time.monotonic() - moved_at >= _READ_BASE_S + _READ_S_PER_GIB * max(sizes_bytes) / 2**30:
         return False
     return status.reading or (observed.leader is not None and observed.leader.reading)
 

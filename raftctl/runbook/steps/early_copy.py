@@ -13,6 +13,7 @@ Source: docs/rejoin.md.
 from __future__ import annotations
 
 import math
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
@@ -75,6 +76,8 @@ class EarlyCopy:
         """The node that led when the copy began."""
         self._was_accepted = False
         """Whether the target has accepted a request for this copy."""
+        self._obstacle = ""
+        """Why the last comparison has begun no copy, although another comparison could."""
         self._renewal = Deadline(RENEW_EVERY_S)
 
     def begin(self, source: int, index: int) -> None:
@@ -83,6 +86,10 @@ class EarlyCopy:
         self._source = source
         self._was_accepted = False
         self._ask()
+
+    def postpone(self, why: str) -> None:
+        """Take the place of `begin`, and let the copy count as spoiled."""
+        self._obstacle = why
 
     def renew(self) -> None:
         """Keep the node from deleting its copy, and the leader from releasing its file. Call this at least once a minute."""
@@ -100,6 +107,7 @@ class EarlyCopy:
 
     def discard(self) -> None:
         """Have the node delete its copy now, if it answers."""
+        self._obstacle = ""
         if self._index is not None:
             self._index = None
             with suppress(CtlError):
@@ -123,6 +131,8 @@ class EarlyCopy:
         Raises:
             CtlError: The run has lost its lock, no node leads, or the copy exceeds `--timeout`.
         """
+        if self._obstacle:
+            return NoCopy(self._obstacle, is_spoiled=True)
         if self._index is None:
             return ""
         outcome = self._wait()
@@ -145,6 +155,7 @@ class EarlyCopy:
         check = Deadline(_CHECK_EVERY_S)
         bytes_at_start = 0 if copy is None else copy.stored_bytes
         stored_bytes = 0
+        moved_at = time.monotonic()
         with self._run.output.progress("copying") as bar:
             while not isinstance(copy, NoCopy):
                 if copy is not None and copy.state == "ready":
@@ -152,11 +163,13 @@ class EarlyCopy:
                     break
                 if copy is not None and copy.stored_bytes != stored_bytes:
                     stored_bytes = copy.stored_bytes
+                    moved_at = time.monotonic()
                     is_reading_back = stored_bytes == copy.size_bytes
                     stall = Deadline(STALL_S + is_reading_back * stored_bytes / _READ_BYTES_PER_S)
                     bar.update(stored_bytes, copy.size_bytes, "bytes copied")
                 if stall.is_over:
-                    if not is_snapshot_being_read(self._run.client.observe(full_timeout_for=[self._target]), self._target):
+                    observed = self._run.client.observe(full_timeout_for=[self._target])
+                    if not is_snapshot_being_read(observed, self._target, moved_at):
                         return NoCopy("the node does not answer" if copy is None else "it makes no progress")
                     stall = Deadline(STALL_S)
                 if not again():

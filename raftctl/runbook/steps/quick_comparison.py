@@ -23,23 +23,32 @@ _LATE_WITNESS_S: Final = 5.0
 
 
 class QuickComparison:
-    """The nodes that are prepared for one marker entry. `sides` has the side of each, and is empty without the leader."""
+    """Prepares the nodes for one marker entry. `sides` has the side of each that takes part, and is empty without the leader.
 
-    def __init__(self, run: Run) -> None:
+    Args:
+        is_allowed: If false, no node takes part.
+    """
+
+    def __init__(self, run: Run, *, is_allowed: bool) -> None:
         self._run = run
+        self._is_allowed = is_allowed
         self.sides: dict[int, str] = {}
 
     def prepare(self, source: int, others: dict[int, str], *, keep_state: bool, early_copy: bool) -> None:
-        """Prepare the leader and, if it takes part, the other nodes, each as a `witness` or the `target`."""
-        self._prepare(source, "source", keep_state=keep_state, early_copy=early_copy)
-        if source in self.sides:
-            for node, side in others.items():
-                self._prepare(node, side)
+        """Prepare the leader, and then the other nodes, each as a `witness` or the `target`."""
+        self._prepare(source, "source", is_quick=self._is_allowed, keep_state=keep_state, early_copy=early_copy)
+        for node, side in others.items():
+            self._prepare(node, side, is_quick=source in self.sides)
 
-    def _prepare(self, node: int, side: str, **options: bool) -> None:
+    def _prepare(self, node: int, side: str, *, is_quick: bool, keep_state: bool = False, early_copy: bool = False) -> None:
+        engine = self._run.session.engine
         with suppress(CtlError):
-            if self._run.session.engine.prepare_quick_digest(node, side, **options):
+            if is_quick and engine.prepare_quick_digest(node, side, keep_state=keep_state, early_copy=early_copy):
                 self.sides[node] = side
+                return
+        if keep_state or side == "target":  # such a source still saves one read, and so does a target of 0.6 or 0.7
+            with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
+                engine.prepare_digest(node, side, early_copy=early_copy)
 
     @property
     def _witnesses(self) -> list[int]:

@@ -13,7 +13,6 @@ Source: docs/rejoin.md.
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -155,17 +154,15 @@ def _compare(run: Run, target: int, copy: EarlyCopy | None, *, may_be_quick: boo
         return Agreement(_no_witness(), [])
     source = leader_of(observed).node_id
     witnesses = sorted({*intact} - {source})
-    sides = _sides_to_prepare(observed, intact, target)
-    if source not in sides or not can_copy_early(observed, target):
+    if not expects_early_copy(observed, target):
         copy = None
-    quick = QuickComparison(run)
-    if may_be_quick and _is_worth_preparing(observed):
-        quick.prepare(
-            source, _quick_sides(observed, intact, target), keep_state=source in sides, early_copy=copy is not None
-        )
-    for node in sorted(sides.keys() - quick.sides.keys()):
-        with suppress(CtlError):  # an unprepared node, such as one before 0.6, merely reads its data once more
-            run.session.engine.prepare_digest(node, sides[node], early_copy=node == source and copy is not None)
+    if copy is not None and source == target:
+        copy.postpone(f"node {target} has become the leader")
+        copy = None
+    quick = QuickComparison(run, is_allowed=may_be_quick)
+    if _is_worth_preparing(observed):
+        keep_state = source != target and _can_send_compared_state(observed, target)
+        quick.prepare(source, _sides(observed, intact, target), keep_state=keep_state, early_copy=copy is not None)
     try:
         return source_agrees(source, _digests(run, observed, witnesses, target, copy, quick))
     except CtlError as error:
@@ -179,8 +176,8 @@ def _is_worth_preparing(observed: Observation) -> bool:
     return not observed.is_etcd and (leader_of(observed).data_bytes or 0) >= PREPARED_FROM_BYTES
 
 
-def _quick_sides(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
-    """Return the side of each follower in a quick comparison."""
+def _sides(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
+    """Return the side of each follower: a `witness` reads its data, and the `target` need not."""
     sides = dict.fromkeys(intact, "witness")
     status = observed.status(target)
     if _is_spare_witness(observed, intact, target) or (status is not None and status.is_damaged):
@@ -189,24 +186,8 @@ def _quick_sides(observed: Observation, intact: list[int], target: int) -> dict[
     return sides
 
 
-def _sides_to_prepare(observed: Observation, intact: list[int], target: int) -> dict[int, str]:
-    """Return the nodes to tell that a rebuild follows the comparison, each with its side: `source` or `target`.
-
-    The source then saves one read of its data. So does a target of 0.6 or 0.7, which knows no quick comparison.
-    """
-    leader = leader_of(observed)
-    if not _is_worth_preparing(observed) or leader.node_id == target:
-        return {}
-    sides = {}
-    if _can_send_compared_state(observed, target):
-        sides[leader.node_id] = "source"
-    if _is_spare_witness(observed, intact, target):
-        sides[target] = "target"
-    return sides
-
-
 def expects_early_copy(observed: Observation, target: int) -> bool:
-    """Return whether the target would copy the leader's data during the comparison. This is for a plan."""
+    """Return whether the target would copy the leader's data during a comparison under another leader than itself."""
     if not can_copy_early(observed, target):
         return False
     return _is_worth_preparing(observed) and _can_send_compared_state(observed, target)

@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from raft_engine.common.run_record import LOCK_KEY
+from raftctl.runbook.steps import catch_up
 from raftctl.runbook.steps.early_copy import RENEW_EVERY_S
 from raftctl.runbook.steps.source_check import PREPARED_FROM_BYTES
 from tests.raftctl.fake_cluster import log_id, problem
@@ -211,6 +212,31 @@ def test_a_copy_that_waits_for_a_long_read_has_not_stalled(cluster, raftctl):
     cluster.step_bytes = 0
     cluster.nodes[3]["reading"] = True
     assert "that --timeout allows" in raftctl(f"{LINE} --timeout 50s").err
+
+
+@pytest.mark.slow
+def test_endless_reads_on_the_leader_do_not_hide_a_stalled_copy(cluster, raftctl, monkeypatch):
+    monkeypatch.setattr(catch_up, "_READ_BASE_S", 10.0)
+    monkeypatch.setattr(catch_up, "_READ_S_PER_GIB", 10.0)
+    cluster.step_bytes = 0
+    cluster.nodes[1]["reading"] = True
+    assert "it makes no progress" in raftctl(f"{LINE} --timeout 50s").err
+    assert_rebuilt(cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("when", ["after the plan", "during the comparison"])
+def test_a_target_that_is_elected_hands_over_and_copies(cluster, raftctl, when):
+    def elect_once(_request):
+        if cluster.leader == 1 and LOCK_KEY in cluster.keys and "/v1/trigger/transfer-leader" not in cluster.paths:
+            cluster.elect(3, cluster.nodes[1]["term"] + 1)
+
+    if when == "after the plan":
+        cluster.hooks.append(elect_once)
+    else:
+        cluster.answers("/v1/barrier", lambda request: elect_once(request) or problem(503, "no_leader"))
+    assert "node 3 has become the leader" in raftctl(LINE).err
+    assert (cluster.copy_at_stop, cluster.copy_count) == ("ready", 1)
 
 
 def test_a_refused_run_discards_the_copy(cluster, raftctl):

@@ -109,7 +109,7 @@ def test_a_new_leader_that_has_not_agreed_is_compared(cluster, raftctl):
     [
         (lambda _c: None, {1: "source", 3: "target"}),
         (lambda c: c.nodes[1].update(purged=None), {3: "target"}),
-        (lambda c: c.nodes[3].update(alarms=[DAMAGE]), {1: "source"}),
+        (lambda c: c.nodes[3].update(alarms=[DAMAGE]), {1: "source", 3: "target"}),
         (lambda c: c.lose(3), {}),
     ],
 )

@@ -342,10 +342,17 @@ def test_a_comparison_outlasts_its_limit_only_while_the_node_reads(cluster, raft
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("reader", "option", "starts_over", "code"),
-    [(1, "", False, 0), (3, "", False, 0), (2, "", False, 8), (3, "--timeout 1m", False, 8), (3, "", True, 8)],
+    ("reader", "gib", "option", "starts_over", "code"),
+    [
+        (1, 1, "", False, 0),
+        (3, 1, "", False, 0),
+        (1, 0, "", False, 8),  # so little data is read sooner, so these are other reads
+        (2, 1, "", False, 8),
+        (3, 1, "--timeout 1m", False, 8),
+        (3, 1, "", True, 8),
+    ],
 )
-def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader, option, starts_over, code):
+def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader, gib, option, starts_over, code):
     cluster.restores_for[3] = 180
     moves = cluster._time_goes_by
 
@@ -357,7 +364,7 @@ def test_a_long_read_of_the_snapshot_is_no_stall(cluster, raftctl, clock, reader
         if cluster.restores_for[3] < left:
             clock.now += 20.0
             cluster.nodes[3]["restoring"]["restored_bytes"] = left // 3 % 2 if starts_over else 0
-            cluster.nodes[reader]["reading"] = True
+            cluster.nodes[reader].update(reading=True, kv={"keys": 1, "bytes": gib * 2**30})
 
     cluster._time_goes_by = reads_for_an_hour
     raftctl(f"{LINE} {option}", code=code)
