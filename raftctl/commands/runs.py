@@ -257,6 +257,7 @@ def _confirm_foreign(session: Session, copy: RunFile) -> None:
     Raises:
         CtlError: `declined` if the operator says no; `confirmation_needed` if the operator cannot be asked.
     """
+    session.output.settings_for_advice = _session_of_run(session, copy).settings
     began = copy.began
     what = f"{began.command} on cluster {began.cluster}"
     session.output.note(printable(f"{copy.run_id} was started on another machine: {what}, by {began.operator}"))
