@@ -388,6 +388,7 @@ class SnapshotFiles:
             receiving = self._receiving
             if receiving is None or receiving.meta != meta or not receiving.is_verified:
                 raise StorageError(f"snapshot {meta.snapshot_id} was not received completely", path=str(self.directory))
+            # Durability rests on this sync. That in `receive` only lets the cache be dropped, and precedes `check_file`.
             self._files.fsync(receiving.descriptor)
             self._close_transfer()
             self.rejection = None
