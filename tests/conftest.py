@@ -29,7 +29,7 @@ pytest_plugins = ["tests.jitter", "tests.leaders", "tests.skips", "tests.tiers"]
 # inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Hints name RAFTCTL_CONFIG if a default configuration exists, so the developer's own must stay out of sight.
+# No test may depend on the developer's own configuration of raftctl.
 _CONFIG_HOME = tempfile.TemporaryDirectory(prefix="config-")
 os.environ["XDG_CONFIG_HOME"] = _CONFIG_HOME.name
 atexit.register(_CONFIG_HOME.cleanup)

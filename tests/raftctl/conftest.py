@@ -20,10 +20,10 @@ from raftctl.cli import program
 from raftctl.client import parallel, progress
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
-from raftctl.output import cluster_options
 from raftctl.runbook import lock
 from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.steps import catch_up, digest_proof
+from tests.default_config import as_default
 from tests.raftctl.declared import ROOT
 from tests.raftctl.fake_cluster import FakeCluster, url
 from tests.raftctl.killing import Clock, Killer
@@ -149,8 +149,8 @@ def raftctl(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.Capt
     config = tmp_path / "config.toml"
     endpoints = json.dumps([url(node) for node in (1, 2, 3)])
     config.write_text(f'current-context = "demo"\n[contexts.demo]\nendpoints = {endpoints}\n', "utf-8")
-    monkeypatch.setenv("RAFTCTL_CONFIG", str(config))
-    monkeypatch.setattr(cluster_options, "default_config_path", lambda: config)  # as for most users, hints name no file
+    for name, value in as_default(config).items():
+        monkeypatch.setenv(name, value)
     monkeypatch.setenv("RAFTCTL_STATE", str(tmp_path / "state"))
     monkeypatch.setenv("RAFTCTL_DEV_DIR", str(tmp_path / "dev"))
     for name in ("RAFTCTL_CONTEXT", "RAFTCTL_ENDPOINT", "RAFTCTL_TOKEN", "RAFTCTL_OUTPUT", "RAFTCTL_TIMEOUT"):

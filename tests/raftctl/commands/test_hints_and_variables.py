@@ -7,9 +7,7 @@ import shlex
 import pytest
 
 from raftctl.advice import Command
-from raftctl.config.paths import default_config_path
 from raftctl.config.settings import Engine, Flags, Settings
-from raftctl.output import cluster_options
 from raftctl.output.render import Output
 from tests.raftctl.fake_cluster import url
 
@@ -45,7 +43,6 @@ def test_the_second_try_needs_no_variable(cluster, raftctl, monkeypatch, name, v
 
 
 def test_a_configuration_file_is_named_for_a_user_who_has_another(cluster, raftctl, monkeypatch, tmp_path):
-    monkeypatch.setattr(cluster_options, "default_config_path", default_config_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     command = raftctl(TRANSFER, code=2).error["hint_commands"][0]
     default = tmp_path / "raftctl/config.toml"
