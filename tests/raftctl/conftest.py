@@ -22,7 +22,7 @@ from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
 from raftctl.runbook import lock
 from raftctl.runbook.builtin import replace_node
-from raftctl.runbook.steps import catch_up, digest_proof
+from raftctl.runbook.steps import catch_up, digest_proof, early_copy
 from tests.default_config import as_default
 from tests.raftctl.declared import ROOT
 from tests.raftctl.fake_cluster import FakeCluster, url
@@ -76,7 +76,7 @@ def _interruptible():
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Time that passes only while raftctl sleeps, so that no test waits."""
     mine = Clock()
-    for module in (deadline, progress, lock, catch_up, digest_proof, replace_node):
+    for module in (deadline, progress, lock, catch_up, digest_proof, early_copy, replace_node):
         monkeypatch.setattr(module, "time", mine)
     return mine
 
