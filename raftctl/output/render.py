@@ -21,7 +21,7 @@ from raftctl.output import document, streams
 from raftctl.output.cluster_options import aimed
 from raftctl.output.folding import folded, folded_step
 from raftctl.output.status_line import StatusLine
-from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, paint, plain, widened
+from raftctl.output.tables import Cell, Column, Table, Tone, cell_texts, drawn, is_drawn_as_records, paint, plain, widened
 from raftctl.text import printable
 
 Part = Table | Cell | Labelled | Hint
@@ -165,7 +165,8 @@ class Output:
             table = Table(columns, page.rows)
             text = self._drawn(table, sys.stdout) + "\n"
             if number > 0:  # only the first page has the titles
-                text = text.partition("\n")[2]
+                has_records = sys.stdout.isatty() and is_drawn_as_records(table, terminal_columns(sys.stdout))
+                text = f"\n{text}" if has_records else text.partition("\n")[2]
             self._write(text)
             columns = widened(table)
 

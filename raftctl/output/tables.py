@@ -109,6 +109,11 @@ def widened(table: Table) -> list[Column]:
     return columns
 
 
+def is_drawn_as_records(table: Table, width: int) -> bool:
+    """Return whether a table without spare columns becomes paragraphs at this width, and so has no line of titles."""
+    return len(table.columns) > _LIST_COLUMNS_MAX and not _fits(table, width) and _folded_widths(table, width) is None
+
+
 def drawn(table: Table, width: int, *, color: bool) -> str:
     """Return the table for a terminal of this width.
 

@@ -319,3 +319,9 @@ def test_a_last_write_that_is_too_late_to_be_sent_does_not_hide_the_cause(cluste
 def test_a_read_without_a_leader_offers_a_stale_one(cluster, raftctl):
     cluster.answers("/v1/kv/a", *[problem(503, "no_leader")] * 9, method="GET")
     assert "raftctl kv get a --consistency stale" in advised(raftctl("kv get a --timeout 0 -o json", code=None).error)
+
+
+def test_a_list_that_is_too_wide_for_a_grid_keeps_the_first_key_of_each_page(cluster, screen, monkeypatch):
+    monkeypatch.setattr(key_requests, "PAGE_KEYS", 1)
+    cluster.keys |= {b"first": (b"v" * 70, 5), b"second": (b"v" * 70, 6)}
+    assert "\n\nKEY       second\n" in screen("kv list -o wide")[1]
