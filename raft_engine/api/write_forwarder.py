@@ -29,7 +29,7 @@ from raft_engine.errors import (
     refused,
 )
 from raft_engine.transport.credentials import NodeTls
-from raft_engine.transport.forwarding import ForwardedReply, ForwardingConnection
+from raft_engine.transport.forwarding import NO_SPACE_RESULT, ForwardedReply, ForwardingConnection
 from raft_engine.types.log_id import LogId
 from raft_engine.types.metrics import Outline, RaftMetrics
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
@@ -211,6 +211,8 @@ def _error(reply: ForwardedReply) -> RaftError:
     code = reply.code or RefusalCode.OUTCOME_UNKNOWN
     if code is RefusalCode.TARGET_REFUSED:  # the leader has rejected the data
         return Rejected(reply.detail)
+    if reply.result == NO_SPACE_RESULT:
+        return Overloaded(Refusal(RefusalCode.NO_SPACE, reply.detail))
     if code not in _NOT_APPENDED:
         code = RefusalCode.OUTCOME_UNKNOWN
     return refused(Refusal(code, reply.detail, reply.leader))

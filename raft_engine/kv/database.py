@@ -483,8 +483,8 @@ class Database:
             return 0 if self._descriptor == _CLOSED_DESCRIPTOR else self._files.size(self._descriptor)
 
     def unused_bytes(self) -> int:
-        """Return the size of the free pages, and of a write-ahead log that no reader holds back. Any thread may call this."""
-        return self.free_pages * self._page_bytes + (0 if self.wal.held_back.size else self.wal.size())
+        """Return the size of the free pages and of the write-ahead log. Any thread may call this."""
+        return self.free_pages * self._page_bytes + self.wal.size()
 
     def used_bytes(self) -> int:
         """Return the size of the pages that are not free. Called by the writing thread."""

@@ -97,6 +97,10 @@ QUICK_READS: Final = 1000
 """After this many fast reads in a row, the disk no longer counts as slow."""
 PREPARED_S: Final = 60.0
 """How long `hash_next_mark` holds. A later mark is not that of the rebuild, whose run may have been killed."""
+FEW_CHANGES: Final = changes_that_fit(1024**3)
+"""With more free space than this, even the largest layer of puts fits into the write-ahead log."""
+_PUT_BYTES_MIN: Final = 10
+"""About the least that a put of a further key adds to an entry."""
 _QUERIED_CONDITIONS_MIN: Final = MANY_OPERATIONS // 2
 """From this number of conditions on, one query checks them together."""
 
@@ -240,15 +244,30 @@ class DiskStore(KeyValueStore, SendsFile):
             writer.wait_for_room(self._previous_batch_write_s)
         layer = writer.now.layers[0]
         bytes_before = layer.size_bytes
+        apply = DiskStore._apply_in_small_layers if self.changes_max < FEW_CHANGES else KeyValueStore.apply
         if may_wait_for_disk:
             with DiskCall(self._directory):  # a read that hangs in a thread would otherwise go unnoticed
-                results = KeyValueStore.apply(self, entries)
+                results = apply(self, entries)
         else:
-            results = KeyValueStore.apply(self, entries)
+            results = apply(self, entries)
         self._previous_batch_write_s = (layer.size_bytes - bytes_before) * writer.write_s_per_byte
         if writer.is_idle or writer.is_full(layer):
             with self._gate:
                 writer.wake()
+        return results
+
+    def _apply_in_small_layers(self, entries: Sequence[Entry]) -> list[Result | None]:
+        """Apply entries on a nearly full disk, and freeze each layer that reaches `changes_max`.
+
+        Each put of a random key adds a page to the write-ahead log, so a megabyte of tiny puts could fill the disk.
+        """
+        if len(entries) > 1 and sum([len(entry.record) for entry in entries]) > self.changes_max * _PUT_BYTES_MIN:
+            half = len(entries) // 2
+            return self._apply_in_small_layers(entries[:half]) + self._apply_in_small_layers(entries[half:])
+        results = KeyValueStore.apply(self, entries)
+        with self._gate:
+            if len(self._writer.now.layers[0].items) >= self.changes_max:
+                self._freeze_and_wake(self.last_applied)
         return results
 
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:

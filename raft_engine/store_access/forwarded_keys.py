@@ -5,8 +5,6 @@ command. The leader treats the command like one from its own clients, and return
 reply does not depend on the forwarding node's store, which may lag far behind or be damaged.
 
 `KeyForwarder` is the sending end, and `take_forwarded` is the leader's end.
-
-A node before 0.8.0 cannot decode the code `no_space`. So that refusal travels as `overloaded`, and its detail identifies it.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ from raft_engine.errors import (
 )
 from raft_engine.kv.commands import Applied, BadCommand, ConditionFailed, decode_command
 from raft_engine.kv.store import KeyValueStore
-from raft_engine.store_access.reserve import NO_SPACE, Reserve
+from raft_engine.store_access.reserve import Reserve
 from raft_engine.store_access.store_reads import check_can_apply
 from raft_engine.transport.credentials import NodeTls
 from raft_engine.transport.forwarding import EncodedResult, ForwardingRefusedError
@@ -84,8 +82,7 @@ class KeyForwarder(WriteForwarder):
         except OutcomeUnknown as error:
             return None if error.refusal.code is RefusalCode.TIMED_OUT else error.refusal
         except (ForwardToLeader, Overloaded) as error:
-            refusal = error.refusal
-            return Refusal(RefusalCode.NO_SPACE, refusal.detail) if refusal.detail.startswith(NO_SPACE) else refusal
+            return error.refusal
         except Rejected as error:  # the leader has answered `TARGET_REFUSED`; see `take_forwarded`
             raise Damaged(str(error), path="the leader's key-value store") from error
 
@@ -169,8 +166,6 @@ def _for_sending(outcome: WriteOutcome | Refusal) -> WriteOutcome | Refusal:
         result = outcome.result
         sent = result.detail if isinstance(result, BadCommand) else result
         return WriteOutcome(outcome.log_id, EncodedResult(_encode(sent)))
-    if outcome.code is RefusalCode.NO_SPACE:
-        return Refusal(RefusalCode.OVERLOADED, outcome.detail)
     if outcome.code is RefusalCode.SHUTTING_DOWN:  # the write is in no log, so the next leader may take it
         return Refusal(RefusalCode.NO_LEADER, outcome.detail)
     return outcome

@@ -28,8 +28,6 @@ from raft_engine.store_access.store_reads import read_off_loop
 from raft_engine.store_access.voter_rooms import AMPLE_BYTES, Ask, QuorumRoom, VoterRooms
 from raft_engine.types.outcomes import Refusal, RefusalCode, WriteOutcome
 
-NO_SPACE: Final = "the store is full"
-"""The beginning of a refusal's detail. It is part of the protocol between nodes (`forwarded_keys.py`)."""
 CREDIT_BYTES_MAX: Final = 1024 * 1024
 CREDIT_SHARE: Final = 8
 """The credit is at most the room divided by this number, because a tiny entry is several times as large as its data."""
@@ -188,11 +186,13 @@ class Reserve:
 def _no_space(quorum: QuorumRoom, size_bytes: int) -> Refusal:
     full = [str(node_id) for node_id, room in sorted(quorum.of_voters.items()) if room.soon < size_bytes]
     nodes = f"node {full[0]}" if len(full) == 1 else f"nodes {', '.join(full)}"
-    return Refusal(RefusalCode.NO_SPACE, f"{NO_SPACE}: this write would use the disk reserve of {nodes}, so it was refused")
+    return Refusal(RefusalCode.NO_SPACE, f"the store is full: the write would use the disk reserve of {nodes}")
 
 
 def _log_change(*, is_refusing: bool) -> None:
     if is_refusing:
-        logger.warning("%s, so puts are refused (hint: delete keys, or enlarge the disks; see raftctl doctor)", NO_SPACE)
+        logger.warning(
+            "the store is full, so puts are refused (hint: delete keys, or enlarge the disks; see raftctl doctor)"
+        )
     else:
         logger.info("puts are no longer refused for lack of disk space")

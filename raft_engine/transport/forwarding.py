@@ -76,6 +76,9 @@ class ForwardedReply(msgspec.Struct, frozen=True, array_like=True):
     result: bytes = b""
 
 
+NO_SPACE_RESULT: Final = b"no_space"
+"""A node before 0.8.0 cannot decode the code `no_space`. So that refusal travels as `overloaded`, with this `result`."""
+
 _write_decoder: Final = msgspec.msgpack.Decoder(ForwardedWrite)
 _reply_decoder: Final = msgspec.msgpack.Decoder(ForwardedReply)
 
@@ -125,6 +128,8 @@ def serve_writes(connection: Connection, submit: Submit) -> None:
         def done(outcome: WriteOutcome | Refusal) -> None:
             if isinstance(outcome, Refusal):
                 reply = ForwardedReply(write.number, None, outcome.code, outcome.detail, outcome.leader)
+                if outcome.code is RefusalCode.NO_SPACE:
+                    reply = msgspec.structs.replace(reply, code=RefusalCode.OVERLOADED, result=NO_SPACE_RESULT)
             elif isinstance(outcome.result, EncodedResult):
                 reply = ForwardedReply(write.number, outcome.log_id, result=outcome.result.data)
             else:

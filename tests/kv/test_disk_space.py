@@ -85,6 +85,23 @@ def test_lists_do_not_let_the_write_ahead_log_grow_on_a_nearly_full_disk(tmp_pat
     assert {*sizes[1:]} == {0}
 
 
+def test_a_batch_of_puts_is_committed_in_parts_on_a_nearly_full_disk(tmp_path, monkeypatch):
+    commit = Database.write
+    counts = []
+
+    def count_and_commit(database, changes, *arguments):
+        counts.append(len(changes))
+        commit(database, changes, *arguments)
+
+    monkeypatch.setattr(state_files.StateFiles, "free_bytes", lambda _: MIB)
+    with closing(DiskStore(tmp_path)) as store:
+        monkeypatch.setattr(Database, "write", count_and_commit)
+        results = store.apply([entry(index, encode_operations([Put(b"%d" % index, b"")])) for index in range(1, 151)])
+    assert [result.revision for result in results] == [*range(1, 151)]
+    assert sum(counts) == 150
+    assert max(counts) <= 2 * store.changes_max
+
+
 def test_an_idle_store_goes_on_shrinking_after_a_restart(tmp_path):
     with_free_pages(tmp_path, 600)
     with closing(DiskStore(tmp_path)) as store:

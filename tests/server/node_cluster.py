@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import base64
+
 import httpx
 
 from raft_engine.kv.digests import MARK_DATA
 from tests.kv.database_files import execute
-from tests.polling import until
+from tests.polling import DEADLINE_S, until
 from tests.server.node_files import Files
 
 ALTER = "UPDATE items SET value = ? WHERE key = ?"
@@ -68,3 +71,22 @@ class Cluster:
 
     async def compare(self):
         await self.nodes[self.leader()].raft.barrier(marker=MARK_DATA)
+
+
+def put(cluster, number, path="k", value=b"v", **headers):
+    return asyncio.ensure_future(cluster.ask("PUT", number, f"/v1/kv/{path}", content=value, headers=headers))
+
+
+def verdict(reply):
+    return reply.status_code, reply.json().get("code")
+
+
+def operations(*pairs):
+    return {"ops": [{"op": "put", "key": key, "value_base64": base64.b64encode(value).decode()} for key, value in pairs]}
+
+
+async def hand_over(cluster, to):
+    leader = cluster.nodes[cluster.leader()].raft
+    await leader.wait(DEADLINE_S).metrics(lambda seen: seen.replication[to].state == "replicate", "it replicates")
+    await leader.trigger.transfer_leader(to, wait_s=30)
+    await until(lambda: all(node.raft.current_leader == to for node in cluster.nodes.values()))

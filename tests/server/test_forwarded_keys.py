@@ -6,7 +6,6 @@ No election timer runs out during these tests, and node 1 leads at first.
 from __future__ import annotations
 
 import asyncio
-import base64
 import re
 
 import pytest
@@ -22,7 +21,7 @@ from raft_engine.types.outcomes import Refusal, RefusalCode
 from tests.management.samples import access
 from tests.management.wire import read_reply
 from tests.polling import DEADLINE_S, until
-from tests.server.node_cluster import Cluster
+from tests.server.node_cluster import Cluster, hand_over, operations, put, verdict
 
 pytestmark = pytest.mark.slow
 BOTH_PATHS = pytest.mark.parametrize("headers", [{}, {"x-anything": "1"}], ids=["fast path", "parser"])
@@ -59,25 +58,6 @@ def arrived(monkeypatch):
 
     monkeypatch.setattr(key_value_host, "take_forwarded", keep)
     return writes
-
-
-def put(cluster, number, path="k", value=b"v", **headers):
-    return asyncio.ensure_future(cluster.ask("PUT", number, f"/v1/kv/{path}", content=value, headers=headers))
-
-
-def verdict(reply):
-    return reply.status_code, reply.json().get("code")
-
-
-def operations(*pairs):
-    return {"ops": [{"op": "put", "key": key, "value_base64": base64.b64encode(value).decode()} for key, value in pairs]}
-
-
-async def hand_over(cluster, to):
-    leader = cluster.nodes[cluster.leader()].raft
-    await leader.wait(DEADLINE_S).metrics(lambda seen: seen.replication[to].state == "replicate", "it replicates")
-    await leader.trigger.transfer_leader(to, wait_s=30)
-    await until(lambda: all(node.raft.current_leader == to for node in cluster.nodes.values()))
 
 
 @BOTH_PATHS

@@ -15,8 +15,7 @@ from raft_engine.store_access.own_space import purges_automatically, unneeded_up
 from raft_engine.store_access.room import Room, Space
 from raft_engine.types.log_id import LogId
 from tests.polling import DEADLINE_S, until
-from tests.server.node_cluster import Cluster
-from tests.server.test_forwarded_keys import hand_over, operations, put, verdict
+from tests.server.node_cluster import Cluster, hand_over, operations, put, verdict
 
 pytestmark = pytest.mark.slow
 MIB = 2**20
