@@ -7,6 +7,8 @@ from contextlib import ExitStack
 
 import pytest
 
+from raft_engine import Shared
+from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, ROOT, Cluster, wait_until
 from tests.acceptance.mounts import disk_of_kind, fill_up
 from tests.acceptance.releases import RELEASED, source_of
@@ -24,10 +26,11 @@ def on_disks(make_cluster):
     """Start a cluster with one node for each given kind of file system."""
     with ExitStack() as stack:
 
-        def begin(*kinds: str, source=ROOT, **raft: int) -> Cluster:
+        def begin(*kinds: str, source=ROOT, extra="", **raft: int) -> Cluster:
             cluster = make_cluster(len(kinds), **CALM, **raft)
             for node, kind in zip(cluster, kinds, strict=True):
                 node.source = source
+                node.extra = extra
                 cluster.write_config(node, stack.enter_context(disk_of_kind(node.data, kind)) / "node")
             stack.callback(cluster.end)
             cluster.begin()
@@ -95,3 +98,15 @@ def test_a_node_that_can_free_nothing_returns_with_the_space_that_it_asks_for(on
     os.truncate(filler, filler.stat().st_size - 64 * 2**20)
     cluster.put("again", b"1")
     assert cluster[1].read("key") == b"value"
+
+
+def test_a_served_class_returns_after_a_start_on_a_full_disk(on_disks):
+    cluster = on_disks("ext4", extra='[state_machine]\nclass = "Shared"\n')
+    items = connect(Shared, [cluster[1].url]).dict("items")
+    for _ in range(40):
+        items.set("key", VALUE)
+    cluster.raftctl("snapshot")
+    restart_on_full_disks(cluster)
+    cluster.raftctl(*PURGE, "--all")
+    cluster.leader()
+    assert items.get("key") == VALUE
