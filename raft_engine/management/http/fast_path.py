@@ -419,6 +419,7 @@ class Slot:
     """One request in progress, with its place in the order of replies.
 
     This class is not a msgspec struct, because mypyc could not call a struct's methods directly.
+    `begin` sets `key`, `consistency` and `security` only for a read, and `write_bytes` only for a write.
 
     Attributes:
         reply: The bytes to send, or None until the request is answered. It is `DEFERRED` for a large value,
@@ -427,7 +428,7 @@ class Slot:
         is_next: Whether no earlier reply of the connection has to be sent before this one.
         security: The access rules under which the request was admitted.
         raft: The engine that ran when the request began. A restart gives the node another one.
-        write_bytes: The size of the command. Only a write that has begun has it.
+        write_bytes: The size of the command.
         started_at: The time from which the request's time limit counts.
     """
 
@@ -452,12 +453,9 @@ class Slot:
     def __init__(self, fast_path: FastPath, on_reply: Callable[[], None], request: Request, is_next: bool) -> None:
         self.fast_path = fast_path
         self.is_next = is_next
-        self.security = fast_path.security
         self.on_reply = on_reply
         self.started_at = fast_path.now()
         self.load = fast_path.loads[request.credential]
-        self.key = request.key
-        self.consistency = request.consistency
         self.is_read = request.value is None
         self.reply: bytes | None = None
         self.raft: Raft | None = None
@@ -490,32 +488,28 @@ class Slot:
         - Any other write goes to the engine, which calls `on_write_outcome`.
         """
         context = self.fast_path.context
-        if self.is_read:
+        value = request.value  # None for a read
+        if value is None:
             self.load.reads += 1
         try:
             node = context.node
             raft = node.raft or context.raft()  # without an engine, the call raises the reason
             self.raft = raft
-            value = request.value  # None for a read
-
-            if value is None and request.consistency == _STALE:
-                context.raft()  # a failed engine must not serve reads
-                check_has_data(node)
-                if node.store.is_slow and not node.store.is_cached(self.key):
-                    self._fetch_and_read()
-                else:
-                    self._reply(self.fast_path.encode_read_reply(self.key, self.is_next))
-                return
 
             if value is None:
-                lease = request.consistency == _LEASE
-                self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.on_read_outcome)
+                self.key = request.key
+                self.consistency = request.consistency
+                self.security = self.fast_path.security
+                if request.consistency == _STALE:
+                    self._read_stale()
+                else:
+                    lease = request.consistency == _LEASE
+                    self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.on_read_outcome)
                 return
 
             data = encode_plain_put(request.key, value)
             self.write_bytes = len(data)
-            forwarder = node.forwarder if node.forwards_writes else None
-            if forwarder is not None:
+            if node.forwards_writes and (forwarder := node.forwarder) is not None:
                 self.forwardable_write = data  # `on_write_outcome` may still have to forward it
                 if forwarder.has_other_leader:
                     self.task = asyncio.create_task(self._forward(forwarder, data))
@@ -523,7 +517,7 @@ class Slot:
 
             reserve = node.reserve
             if reserve is not None:
-                reserve.credit_bytes -= len(data)  # as in `admits`, which saves the call
+                reserve.credit_bytes -= self.write_bytes  # as in `admits`, which saves the call
                 if reserve.credit_bytes < 0 and not reserve.admits(data):
                     self.task = asyncio.create_task(self._write_if_admitted(raft, reserve, data))
                     return
@@ -537,6 +531,16 @@ class Slot:
             self.ticket = ticket
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             self._reply(self.fast_path.encode_not_accepted(self.method, error))
+
+    def _read_stale(self) -> None:
+        context = self.fast_path.context
+        context.raft()  # a failed engine must not serve reads
+        node = context.node
+        check_has_data(node)
+        if node.store.is_slow and not node.store.is_cached(self.key):
+            self._fetch_and_read()
+        else:
+            self._reply(self.fast_path.encode_read_reply(self.key, self.is_next))
 
     def on_write_outcome(self, outcome: WriteOutcome | Refusal) -> None:
         """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
