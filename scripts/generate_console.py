@@ -11,7 +11,7 @@ from scripts.generated_blocks import filled
 DASHBOARD: Final = Path("deploy/monitoring/dashboard.json")
 PAGE: Final = Path("deploy/monitoring/raft.html")
 _TYPES: Final = {"stat", "timeseries"}
-_UNITS: Final = {"none", "short", "s", "ops", "reqps", "bytes", "percentunit"}
+_UNITS: Final = {"none", "short", "s", "ops", "reqps", "bytes", "Bps", "percentunit"}
 
 
 def page() -> str:

@@ -84,6 +84,13 @@ def test_alerts_and_dashboard_use_metrics_that_exist():
     assert used <= exist
 
 
+def test_the_runbook_of_an_alert_is_a_link_of_the_manual():
+    """The links of the manual have their own test."""
+    runbooks = set(re.findall(r"runbook: docs/(.*)", (MONITORING / "alerts.yml").read_text()))
+    assert runbooks
+    assert runbooks <= set(re.findall(r"]\((.*?)\)", (ROOT / "docs" / "metrics.md").read_text("utf-8")))
+
+
 def test_the_figures_of_the_dashboard_are_of_the_present():
     """Of a range, Grafana shows the last value there was: a dead cluster would keep its leader."""
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]

@@ -144,6 +144,39 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within 4 hours"
           action: free or add space; raftctl trigger snapshot and raftctl purge-log shorten the log
+      - alert: RaftReserveNear
+        expr: raft_kv_available_bytes < 2 * raft_kv_reserve_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B for its store, which is less than twice its disk reserve"
+          action: raftctl doctor says what takes the space
+          runbook: docs/troubleshooting.md#a-full-store
+      - alert: RaftStoreFull
+        # Each purge or deletion admits a few writes, so a scrape may miss the refusals.
+        expr: max by (job) (raft_kv_refuses_writes == 1 or increase(raft_kv_refused_writes_total[2m]) > 0)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} refuses writes for lack of disk space"
+          action: raftctl doctor; raftctl kv usage names the prefix, and raftctl top the client
+          runbook: docs/troubleshooting.md#a-full-store
+      - alert: RaftPollsNearLimit
+        expr: raft_kv_polls / raft_kv_polls_max > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit of waiting polls"
+          action: raftctl top names the client; spread it over the nodes, or let it follow a prefix instead of many keys
+          runbook: docs/limits.md#http-clients-of-a-node
+      - alert: RaftExpiryLate
+        expr: max by (job) (raft_kv_expiry_lag_seconds) > 30
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Keys and locks of {{ $labels.job }} may outlive their ttl by {{ $value | humanizeDuration }}"
+          action: raftctl doctor; if raft_kv_ttl_records is high, use fewer expiring keys
+          runbook: docs/limits.md#expiring-keys
       - alert: RaftCertificateExpires
         # One that lives for days only, and is renewed by a program, may end this soon.
         expr: |
