@@ -12,8 +12,8 @@ from raft_engine.management import client_load
 from raft_engine.management.client_load import NO_CREDENTIAL, OTHERS, ClientLoad
 from raft_engine.management.protocol.access import Limit, Role, Security, Token
 from raftctl.cluster.client_load import counts_in
+from tests.management.class_calls import Client, call
 from tests.management.samples import GET, PUT, access
-from tests.management.test_fast_calls import Client, call
 from tests.management.wire import until
 
 PUT_BYTES = len(encode_put(b"key", b"v"))
