@@ -112,7 +112,7 @@ def _check_tools(cluster: Cluster, billing: Billing) -> None:
     require(not billing.write(), "the store has not stayed full")
     require("FULL" in cluster.operator.type("raftctl status"), "status does not say that the store is full")
     cluster.operator.type("raftctl health", code=10)
-    cluster.operator.type("raftctl doctor --fix --yes", code=10)
+    cluster.operator.type(f"raftctl doctor --fix --yes --confirm {NAME}", code=10)
     kept = cluster.operator.data(f"raftctl kv usage {PREFIX}")["keys"]
     require(kept == billing.stored, f"the store has {kept} of the {billing.stored} keys that it has accepted")
 
