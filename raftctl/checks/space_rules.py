@@ -41,7 +41,10 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False) 
 
 def _needed(leader: NodeStatus, target: NodeStatus | None) -> _Needed:
     on_leader = BULK_RESERVE_BYTES
-    on_target = SPACE_RESERVE_BYTES + _database_bytes(leader)
+    # A full store does not grow, and has left its nodes less than the usual margin. The node's own minimum is enough.
+    reserve = leader.reserve  # a new leader knows its own space before it knows whether it refuses writes
+    is_full = reserve is not None and (reserve.refuses_writes or reserve.available_bytes < reserve.reserve_bytes)
+    on_target = (BULK_RESERVE_BYTES if is_full else SPACE_RESERVE_BYTES) + _database_bytes(leader)
     if target is not None and leader.sends_file_to(target):
         return _Needed(on_leader, on_target)
     # The target keeps a full snapshot beside the database that it builds from that snapshot.

@@ -299,6 +299,13 @@ def test_the_space_of_an_early_copy_counts_as_free(copied_bytes, verdict):
     assert enough_space(observed, 3).verdict == verdict
 
 
+@pytest.mark.parametrize(("is_full", "verdict"), [(True, "ok"), (False, "fail")])
+def test_the_reserve_of_a_full_store_is_enough_for_a_rebuild(is_full, verdict):
+    reserve = {"reserve_bytes": 1, "available_bytes": 1, "refuses_writes": is_full}
+    observed = poll(own={1: {"reserve": reserve}, 3: {"free_bytes": BULK_RESERVE_BYTES}})
+    assert enough_space(observed, 3).verdict == verdict
+
+
 def test_a_full_leader_is_told_how_much_to_free():
     found = enough_space(poll(own={1: {"free_bytes": BULK_RESERVE_BYTES - 7}}), 3)
     assert "free 7 B on node 1" in found.hint
