@@ -410,8 +410,8 @@ def is_compiled() -> bool:
     return (COMPILED / "raft_engine" / "core" / f"engine{sysconfig.get_config_var('EXT_SUFFIX')}").is_file()
 
 
-def tree_of(commit: str) -> Path:
-    """Return a directory with the code of a commit. The code is compiled if ours is."""
+def tree_of(commit: str, *, plain: bool = False) -> Path:
+    """Return a directory with the code of a commit. The code is compiled if ours is, unless `plain` is set."""
     words = ["git", "archive", "--end-of-options", commit]
     archive = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode != 0:
@@ -419,7 +419,7 @@ def tree_of(commit: str) -> Path:
     tree = WORK / "commits" / hashlib.sha256(archive.stdout).hexdigest()[:16]
     tree.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=tree, check=True)
-    if installed_build() == ROOT:
+    if plain or installed_build() == ROOT:
         return tree
     built = subprocess.run([sys.executable, "scripts/compile.py"], cwd=tree, capture_output=True, text=True, check=False)
     if built.returncode != 0:

@@ -5,6 +5,7 @@ They stand in docs/performance.md and its plot, in the README, and in benchmarks
 
 from __future__ import annotations
 
+import json
 import operator
 import re
 import statistics
@@ -39,6 +40,7 @@ from scripts.published_results import (
 PAGE: Final = Path("docs/performance.md")
 README: Final = Path("README.md")
 DEVELOPERS_PAGE: Final = Path("benchmarks/README.md")
+PUT_COST: Final = Path("benchmarks/results/put_cost.json")
 PLOT: Final = Path("docs/images/etcd.svg")
 
 _SIZES: Final = {"a million small keys": KEYS, "1 GiB of large values": BYTES}
@@ -315,12 +317,20 @@ def _blocks_for_developers(rows: Rows) -> dict[str, str]:
     )
     return {
         "upper-bound": _beside("upper bound", bounded),
+        "put-cost": _put_cost(),
         "machine-limits": table(("operation", "limit", "ours", "the limit's time", "ratio"), limits),
         "narrow-links": _beside_etcd(_matching(below(rows, "slow: "), "bytes sent")),
         "results": _beside("the plain form", _matching(rows, "a result of")),
         "start": _beside("minimal Typer program", _matching(rows, "raftctl status")),
         "earlier": _beside_earlier(_sections(rows)["rejoin"]),
     }
+
+
+def _put_cost() -> str:
+    run = json.loads(PUT_COST.read_text("utf-8"))
+    lines = ([name, f"{ours:,}", f"{theirs:,}", f"{ours / theirs:.3f}"] for name, (ours, theirs) in run["rows"].items())
+    titles = ("measurement", run["about"]["version"], run["earlier_version"], "ratio")
+    return table(titles, lines) + _note(f"The machine had {run['about']['machine']}.")
 
 
 def _beside(peer: str, rows: Rows) -> str:
