@@ -233,7 +233,7 @@ async def _send_file(member: Member, held: HeldDatabase, stream: CopyStream) -> 
         return
     size_bytes = await in_thread(held.size)
     stream.answer(CopyReply(size_bytes))
-    pace = Pace(member.config, yields_to_clients=False)
+    pace = Pace(member.config, yields_to_clients=False, is_encrypted=member.tls.loaded is not None)
     offset = 0
     parts_in_flight = 0
     while offset < size_bytes or parts_in_flight:

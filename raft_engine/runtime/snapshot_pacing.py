@@ -9,7 +9,8 @@ Without a limit on the rate, the size of a chunk follows from how soon the previ
   longer than the answer to a small chunk, and they shrink when it takes two intervals longer.
 - While no client is served and answers come quickly, several of the largest chunks may be in flight,
   so that both nodes work at once. An early copy does that beside clients too: the longer it takes, the more
-  entries its node must fetch while it counts for no quorum.
+  entries its node must fetch while it counts for no quorum. With TLS, it uses the smallest chunks
+  beside clients, because encrypting large ones leaves the event loop too few turns for the writes.
 
 With a limit, an average in bytes per second, a chunk is sent when the time for the previous chunks
 has passed. Chunks are smaller at lower rates, so that each is sent well before the leader would
@@ -46,7 +47,8 @@ answer is due long before that timeout.
 class Pace:
     """The pacing of one target. Used on the event loop."""
 
-    def __init__(self, config: Config, *, yields_to_clients: bool = True) -> None:
+    def __init__(self, config: Config, *, yields_to_clients: bool = True, is_encrypted: bool = False) -> None:
+        self._is_encrypted = is_encrypted
         self._yields_to_clients = yields_to_clients
         rate = config.snapshot_send_bytes_per_s
         self._bytes_per_s = rate
@@ -89,14 +91,18 @@ class Pace:
     def next_window(self) -> tuple[int, int]:
         """Return the size of the next chunks, and the number of chunks that may be in flight.
 
-        These are several of the largest chunks if the link is quick and no client has precedence, and otherwise
+        These are several chunks if the link is quick and no client has precedence, and otherwise
         one chunk of the adapted size.
         """
         is_quick = self._sent_at is not None and time.monotonic() - self._sent_at < AHEAD_S
         is_unlimited = not self._bytes_per_s
-        must_yield = self._yields_to_clients and DEMAND.factor > 0  # the factor is 0 while no client is served
+        serves_clients = DEMAND.factor > 0
+        must_yield = self._yields_to_clients and serves_clients
         allows_large_chunks = self._bytes_max > CHUNK_BYTES_MIN
         if is_quick and is_unlimited and not must_yield and allows_large_chunks:
+            if self._is_encrypted and serves_clients:
+                self._chunk_bytes = self._bytes_min
+                return self._chunk_bytes, CHUNKS_AHEAD
             return self._bytes_max, CHUNKS_AHEAD
         return self.next_chunk_bytes(), 1
 

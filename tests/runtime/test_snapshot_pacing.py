@@ -66,6 +66,19 @@ def test_an_early_copy_has_several_chunks_in_flight_beside_clients(clock, monkey
     assert pace.next_window()[1] == pace_module.CHUNKS_AHEAD
 
 
+def test_an_encrypted_early_copy_has_small_chunks_beside_clients_unless_its_link_is_slow(clock, monkeypatch):
+    pace = Pace(Config(), yields_to_clients=False, is_encrypted=True)
+
+    def chunk_kib(round_trip_s, factor=1.0):
+        monkeypatch.setattr(pace_module, "DEMAND", SimpleNamespace(factor=factor))
+        pace.send_when_due(1, lambda: None)
+        clock.now += round_trip_s
+        return pace.next_window()[0] // 1024
+
+    assert [chunk_kib(each) for each in (SOON_S, 0.1, 0.1, SOON_S, 0.1)] == [128, 256, 512, 128, 256]
+    assert chunk_kib(SOON_S, factor=0.0) == 1024
+
+
 def test_chunks_are_small_while_answers_come_soon(clock):
     pace = Pace(Config())
     assert CHUNK_BYTES_MIN == pace.next_chunk_bytes()
