@@ -56,7 +56,7 @@ STATE_MACHINES = ("disk", "memory")
 SCRUB_INTERVAL_S = 24 * 3600
 _SCRUB_INTERVAL_MAX_S = 365 * 24 * 3600
 RESERVE_BYTES = 48 * 1024 * 1024
-"""A third each for the next log segment, for the database's work on deletions, and for small puts with a ttl."""
+"""A third each for the next log segment, for the database's work on deletions, and for ttls and idempotency keys."""
 RESERVE_BYTES_MIN = 32 * 1024 * 1024
 SNAPSHOTS_TO_KEEP_MAX = 1000
 """A larger number is probably a typing error."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 LOCK_KEY: Final = b"raftctl/lock"
+PAST_RUNS_KEY: Final = b"raftctl/runs"
 TTL_S: Final = 120.0
 """The lock's lifetime. It is longer than any step goes without renewing the lock, and short enough
 to wait for after a crash.

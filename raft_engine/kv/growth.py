@@ -5,14 +5,18 @@ from __future__ import annotations
 import enum
 from typing import Final
 
+from raft_engine.common.backup_record import RECORD_KEY
+from raft_engine.common.run_record import LOCK_KEY, PAST_RUNS_KEY
 from raft_engine.common.ttl_keys import FLAG_KEY, record_key
-from raft_engine.kv.commands import CHECK, PUT, Command
-from raft_engine.kv.operator_keys import is_operators
+from raft_engine.kv.commands import ABSENT, CHECK, DELETE, PUT, Command
+from raft_engine.kv.store import KeyValueStore
 
 SMALL_VALUE_BYTES: Final = 4 * 1024
 """The largest value with a ttl that may use the reserve."""
-OPERATOR_BYTES_MAX: Final = 256 * 1024
-"""Puts below `raftctl/` up to this total are taken for raftctl's own records."""
+OWN_RECORDS: Final = frozenset({LOCK_KEY, PAST_RUNS_KEY, RECORD_KEY})
+"""The keys that raftctl writes for itself. Their prefix would bound nothing: without tokens, every client may use it."""
+SHORT_IDEMPOTENCY_KEY_BYTES: Final = 64
+"""This covers a UUID, and the key of a credential that is limited to prefixes."""
 
 
 class Growth(enum.Enum):
@@ -35,7 +39,32 @@ def growth_of(command: Command) -> Growth:
         is_small = all(len(operation.value) <= SMALL_VALUE_BYTES for operation in command.operations)
         if is_small and first.kind in {PUT, CHECK}:
             return Growth.EXPIRING if first.kind == PUT else Growth.RENEWAL
-    puts = [operation for operation in command.operations if operation.kind == PUT]
-    if all(is_operators(put.key) for put in puts) and sum(len(put.value) for put in puts) <= OPERATOR_BYTES_MAX:
+    if all(operation.key in OWN_RECORDS for operation in command.operations if operation.kind == PUT):
         return Growth.NONE
     return Growth.LASTING
+
+
+def adds_record(renewal: Command, store: KeyValueStore) -> bool:
+    """Return whether a renewal gives a key its first ttl. This function blocks."""
+    check = renewal.operations[0]
+    return store.get(record_key(check.key)) is None and check.condition in {None, _revision(store, check.key)}
+
+
+def only_adds_result(command: Command, store: KeyValueStore) -> bool:
+    """Return whether the remembered result of a command outweighs its use. This function blocks.
+
+    That holds if the command would change no key, or if its idempotency key is long.
+    """
+    if len(command.idempotency_key or b"") > SHORT_IDEMPOTENCY_KEY_BYTES:
+        return True
+    operations = command.operations
+    if all(one.key in OWN_RECORDS for one in operations):  # raftctl needs to learn that another run has the lock
+        return False
+    if any(one.condition is not None and one.condition != _revision(store, one.key) for one in operations):
+        return True
+    return not any(one.kind == DELETE and _revision(store, one.key) != ABSENT for one in operations)
+
+
+def _revision(store: KeyValueStore, key: bytes) -> int:
+    item = store.get(key)
+    return ABSENT if item is None else item[1]

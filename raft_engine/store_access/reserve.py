@@ -18,10 +18,9 @@ from typing import Final
 
 from raft_engine.api.raft import Raft
 from raft_engine.common.tasks import wait_set
-from raft_engine.common.ttl_keys import record_key
 from raft_engine.errors import Refused
 from raft_engine.kv.commands import BadCommand, Command, decode_command
-from raft_engine.kv.growth import Growth, growth_of
+from raft_engine.kv.growth import Growth, adds_record, growth_of, only_adds_result
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.store_access.own_space import NEAR_BYTES, OwnSpace
 from raft_engine.store_access.store_reads import read_off_loop
@@ -33,10 +32,19 @@ CREDIT_SHARE: Final = 8
 """The credit is at most the room divided by this number, because a tiny entry is several times as large as its data."""
 UNPACED_BYTES: Final = 16 * 1024
 """A larger deletion waits while the nodes free space, so that a flood of them cannot outrun the purges."""
+UNAPPLIED_BYTES_MAX = 1024 * 1024
+"""A large deletion for which there is no room still passes, unless more than this is in progress."""
 WAIT_MAX_S = 3.0
 POLL_S: Final = 0.02
 TICK_S: Final = 0.1
 TICK_AMPLE_S = 1.0
+
+_STILL_FREEING: Final = Refusal(
+    RefusalCode.OVERLOADED,
+    "the disks are nearly full, and the nodes are still freeing space; nothing was written",
+    hint="try again later",
+)
+_NO_QUORUM: Final = Refusal(RefusalCode.NO_QUORUM, "no quorum answers the leader; nothing was written")
 
 logger = logging.getLogger("raft_engine.node")
 
@@ -122,10 +130,9 @@ class Reserve:
         timeout_s = min(timeout_s / 2, WAIT_MAX_S)
         growth = await self._growth_of(command)
         if growth is Growth.NONE:
-            if len(data) > UNPACED_BYTES:
-                await self._wait_for_room(len(data), timeout_s, is_expiring=True)
-            return None
-        refusal = await self._wait_for_room(len(data), timeout_s, is_expiring=growth is Growth.EXPIRING)
+            refusal = await self._why_not_delete(command, len(data), timeout_s)
+        else:
+            refusal = await self._wait_for_room(len(data), timeout_s, growth)
         if refusal is None:
             return None
         if command.idempotency_key is not None and refusal.code is RefusalCode.NO_SPACE:
@@ -139,33 +146,37 @@ class Reserve:
         growth = growth_of(command)
         if growth is not Growth.RENEWAL:
             return growth
-        return Growth.EXPIRING if await read_off_loop(self._store, partial(self._adds_record, command)) else Growth.NONE
+        return (
+            Growth.EXPIRING if await read_off_loop(self._store, partial(adds_record, command, self._store)) else Growth.NONE
+        )
 
-    def _adds_record(self, renewal: Command) -> bool:
-        """Return whether a renewal gives a permanent key its first ttl."""
-        check = renewal.operations[0]
-        if self._store.get(record_key(check.key)) is not None:
-            return False
-        item = self._store.get(check.key)
-        return item is not None and item[1] == check.condition
+    async def _why_not_delete(self, command: Command, size_bytes: int, timeout_s: float) -> Refusal | None:
+        """Return why a command of the class `Growth.NONE` is refused. Only a flood of them leads to that."""
+        if command.idempotency_key is not None:
+            quorum = self._voters.of_quorum(Growth.NONE)
+            is_used_up = quorum.does_answer and quorum.room.soon <= 0
+            if is_used_up and await read_off_loop(self._store, partial(only_adds_result, command, self._store)):
+                return _no_space(quorum, size_bytes)
+        if size_bytes <= UNPACED_BYTES or await self._wait_for_room(size_bytes, timeout_s, Growth.NONE) is None:
+            return None
+        return _STILL_FREEING if self._voters.unapplied_bytes() > UNAPPLIED_BYTES_MAX else None
 
-    async def _wait_for_room(self, size_bytes: int, timeout_s: float, *, is_expiring: bool) -> Refusal | None:
+    async def _wait_for_room(self, size_bytes: int, timeout_s: float, growth: Growth) -> Refusal | None:
         """Return None when a write fits or this node no longer leads. Otherwise return why the write is refused."""
         deadline = time.monotonic() + timeout_s
         may_wait = self._waiting_bytes < self._raft.config.max_uncommitted_bytes
         self._waiting_bytes += size_bytes
         try:
             while self._raft.is_leader:
-                quorum = self._voters.of_quorum(is_expiring=is_expiring)
+                quorum = self._voters.of_quorum(growth)
                 if size_bytes <= quorum.room.now:
                     break
-                if not quorum.does_answer:
-                    return Refusal(RefusalCode.NO_QUORUM, "no quorum answers the leader; nothing was written")
-                if size_bytes > quorum.room.soon:
+                if quorum.does_answer and size_bytes > quorum.room.soon:
                     return _no_space(quorum, size_bytes)
-                if not may_wait or time.monotonic() >= deadline:
-                    detail = "the disks are nearly full, and the nodes are still freeing space; nothing was written"
-                    return Refusal(RefusalCode.OVERLOADED, detail, hint="try again later")
+                if not quorum.does_answer or not may_wait or time.monotonic() >= deadline:
+                    if size_bytes <= self._voters.of_quorum(growth, guesses=True).room.now:
+                        break  # only reports are missing, which is no reason to refuse
+                    return _STILL_FREEING if quorum.does_answer else _NO_QUORUM
                 self._is_urgent.set()
                 await asyncio.sleep(POLL_S)
         finally:

@@ -11,6 +11,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from raft_engine.kv.growth import Growth
+
 ASK_ROOM: Final = -2
 """The value of `StatusHello.digest_at` that asks for a `RoomReport`. Releases before 0.8.0 answer as for a digest."""
 COPIES: Final = 4
@@ -19,8 +21,10 @@ OVERDRAFT_BYTES: Final = 10 * 1024 * 1024
 """The part of the reserve that writes in progress may use. A write waits only if half of it would do, so its wait ends
 even if a little reclaimable space is never freed.
 """
-EXPIRING_SHARE: Final = 3
-"""Small puts with a ttl may use the reserve divided by this number."""
+EXPIRING_SHARE: Final = 5
+"""Small puts with a ttl may use the reserve divided by this number. The default leaves `BULK_RESERVE_BYTES` for a rebuild."""
+DELETING_SHARE: Final = 3
+"""The same for what deletions and checks take: their entries, and the results that the store remembers."""
 
 
 class Room(msgspec.Struct, frozen=True):
@@ -34,11 +38,17 @@ UNLIMITED: Final = Room(sys.maxsize, sys.maxsize)
 
 
 class RoomReport(msgspec.Struct, frozen=True):
-    """A node's room for the entries after the index `applied`: for `lasting` puts, and for small `expiring` ones."""
+    """A node's room for the entries after the index `applied`: for `lasting` puts, small `expiring` ones, and `deleting`."""
 
     applied: int
     lasting: Room
     expiring: Room
+    deleting: Room
+
+    def room_for(self, growth: Growth) -> Room:
+        if growth is Growth.NONE:
+            return self.deleting
+        return self.lasting if growth is Growth.LASTING else self.expiring
 
 
 class Space(NamedTuple):
@@ -94,4 +104,5 @@ class Space(NamedTuple):
                 soon=soon // self.copies if recent_surplus_bytes + allowance_bytes >= 0 else 0,
             )
 
-        return RoomReport(self.applied, room(0), room(self.setting_bytes // EXPIRING_SHARE))
+        setting = self.setting_bytes
+        return RoomReport(self.applied, room(0), room(setting // EXPIRING_SHARE), room(setting // DELETING_SHARE))

@@ -17,6 +17,7 @@ import msgspec
 from raft_engine.api.raft import Raft
 from raft_engine.core.quorum import has_quorum, highest_agreed
 from raft_engine.errors import RaftError
+from raft_engine.kv.growth import Growth
 from raft_engine.store_access.own_space import OwnSpace, is_answering, is_connected
 from raft_engine.store_access.room import ASK_ROOM, UNLIMITED, Room, RoomReport
 from raft_engine.types.ids import NodeId, PeerId
@@ -33,7 +34,7 @@ ASK_AMPLE_S = 10.0
 GRACE_S: Final = 5.0
 """How long a report stays in use while a voter answers entries, but no question."""
 ASSUMED_BYTES: Final = 2 * 1024 * 1024
-"""The most that a new leader writes before it has the first reports."""
+"""The most that a new leader writes without waiting for the first reports."""
 
 
 class QuorumRoom(NamedTuple):
@@ -84,21 +85,25 @@ class VoterRooms:
                 voter.asking.cancel()
         self._voters = {}
 
-    def of_quorum(self, *, is_expiring: bool = False) -> QuorumRoom:
-        """Return the room for lasting puts, or for small puts with a ttl."""
+    def of_quorum(self, growth: Growth = Growth.LASTING, *, guesses: bool = False) -> QuorumRoom:
+        """Return the room for a class of writes. With `guesses`, a voter that has yet to report has this node's room."""
         metrics = self._raft.metrics()
         configs = metrics.membership.membership.configs
         voters = self._voters_of(metrics)
         answering = {peer for peer, voter in voters.items() if _does_answer(peer, voter, metrics)}
         does_answer = has_quorum(configs, answering)
         rooms = {
-            peer.node_id: self._room(peer, metrics, is_expiring=is_expiring)
+            peer.node_id: self._room(peer, metrics, growth, guesses=guesses)
             for peer in (answering if does_answer else voters)
         }
         by_config = [[rooms.get(node_id, Room(0, 0)) for node_id in config] for config in configs]
         now = highest_agreed([[room.now for room in config] for config in by_config])
         soon = highest_agreed([[room.soon for room in config] for config in by_config])
         return QuorumRoom(Room(int(now), int(soon)), does_answer, rooms)
+
+    def unapplied_bytes(self) -> int:
+        """Return about the size of the writes that this node has accepted, but not applied."""
+        return self._loop.accepted_bytes() - self._loop.logged_bytes_at(self._raft.metrics().applied.index)
 
     def _voters_of(self, metrics: RaftMetrics) -> dict[PeerId, _Voter]:
         if metrics.term != self._term:  # another leader may have truncated the log, whose size the reports refer to
@@ -110,17 +115,18 @@ class VoterRooms:
         }
         return self._voters
 
-    def _room(self, peer: PeerId, metrics: RaftMetrics, *, is_expiring: bool = False) -> Room:
+    def _room(self, peer: PeerId, metrics: RaftMetrics, growth: Growth = Growth.LASTING, *, guesses: bool = False) -> Room:
         voter = self._voters[peer]
         used_bytes = self._loop.accepted_bytes() - voter.logged_bytes
         if voter.report is not None:
-            room = _room_in(voter.report, is_expiring=is_expiring)
+            room = voter.report.room_for(growth)
             return Room(room.now - used_bytes, room.soon)
         if voter.is_known and _does_answer(peer, voter, metrics):
             return UNLIMITED
         # The voter's disk is probably like ours. That guess may delay a write, but refuses none.
-        own = UNLIMITED if self._own.report is None else _room_in(self._own.report, is_expiring=is_expiring)
-        return Room(own.now if voter.is_known else min(own.now, ASSUMED_BYTES) - used_bytes, UNLIMITED.soon)
+        own = UNLIMITED if self._own.report is None else self._own.report.room_for(growth)
+        assumed_bytes = own.now if guesses else min(own.now, ASSUMED_BYTES)
+        return Room(own.now if voter.is_known else assumed_bytes - used_bytes, UNLIMITED.soon)
 
     def refresh(self, *, is_urgent: bool) -> None:
         """Begin to ask the voters whose reports are due."""
@@ -167,10 +173,6 @@ class VoterRooms:
             return msgspec.json.decode(answer, type=RoomReport)
         except UNREADABLE:
             return None
-
-
-def _room_in(report: RoomReport, *, is_expiring: bool) -> Room:
-    return report.expiring if is_expiring else report.lasting
 
 
 def _connected_target(peer: PeerId, metrics: RaftMetrics) -> ReplicationMetrics | None:

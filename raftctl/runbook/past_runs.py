@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from raft_engine.common.run_record import PAST_RUNS_KEY
 from raftctl.client.interface import find_key
 from raftctl.cluster.observation import Observation
 from raftctl.errors import CtlError
@@ -29,7 +30,6 @@ from raftctl.runbook.lock import ClusterClock
 from raftctl.session import Session
 from raftctl.text import human_seconds, printable
 
-PAST_RUNS_KEY: Final = b"raftctl/runs"
 _KEPT: Final = 50
 
 

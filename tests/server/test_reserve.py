@@ -7,7 +7,11 @@ import asyncio
 import msgspec
 import pytest
 
+from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raft_engine.config import Config
+from raft_engine.kv.commands import Delete, encode_operations, encode_put
+from raft_engine.kv.growth import Growth
+from raft_engine.node_config import RESERVE_BYTES
 from raft_engine.server import node as node_module
 from raft_engine.storage.directory.data_dir import DataDir
 from raft_engine.store_access import reserve, voter_rooms
@@ -105,7 +109,7 @@ async def test_only_new_ttls_need_the_allowance(started):
     for key, revision, status in [("k", permanent, 507), ("lock", held, 200), ("gone", held, 412)]:
         reply = await cluster.ask("PATCH", 2, f"/v1/kv/{key}?ttl=1h", headers={"if-match": f'"{revision}"'})
         assert reply.status_code == status
-    assert verdict(await put(cluster, 1, "raftctl/note")) == OK
+    assert verdict(await put(cluster, 1, "raftctl/runs")) == OK
     assert verdict(await cluster.ask("DELETE", 2, "/v1/kv/k")) == OK
 
 
@@ -119,6 +123,52 @@ async def test_a_remembered_key_gets_its_first_result_from_a_new_leader(started)
         assert (await put(cluster, number, **key)).json() == first | {"duplicate": True}
         assert verdict(await put(cluster, number, value=b"other", **key)) == (422, "idempotency_key_reused")
         assert verdict(await put(cluster, number, **{"idempotency-key": "b"})) == REFUSED
+
+
+async def test_remembered_results_cannot_use_up_the_reserve(started):
+    cluster = await started(1)
+    await put(cluster, 1)
+
+    async def delete(idempotency_key, **headers):
+        return (
+            await cluster.ask("DELETE", 1, "/v1/kv/k", headers={"idempotency-key": idempotency_key, **headers})
+        ).status_code
+
+    stale = {"if-match": '"999"'}
+    await cluster.leave(FULL)
+    assert await delete("a" * 255, **stale) == 412
+    await cluster.leave(EXHAUSTED)
+    await until(lambda: cluster.nodes[1].reserve._voters.of_quorum(Growth.NONE).room.soon == 0)
+    assert [await delete("b", **stale), await delete("b" * 255)] == [507, 507]
+    assert [await delete("b"), await delete("b"), await delete("c")] == [200, 200, 507]
+
+
+async def test_large_deletions_without_room_pass_one_at_a_time(started):
+    cluster = await started(1)
+    await cluster.leave(EXHAUSTED)
+    node = cluster.nodes[1]
+    await until(lambda: node.reserve._voters.of_quorum(Growth.NONE).room.soon == 0)
+    data = encode_operations([Delete(bytes(1000))] * 2000)
+    assert await node.reserve.admit(data) is None
+    node.raft.submit_write(data, lambda _: None)
+    assert (await node.reserve.admit(data)).code == "overloaded"
+
+
+async def test_missing_reports_refuse_nothing_on_an_ample_disk(started):
+    cluster = await started()
+    guard, data = cluster.nodes[1].reserve, encode_put(b"k", b"v")
+    await cluster.leave(AMPLE, AMPLE, AMPLE)  # like an election, this drops the reports
+    assert await guard.admit(data, timeout_s=0) is None
+    await cluster.stop(2)
+    await cluster.stop(3)
+    await until(lambda: not guard._voters.of_quorum().does_answer)
+    await cluster.leave(AMPLE)
+    assert await guard.admit(data) is None
+
+
+def test_puts_with_a_ttl_leave_the_space_for_a_rebuild():
+    space = Space(0, BULK_RESERVE_BYTES + 5 * MIB, reclaimable_bytes=0, unwritten_bytes=0, setting_bytes=RESERVE_BYTES)
+    assert space.report(space.surplus_bytes).expiring == Room(0, 0)
 
 
 async def test_the_quorum_decides(started):
