@@ -22,6 +22,7 @@ from raftctl.checks.leader_fitness import best_successor, why_unfit_to_lead
 from raftctl.checks.limits import tolerates
 from raftctl.checks.member_rules import config_settled, voters_up_without
 from raftctl.checks.recovery_advice import has_quorum_without
+from raftctl.checks.space_rules import space_for_fewer_voters
 from raftctl.checks.trigger_rules import check_member, has_leader
 from raftctl.client.links import with_links_for_handover
 from raftctl.client.progress import await_last_entry
@@ -301,7 +302,7 @@ def _change(
     if changes_voters:
         findings.append(_quorum_rule("quorum-before", observed, observed.membership.voters))
         findings.append(_quorum_rule("quorum-after", observed, voters))
-        findings += _warnings_if_even(voters)
+        findings += _warnings_if_even(voters) + space_for_fewer_voters(observed, voters)
     lowers_tolerance = changes_voters and after.failure_tolerance < before.failure_tolerance
 
     def check_and_send() -> ActionReply:

@@ -1,12 +1,13 @@
-"""The rule `space`: the leader can send its data, and the node that is rebuilt can store it."""
+"""The rule `space`: the disks have room for the copies of the data that a rebuild or a smaller cluster needs."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from raft_engine.common.limits import BULK_RESERVE_BYTES
 from raftctl.advice import Advice, Command, Hint
-from raftctl.checks.findings import Finding, finding
+from raftctl.checks.findings import Finding, finding, warning
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
 from raftctl.cluster.models import KeyValueCounts, NodeStatus
@@ -34,6 +35,24 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False) 
     if shortage := _shortage_of_leader(observed, leader, target, needed.on_leader):
         return shortage
     return _judge_target(status, needed.on_target, old_bytes=_discardable_bytes(leader, status), discards=discards)
+
+
+def space_for_fewer_voters(observed: Observation, voters: Collection[int]) -> list[Finding]:
+    """Warn if a change leaves fewer than three voters, and one of them lacks room for the full snapshots that follow."""
+    if observed.is_etcd or not len(voters) < 3 <= len(observed.membership.voters):
+        return []
+    for status in observed.statuses:
+        keeps_full_snapshot = status.snapshot is not None and not status.has_checkpoint
+        if status.node_id not in voters or keeps_full_snapshot or not status.file_bytes or status.free_bytes is None:
+            continue
+        needed = SPACE_RESERVE_BYTES + 2 * _snapshot_bytes(status)  # the next one is written before the last is deleted
+        if status.free_bytes < needed:
+            measured = (
+                f"fewer than three voters write full snapshots; with {human_bytes(status.free_bytes)} free, "
+                f"node {status.node_id} may refuse puts or stop"
+            )
+            return [warning("space", measured, f"at least {human_bytes(needed)}")]
+    return []
 
 
 # -- sizes -----------------------------------------------------------------------------------------

@@ -19,7 +19,7 @@ from raftctl.checks.member_rules import (
     tolerance_left,
     voters_up_without,
 )
-from raftctl.checks.space_rules import enough_space
+from raftctl.checks.space_rules import enough_space, space_for_fewer_voters
 from tests.messages import mentions
 from tests.raftctl.fake_cluster import log_id
 from tests.raftctl.polls import (
@@ -304,6 +304,14 @@ def test_the_reserve_of_a_full_store_is_enough_for_a_rebuild(is_full, verdict):
     reserve = {"reserve_bytes": 1, "available_bytes": 1, "refuses_writes": is_full}
     observed = poll(own={1: {"reserve": reserve}, 3: {"free_bytes": BULK_RESERVE_BYTES}})
     assert enough_space(observed, 3).verdict == verdict
+
+
+@pytest.mark.parametrize(
+    ("voters", "missing", "verdicts"), [({3}, 1, ["warn"]), ({3}, 0, []), ({2}, 1, []), ({2, 3, 4}, 1, [])]
+)
+def test_fewer_than_three_voters_need_room_for_full_snapshots(voters, missing, verdicts):
+    observed = with_store({}, CHECKPOINT | {"free_bytes": SPACE_RESERVE_BYTES + 2 * ROWS - missing})
+    assert [found.verdict for found in space_for_fewer_voters(observed, voters)] == verdicts
 
 
 def test_a_full_leader_is_told_how_much_to_free():
