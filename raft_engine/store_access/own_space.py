@@ -72,6 +72,12 @@ class OwnSpace:
         """Whether the node would give up its log now, if its settings allowed that."""
         return not self._purges and self.last is not None and _is_near(self.last) and len(self._log.sizes()) > 1
 
+    @property
+    def must_purge_first(self) -> bool:
+        """Whether the next segment may not fit until the node has purged an old one, as it is about to."""
+        is_short = self.last is not None and self.last.free_bytes < LAST_RESORT_BYTES
+        return is_short and self._may_purge() and len(self._log.sizes()) > 1
+
     def close(self) -> None:
         for task in (self._measuring, self._freeing):
             if task is not None:

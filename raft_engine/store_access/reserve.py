@@ -32,7 +32,7 @@ CREDIT_SHARE: Final = 8
 """The credit is at most the room divided by this number, because a tiny entry is several times as large as its data."""
 UNPACED_BYTES: Final = 16 * 1024
 """A larger deletion waits while the nodes free space, so that a flood of them cannot outrun the purges."""
-UNAPPLIED_BYTES_MAX = 1024 * 1024
+UNAPPLIED_BYTES_MAX: Final = 1024 * 1024
 """A large deletion for which there is no room still passes, unless more than this is in progress."""
 WAIT_MAX_S = 3.0
 POLL_S: Final = 0.02
@@ -157,9 +157,15 @@ class Reserve:
             is_used_up = quorum.does_answer and quorum.room.soon <= 0
             if is_used_up and await read_off_loop(self._store, partial(only_adds_result, command, self._store)):
                 return _no_space(quorum, size_bytes)
+        deadline = time.monotonic() + timeout_s
         if size_bytes <= UNPACED_BYTES or await self._wait_for_room(size_bytes, timeout_s, Growth.NONE) is None:
             return None
-        return _STILL_FREEING if self._voters.unapplied_bytes() > UNAPPLIED_BYTES_MAX else None
+        while self._voters.unapplied_bytes() > UNAPPLIED_BYTES_MAX or self.own.must_purge_first:
+            if time.monotonic() >= deadline:
+                return _STILL_FREEING
+            await asyncio.sleep(POLL_S)
+        self._is_urgent.set()
+        return None
 
     async def _wait_for_room(self, size_bytes: int, timeout_s: float, growth: Growth) -> Refusal | None:
         """Return None when a write fits or this node no longer leads. Otherwise return why the write is refused."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -151,7 +152,18 @@ async def test_large_deletions_without_room_pass_one_at_a_time(started):
     data = encode_operations([Delete(bytes(1000))] * 2000)
     assert await node.reserve.admit(data) is None
     node.raft.submit_write(data, lambda _: None)
-    assert (await node.reserve.admit(data)).code == "overloaded"
+    assert (await node.reserve.admit(data, timeout_s=0)).code == "overloaded"
+
+
+async def test_a_large_deletion_waits_for_the_purge_that_the_next_segment_needs(started, monkeypatch):
+    cluster = await started(1)
+    await cluster.leave(10 * MIB)
+    node = cluster.nodes[1]
+    data = encode_operations([Delete(bytes(1000))] * 20)
+    with monkeypatch.context() as patch:
+        patch.setattr(node.reserve.own, "_log", Mock(sizes=lambda: [(1, 0), (2, 0)], _spare_bytes=int))
+        assert (await node.reserve.admit(data, timeout_s=0)).code == "overloaded"
+    assert await node.reserve.admit(data) is None
 
 
 async def test_missing_reports_refuse_nothing_on_an_ample_disk(started):
