@@ -138,7 +138,7 @@ def purge_log(
         findings=findings,
         first=snapshot_action,
         has_work=extent.deletes_entries or starts_engine,
-        steps=[*snapshot_steps, *_steps(status, extent), *start_steps, *_how_to_purge_more(extent)],
+        steps=[*snapshot_steps, *_steps(observed, status, extent), *start_steps, *_how_to_purge_more(extent)],
     )
 
 
@@ -172,14 +172,15 @@ def _named_limit(extent: Extent, *, strict: bool) -> str:
     return f"entry {extent.reachable_upto}"
 
 
-def _steps(status: NodeStatus, extent: Extent) -> list[str]:
+def _steps(observed: Observation, status: NodeStatus, extent: Extent) -> list[str]:
     node = status.node_id
     if extent.is_done:
         return [f"node {node}: already purged up to {extent.purged}; only spare files of the log are deleted"]
     steps = [f"node {node}: {_deletion(extent)}"]
-    behind = [
-        other for other, target in (status.replication or {}).items() if index_of(target.matching) < extent.reachable_upto
-    ]
+    log_ends = {other: target.matching for other, target in (status.replication or {}).items()}
+    if status.full_disk is not None and observed.leader is None:  # this node may lead once it is back
+        log_ends = {one.node_id: one.last_log for one in observed.statuses if one.last_log is not None}
+    behind = [other for other, end in log_ends.items() if index_of(end) < extent.reachable_upto]
     if behind:
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
     return steps

@@ -39,6 +39,13 @@ def test_a_dry_run_passes_if_the_node_may_return(cluster, raftctl, disk):
     assert raftctl(f"{PURGE} --node 1 --dry-run").data["changed"]
 
 
+def test_the_plan_names_a_node_that_will_need_a_snapshot(cluster, raftctl):
+    fill(cluster, 1, 2, 3)
+    covered = cluster.nodes[1]["snapshot"]
+    cluster.nodes[3]["last_log"] = covered | {"index": covered["index"] - 1}
+    assert "node 3 still needs" in str(raftctl(f"{PURGE} --node 1 --dry-run").data)
+
+
 def test_with_nothing_to_free_the_refusal_names_the_missing_space(cluster, raftctl):
     fill(cluster, 1, 2, 3, purgeable=0)
     assert "60.0 MiB" in raftctl(f"{PURGE} --all --yes", code=5).error["hint"]
