@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import cast
 
 from raft_engine.common.quantities import human_bytes
@@ -53,6 +54,10 @@ async def _purge_and_start(member: Member, upto: int) -> TriggerOutcome:
     # Some file systems count the blocks of a deleted file as free only later, so the space is measured first.
     free_before = await in_thread(member.data_dir.free_bytes)
     freed = await member.purge_full_disk(upto)
+    if freed is None:  # a retry has started the engine first, and that engine may fail at any moment
+        with suppress(Fatal):
+            return await _purge_rest(member, upto)
+        freed = await member.purge_full_disk(upto) or 0
     done = f"the purge freed {human_bytes(freed)}" if freed else "the purge could free nothing"
     try:
         outcome = await _purge_rest(member, upto)

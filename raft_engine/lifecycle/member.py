@@ -124,6 +124,7 @@ class Member:
             status are refused.
         copies: Sends an early copy to a member that will be rebuilt. With None, such requests are refused.
         release_state_machine: Called in a thread when an engine has ended or could not start.
+        check_closed_state: Called in a thread before a purge without an engine, which its error prevents.
     """
 
     data_dir: DataDir
@@ -133,6 +134,7 @@ class Member:
     address: NodeAddress
     make_state_machine: Callable[[], StateMachine]
     release_state_machine: Callable[[], None] = lambda: None
+    check_closed_state: Callable[[], None] = lambda: None
     on_failure: Callable[[], None] = lambda: None
     started: Callable[[Raft], None] = lambda _raft: None
     forwarded: Submit | None = None
@@ -362,11 +364,11 @@ class Member:
                 await self._stop("the engine was stopped")
                 await self._stopped_status.open()
 
-    async def purge_full_disk(self, upto: int) -> int:
+    async def purge_full_disk(self, upto: int) -> int | None:
         """Purge whole segments up to an index, try to start the engine at once, and return the bytes freed.
 
-        Nothing is done unless a full disk keeps the engine stopped. The call must not be cancelled, because a
-        start could then meet the thread that deletes the files.
+        Unless a full disk keeps the engine stopped, do nothing and return None. The call must not be cancelled,
+        because a start could then meet the thread that deletes the files.
 
         Raises:
             StorageError: The data is damaged, and nothing was deleted.
@@ -376,10 +378,11 @@ class Member:
             await self._stop_if_failed(self.raft)
         async with self._lock:
             if self.raft is not None or self.full_disk is None:
-                return 0
+                return None
             try:
                 await in_thread(self.data_dir.check_in_place)
                 await in_thread(self.data_dir.check_vote)
+                await in_thread(self.check_closed_state)
                 freed = await in_thread(purge_closed_log, self.data_dir.path, upto, Files())
             except StorageFailed as error:
                 if not may_pass(error):

@@ -43,7 +43,7 @@ import msgspec
 from raft_engine.kv.known_damage import KnownDamage
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.directory.data_dir import DataDir
-from raft_engine.storage.directory.state_note import read_note, write_note
+from raft_engine.storage.directory.state_note import WITHOUT_DETAILS, read_note, write_empty_note, write_note
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm, RaftMetrics
@@ -244,6 +244,10 @@ class DamageWatch:
                     self._note_on_disk = note
             except OSError as error:
                 logger.warning("the record of the damage cannot be stored in %s: %s", self._directory, error)
+                if note.reason or note.differs:  # neither the next engine nor a purge may take the state for intact
+                    with suppress(OSError):
+                        write_empty_note(self._directory)
+                        self._note_on_disk = WITHOUT_DETAILS
 
     def outlasts_restart(self) -> bool:
         """Try once more to store the note, and return whether it is stored. Blocks."""

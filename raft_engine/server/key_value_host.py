@@ -11,7 +11,7 @@ from raft_engine.common.tasks import Tasks
 from raft_engine.kv.disk_store import DiskStore
 from raft_engine.kv.fingerprints import IS_HASH_SLOW, WHY_HASH_IS_SLOW
 from raft_engine.kv.memory_store import MemoryStore
-from raft_engine.kv.node_store import open_node_store
+from raft_engine.kv.node_store import check_closed_store, open_node_store
 from raft_engine.kv.offline_store import KEY_VALUE_STATE
 from raft_engine.kv.recent import ChangeWindow
 from raft_engine.kv.store import KeyValueStore
@@ -76,6 +76,9 @@ class KeyValueHost(Host):
         if data_dir.identity.copied is Copied.RUNNING or read_note(data_dir.state_machine_path).is_copy:
             _reset_copied_database(store, data_dir)
         return store
+
+    def check_closed_state(self) -> None:
+        check_closed_store(self.node.data_dir)
 
     def engine_started(self, raft: Raft) -> None:
         node = self.node

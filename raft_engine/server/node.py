@@ -108,6 +108,9 @@ class Host(ABC):
         The state machine's kind must pass `node.member.kind.admit` first.
         """
 
+    def check_closed_state(self) -> None:  # noqa: B027 (optional)
+        """Raise `StorageError` if the files of the closed state machine lack what the snapshot covers. Blocks."""
+
     def engine_started(self, raft: Raft) -> None:  # noqa: B027 (optional)
         """Begin the work that accompanies an engine."""
 
@@ -210,6 +213,7 @@ class Node:
             address=config.advertise,
             make_state_machine=host.open_state_machine,
             release_state_machine=lambda: self.store.close(),  # noqa: PLW0108 (each engine has its own store)
+            check_closed_state=host.check_closed_state,
             started=self._engine_started,
             on_failure=self._engine_failed,
             forwarded=host.forwarded,

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
 from functools import partial
 
 import httpx
 import pytest
 
-from raft_engine.errors import StorageFailed
+from raft_engine.errors import Damaged, StorageFailed
+from raft_engine.kv.commands import encode_put
 from raft_engine.lifecycle import retries
+from raft_engine.lifecycle.full_disk_purge import purge_and_start
 from raft_engine.storage.directory.data_dir import DataDir
-from raft_engine.storage.directory.state_note import Note, write_note
+from raft_engine.storage.directory.state_note import Note, read_note, write_note
 from raft_engine.storage.log.segment_log import SegmentLog
 from tests.polling import until
-from tests.server.node_files import failing
+from tests.server.node_files import Files, failing, running
 from tests.service.services import Services, node_of
 
 pytestmark = pytest.mark.slow
@@ -62,6 +65,10 @@ async def unsnapshotted(tmp_path, monkeypatch):
 async def app(unsnapshotted):
     await unsnapshotted.raft.trigger.snapshot()
     return unsnapshotted
+
+
+def fail_for_space(raft):
+    raft.fail(StorageFailed("writing failed", error_name="SQLITE_FULL"))
 
 
 def keep_disk_full(app, monkeypatch):
@@ -130,6 +137,62 @@ async def test_damage_is_refused(app):
     await app.fail()
     assert "full_disk" not in await app.status()
     assert ((await app.purge())["code"], app.segment_count()) == ("storage_failed", 4)
+
+
+async def test_damage_that_is_found_on_the_full_disk_is_refused(app):
+    app.node.scrub.damage.may_blame = True
+    with failing("pwrite", errno.ENOSPC):
+        app.node.scrub.damage.blame("the digests differ")
+        fail_for_space(app.node.raft)
+        await until(lambda: app.node.raft is None)
+    assert ((await app.purge()).get("code"), app.segment_count()) == ("storage_failed", 4)
+
+
+async def test_damage_that_is_repaired_on_the_full_disk_is_forgotten(app):
+    damage = app.node.scrub.damage
+    damage.may_blame = True
+    with failing("pwrite", errno.ENOSPC):
+        damage.blame("the digests differ")
+        damage.store()
+        damage.state_replaced()
+        damage.store()
+    assert read_note(app.node.data_dir.state_machine_path) == Note()
+
+
+async def test_a_database_that_is_behind_its_checkpoint_keeps_the_log(tmp_path, monkeypatch):
+    monkeypatch.setattr(retries, "PAUSE_MIN_S", 3600)
+    monkeypatch.setattr("raft_engine.server.node.DataDir", partial(DataDir, segment_bytes=8192, prepare_ahead=False))
+    async with running(Files(tmp_path, 3, bootstrap=True), 1, 2, 3) as nodes:
+        await until(lambda: any(one.raft and one.raft.is_leader for one in nodes))
+        node = next(one for one in nodes if one.raft and one.raft.is_leader)
+        await asyncio.to_thread(node.store.make_durable)
+        database = node.data_dir.state_machine_path / "state-1.db"
+        outdated = database.read_bytes()
+        for _ in range(8):
+            await node.raft.client_write(encode_put(b"key", ONE))
+        await node.raft.trigger.snapshot()
+        fail_for_space(node.raft)
+        await until(lambda: node.raft is None)
+        database.write_bytes(outdated)
+        segments = {*node.data_dir.path.glob("log/*.seg")}
+        with pytest.raises(Damaged, match="has lost data"):
+            await purge_and_start(node.member, 999, 30)
+        assert {*node.data_dir.path.glob("log/*.seg")} == segments
+
+
+async def test_a_retry_that_comes_first_and_fails_again_does_not_void_the_purge(app, monkeypatch):
+    await app.fail()
+    member = app.node.member
+    reactions = [fail_for_space, member.started]
+    monkeypatch.setattr(member, "started", lambda raft: reactions.pop(0)(raft))  # noqa: PLW0108 (one for each start)
+    purge = member.purge_full_disk
+
+    async def purge_behind_start(upto):
+        monkeypatch.setattr(member, "purge_full_disk", purge)
+        return (await asyncio.gather(member.start_raft(), purge(upto)))[1]
+
+    monkeypatch.setattr(member, "purge_full_disk", purge_behind_start)
+    assert ((await app.purge()).get("observed"), app.segment_count()) == (True, 1)
 
 
 async def test_an_engine_that_an_operator_has_stopped_stays_stopped(app):

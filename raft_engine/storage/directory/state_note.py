@@ -1,16 +1,18 @@
 """The file in which a node records the known problems of its state machine.
 
-The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage.
+The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage. It is
+empty if the disk had no space for the findings.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
 from raft_engine.storage.directory.data_dir import DAMAGE_FILE
-from raft_engine.storage.files import Files
+from raft_engine.storage.files import FILE_MODE, Files
 from raft_engine.types.unreadable import UNREADABLE
 
 
@@ -28,10 +30,14 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     is_copy: bool = False
 
 
+WITHOUT_DETAILS: Final = Note(reason="damage was found earlier, but the details could not be stored")
+
+
 def read_note(directory: Path) -> Note:
     """Return the findings about the state machine in `directory`. An unreadable note is a finding itself."""
     try:
-        return msgspec.json.decode((directory / DAMAGE_FILE).read_bytes(), type=Note)
+        data = (directory / DAMAGE_FILE).read_bytes()
+        return msgspec.json.decode(data, type=Note) if data else WITHOUT_DETAILS
     except (FileNotFoundError, NotADirectoryError):
         return Note()
     except (OSError, *UNREADABLE) as error:
@@ -49,3 +55,12 @@ def write_note(directory: Path, note: Note) -> None:
         return
     directory.mkdir(mode=0o700, exist_ok=True)
     Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
+
+
+def write_empty_note(directory: Path) -> None:
+    """Store `WITHOUT_DETAILS`, for which most file systems need no free block.
+
+    Raises:
+        OSError: The disk failed, or there is a note already.
+    """
+    (directory / DAMAGE_FILE).touch(FILE_MODE, exist_ok=False)
