@@ -479,7 +479,7 @@ class Slot:
         waits_for_room = self.task is not None and not self.is_read
         return self.is_read != is_following_read or self.forwardable_write is not None or waits_for_room
 
-    def begin(self, request: Request) -> None:  # noqa: C901 (a helper would cost every request a call)
+    def begin(self, request: Request) -> None:
         """Begin the request. Any error becomes the reply.
 
         - A stale read is answered from the store, without asking the engine.
