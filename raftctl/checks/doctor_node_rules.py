@@ -37,6 +37,7 @@ from raftctl.checks.recovery_advice import (
     to_move,
     to_tell,
 )
+from raftctl.checks.space_rules import fits_only_without_old_data
 from raftctl.cluster import pods
 from raftctl.cluster.models import Address, Alarm, NodeStatus, TlsFailure, index_of
 from raftctl.cluster.observation import Absence, NodeReport, Observation
@@ -576,6 +577,8 @@ def _for_alarm(facts: DoctorInput, node: int, alarm: Alarm) -> Advice:
     has_older_copy = alarm.code in {"older_copy", "node_reverted"} and must_retire(facts.now, status)
     if has_older_copy and can_be_admitted:
         return for_older_copy(facts.now, node)
+    if alarm.code == "snapshot_rejected" and can_be_admitted and fits_only_without_old_data(facts.now, node):
+        return Advice(alarm.advice, "or give up the node's old data", Command("rejoin-node", node, discard_old_data=True))
     site = site_of(status)
     has_no_node_to_rebuild_from = len(facts.now.nodes) == 1
     if alarm.code == "cannot_start" and has_no_node_to_rebuild_from:

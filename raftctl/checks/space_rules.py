@@ -37,6 +37,12 @@ def enough_space(observed: Observation, target: int, *, discards: bool = False) 
     return _judge_target(status, needed.on_target, old_bytes=_discardable_bytes(leader, status), discards=discards)
 
 
+def fits_only_without_old_data(observed: Observation, target: int) -> bool:
+    """Return whether a rebuild has enough space with `--discard-old-data`, but not without it."""
+    keeping, discarding = enough_space(observed, target), enough_space(observed, target, discards=True)
+    return keeping.verdict.refuses and not discarding.verdict.refuses
+
+
 def space_for_fewer_voters(observed: Observation, voters: Collection[int]) -> list[Finding]:
     """Warn if a change leaves fewer than three voters, and one of them lacks room for the full snapshots that follow."""
     if observed.is_etcd or not len(voters) < 3 <= len(observed.membership.voters):

@@ -65,6 +65,15 @@ def test_unused_space_in_the_nodes_files_hides_no_full_disk(cluster, found):
     assert [one["severity"] for one in found()] == ["warn"]
 
 
+@pytest.mark.parametrize(("left", "advised"), [(47, ["rejoin-node 3 --discard-old-data"]), (20, []), (500, [])])
+def test_a_node_without_room_for_a_second_copy_can_give_up_its_first(cluster, found, left, advised):
+    fill(cluster, 1, 2, 3, left=left)
+    for node in cluster.nodes.values():
+        node["version"] = "0.8.0"
+    cluster.nodes[3]["alarms"] = [{"code": "snapshot_rejected", "detail": "no space", "hint": "free space"}]
+    assert commands(found("alarms")[0]) == advised
+
+
 def test_the_largest_part_is_named_first(cluster, found):
     fill(cluster, 2, retired=30, other=500)
     assert "other files 500.0 MiB, keys 100.0 MiB, retired data 30.0 MiB, log 16.0 MiB" in found()[0]["evidence"]
