@@ -44,21 +44,28 @@ def fits_only_without_old_data(observed: Observation, target: int) -> bool:
 
 
 def space_for_fewer_voters(observed: Observation, voters: Collection[int]) -> list[Finding]:
-    """Warn if a change leaves fewer than three voters, and one of them lacks room for the full snapshots that follow."""
+    """Check the room for the full snapshots that begin when a change leaves fewer than three voters.
+
+    If the first one does not fit, it stops the engine. Without room for a second one, puts are refused.
+    """
     if observed.is_etcd or not len(voters) < 3 <= len(observed.membership.voters):
         return []
+    warnings = []
     for status in observed.statuses:
+        node, free = status.node_id, status.free_bytes
         keeps_full_snapshot = status.snapshot is not None and not status.has_checkpoint
-        if status.node_id not in voters or keeps_full_snapshot or not status.file_bytes or status.free_bytes is None:
+        if node not in voters or keeps_full_snapshot or not status.file_bytes or free is None:
             continue
-        needed = SPACE_RESERVE_BYTES + 2 * _snapshot_bytes(status)  # the next one is written before the last is deleted
-        if status.free_bytes < needed:
-            measured = (
-                f"fewer than three voters write full snapshots; with {human_bytes(status.free_bytes)} free, "
-                f"node {status.node_id} may refuse puts or stop"
-            )
-            return [warning("space", measured, f"at least {human_bytes(needed)}")]
-    return []
+        size = _snapshot_bytes(status)
+        needed = SPACE_RESERVE_BYTES + 2 * size
+        measured = f"fewer than three voters write full snapshots; with {human_bytes(free)} free, node {node}"
+        if free < size and status.has_checkpoint:
+            hint = Advice(_to_free(node, needed - free), "or add another voter first")
+            return [_space(False, f"{measured} would stop", needed, hint)]
+        if free < needed:
+            threshold = f"at least {human_bytes(needed)}"
+            warnings.append(warning("space", f"{measured} may refuse puts or stop", threshold, overridable=True))
+    return warnings[:1]
 
 
 # -- sizes -----------------------------------------------------------------------------------------

@@ -74,6 +74,14 @@ def test_a_node_without_room_for_a_second_copy_can_give_up_its_first(cluster, fo
     assert commands(found("alarms")[0]) == advised
 
 
+def test_a_full_store_keeps_its_third_voter(cluster, raftctl):
+    fill(cluster, 1, 2, 3)
+    demote = "member demote 3 --yes --confirm demo"
+    raftctl(demote, code=5)
+    raftctl(f"{demote} --override space")
+    assert cluster.learners == [3]
+
+
 def test_the_largest_part_is_named_first(cluster, found):
     fill(cluster, 2, retired=30, other=500)
     assert "other files 500.0 MiB, keys 100.0 MiB, retired data 30.0 MiB, log 16.0 MiB" in found()[0]["evidence"]
