@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 from msgspec.structs import replace
 
@@ -14,6 +16,8 @@ from raftctl.cluster.observation import Observation
 from raftctl.output.prompt import Tier
 from raftctl.session import Session
 from raftctl.text import human_bytes, node_list
+
+_SNAPSHOT_SPACE_MIN_BYTES: Final = 2**20
 
 
 class Extent(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,7 +95,7 @@ def purge_log(
             needs one, even without `snapshots`.
     """
     status = reachable_status(observed, node)
-    extent = _extent(status, upto)
+    extent = _extent(status, upto, wants_snapshot=snapshots)
     snapshot_action = None
     if _takes_snapshot(extent, is_requested=snapshots, may_offer=offers):
         snapshot_action = snapshot(session, observed, node)
@@ -142,9 +146,12 @@ def purge_log(
     )
 
 
-def _extent(status: NodeStatus, upto: int | None) -> Extent:
+def _extent(status: NodeStatus, upto: int | None, *, wants_snapshot: bool) -> Extent:
+    """Return the extent. On a nearly full disk a snapshot may stop the engine, so it is taken only on request."""
     covered = index_of(status.snapshot)
-    coverable = covered if status.stopped or status.full_disk is not None else index_of(status.applied)
+    is_running = not status.stopped and status.full_disk is None
+    has_space = status.free_bytes is None or status.free_bytes >= _SNAPSHOT_SPACE_MIN_BYTES
+    coverable = index_of(status.applied) if is_running and (has_space or wants_snapshot) else covered
     return Extent(typed_upto=upto, purged=index_of(status.purged), covered=covered, coverable=coverable)
 
 

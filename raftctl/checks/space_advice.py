@@ -136,5 +136,14 @@ def _to_delete_keys(observed: Observation, status: NodeStatus) -> Advice:
         return Advice()
     if observed.leader is None or not observed.quorum.takes_writes:
         return Advice()
+    if (reserve := status.reserve) is not None and status.has_checkpoint:
+        would_be_available = reserve.available_bytes + max(status.file_bytes, status.data_bytes or 0)
+        if would_be_available < reserve.reserve_bytes:  # deleting every key would not end the refusals
+            return Advice()
     delete = Command("kv delete", prefix=Placeholder("PREFIX"))
-    return Advice("or find the largest prefixes", Command("kv usage"), "and delete one that can go", delete)
+    return Advice(
+        "or find the largest prefixes",
+        Command("kv usage"),
+        "stop the application that writes too much, and delete a prefix that can go",
+        delete,
+    )

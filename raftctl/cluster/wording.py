@@ -11,7 +11,7 @@ _REPLICATION: Final = {
     "unreachable": "not reachable from the leader",
     "reverted": "fenced, as it lost data",
 }
-STORE_IS_FULL: Final = "too few voters have disk space, so writes that add data are refused; reads and deletions work"
+STORE_IS_FULL: Final = "too few voters have disk space, so writes that add data are refused; reads and deletions are not"
 
 
 def replication_state(state: str) -> str:

@@ -68,3 +68,9 @@ def test_a_purged_log_is_no_success_while_the_engine_is_stopped(cluster, raftctl
 def test_a_snapshot_is_still_refused(cluster, raftctl):
     fill(cluster, 1, 2, 3)
     raftctl("snapshot --all", code=5)
+
+
+@pytest.mark.parametrize(("free_bytes", "is_advised"), [(0, False), (2**30, True)])
+def test_a_running_node_is_advised_a_snapshot_only_if_it_has_space(cluster, raftctl, free_bytes, is_advised):
+    cluster.nodes[1]["free_bytes"] = free_bytes
+    assert ("add --snapshot" in raftctl("purge-log --upto snapshot --node 1 --dry-run").out) == is_advised

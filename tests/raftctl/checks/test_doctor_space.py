@@ -102,6 +102,7 @@ def test_an_older_node_is_described_by_its_status(cluster, found):
         ({"keys": 0, "spare": 64}, ["purge-log --upto snapshot --all"]),
         ({"keys": 0, "retired": 64}, ["retired remove --node 1"]),
         ({"keys": 0, "other": 64}, []),
+        ({"keys": 4, "other": 130, "left": 10}, []),
     ],
 )
 def test_only_commands_that_free_space_are_advised(cluster, found, sizes, advised):
