@@ -238,8 +238,9 @@ class DamageWatch:
     def store(self) -> None:
         """Store the note if it has changed. Blocks; may be called in any thread."""
         with self._note_file_lock:
+            note = self.note
             try:
-                if (note := self.note) != self._note_on_disk:
+                if note != self._note_on_disk:
                     write_note(self._directory, note)
                     self._note_on_disk = note
             except OSError as error:
