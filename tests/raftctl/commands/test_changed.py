@@ -99,7 +99,8 @@ def test_each_line_of_a_list_has_its_own_answer(raftctl):
 
 def test_every_command_is_known_to_read_or_to_change():
     reads = (
-        "list show get status nodes health doctor top watch history digest verify validate path view completion version help"
+        "list show get status nodes health doctor top watch history digest verify validate path view usage "
+        "completion version help"
     )
     others = {path.split()[-1] for path, row in COMMANDS.items() if row.function and not row.changes}
     assert others <= {*reads.split()}
