@@ -38,11 +38,17 @@ def files():
 def test_a_new_file_is_written_and_synced_piece_by_piece(tmp_path, files):
     spare = SpareSegment(tmp_path, SIZE, files)
     spare.prepare()
+    spare._thread.join()
     descriptor = spare.take(tmp_path / "segment", b"header")
     files.close(descriptor)
     pieces = [(since, min(since + PIECE_BYTES, SIZE)) for since in range(0, SIZE, PIECE_BYTES)]
     assert [step for piece in pieces for step in (piece, "synced")] == files.seen
     assert b"header" + bytes(SIZE - 6) == (tmp_path / "segment").read_bytes()
+
+
+def test_a_writer_that_needs_the_file_waits_for_one_sync_of_its_zeros(tmp_path, files):
+    files.close(SpareSegment(tmp_path, SIZE, files).take(tmp_path / "segment", b"header"))
+    assert files.seen.index("synced") == len(files.seen) - 1
 
 
 @pytest.mark.parametrize("prepares", [True, False])

@@ -68,7 +68,7 @@ class SpareSegment:
         self._building = directory / _BUILDING_NAME
         self._thread: threading.Thread | None = None
         self._hurry = threading.Event()
-        """Set while the writer waits for the file. The thread then works without pauses."""
+        """Set while the writer waits for the file. The thread then works without pauses, and syncs only at the end."""
         self._old = [directory / name for name in files.names(directory) if name.endswith(OLD_SUFFIX)]
         unlink_if_present(files, self._building)
 
@@ -179,8 +179,11 @@ class SpareSegment:
         with open_file(self._files, self._building, create=True) as descriptor:
             pacer = Pacer(self._hurry)
             for offset in range(0, self._size, PIECE_BYTES):
-                self._files.zero(descriptor, offset, min(offset + PIECE_BYTES, self._size))
-                self._files.fsync(descriptor)
+                end = min(offset + PIECE_BYTES, self._size)
+                self._files.zero(descriptor, offset, end)
+                # A writer that waits has no syncs to protect, and on a slow disk it would wait for each of these.
+                if end == self._size or not self._hurry.is_set():
+                    self._files.fsync(descriptor)
                 pacer.pause()
                 if self._is_cancelled:
                     return
