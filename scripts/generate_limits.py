@@ -122,12 +122,15 @@ LIMITS: Final = {
             "such replies to lists, and to reads with `wait` that need not wait",
             (
                 f"{size(large_replies.READS_BYTES_MAX)} together, in which equal replies count once. "
-                f"{1 - large_replies.QUEUE_SHARE:.0%} of that is kept for replies of up to {size(large_replies.SHORT_BYTES_MAX)}."
+                f"{1 - large_replies.QUEUE_SHARE:.0%} of that is kept for replies of up to {size(large_replies.SHORT_BYTES_MAX)}, "
+                "and for clients that have no other such reply. Clients are told apart by credential and address."
             ),
             (
                 f"The reply waits for its `timeout`, or else {large_replies.ROOM_WITHIN_S:g} s, and is then refused as `overloaded`. "
+                "Room goes alternately to the newest request, and to each client in turn. "
                 f"Meanwhile, clients that read less than {size(large_replies.PIECE_BYTES)} in {large_replies.STALLED_S:g} s may be "
-                f"disconnected. If many do so, that time falls to {large_replies.STALLED_AMONG_MANY_S:g} s."
+                f"disconnected. If many do so, that time may fall to {large_replies.STALLED_AMONG_MANY_S:g} s "
+                "for the replies that had to wait."
             ),
         ),
         (

@@ -16,6 +16,7 @@ from raft_engine.management.authentication import NOBODY, Authentication, Caller
 from raft_engine.management.client_load import ClientLoads
 from raft_engine.management.control import NodeControl
 from raft_engine.management.convert import expectation_of, metrics_of, unmet_expectation
+from raft_engine.management.fair_queue import Ticket
 from raft_engine.management.idempotency import Replays
 from raft_engine.management.kept_backups import KeptBackups
 from raft_engine.management.large_replies import POLLS_BYTES_MAX, READS_BYTES_MAX, ReplyBudget
@@ -76,6 +77,10 @@ class Context:
         self._status_headers: HeaderList = []
         self._status_headers_for: object = None
         self._status_headers_until = 0.0
+
+    def ticket(self, scope: Scope) -> Ticket:
+        """Return the ticket with which a read waits for a scan, and for the memory of its reply."""
+        return self.read_replies.ticket(state_of(scope).credential, scope.get("client"))
 
     def raft(self) -> Raft:
         """Return the running engine.

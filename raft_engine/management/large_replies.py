@@ -12,13 +12,18 @@ The body is written in small *pieces* as fast as its client reads, so no connect
 - `hold` never waits, and disconnects other clients if it must. It suits polls, whose budget has room for all changes
   that a node keeps. What exceeds it is usually held by clients that have fallen behind those changes.
 - `hold_in_turn` waits for room, and disconnects only clients that have stalled. It suits lists, which can all differ.
-  Only time tells a stalled client from a slow one. Two rules keep that time from adding up for other clients: short
-  replies have a part of the budget to themselves, and once many clients have stalled, the next ones get less time.
+  Only time tells a stalled client from a slow one, so three rules keep that time away from other clients. A part of
+  the budget is kept for short replies and for clients that hold nothing, which *pass* the queue. That queue is a
+  `FairQueue`. Once many readers have stalled, those that come from the queue get less time.
+
+For these rules, requests with the same credential and address are one client. Its connections that have read a large
+body to the end count as a second client, so they keep working beside others that never read.
 """
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import math
 import time
@@ -27,6 +32,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from raft_engine.common.tasks import wait_set
+from raft_engine.management.fair_queue import FairQueue, Ticket
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import ClientGoneError, Reply, Send
 from raft_engine.runtime.yielding import Turns
@@ -41,11 +47,13 @@ READS_BYTES_MAX: Final = 64 * 1024 * 1024
 STALLED_S: Final = 2.0
 """A client that has not taken `PIECE_BYTES` in this time has *stalled*."""
 STALLED_AMONG_MANY_S: Final = 0.25
-"""Replaces `STALLED_S` once half a budget was taken from stalled clients, until no reply waits any more."""
+"""Replaces `STALLED_S` for bodies that were queued, once half a budget was taken from stalled clients, until none waits."""
 SHORT_BYTES_MAX: Final = 1024 * 1024
 """A reply up to this size, such as any single value, passes the waiting replies if the budget has room for it."""
 QUEUE_SHARE: Final = 0.75
-"""The share of a budget that the other replies of `hold_in_turn` may fill."""
+"""The share of a budget that the replies of `hold_in_turn` may fill without passing."""
+PASSING_SHARE: Final = 0.1875
+"""The share for longer replies that pass, which is enough for two full pages. The rest remains for short replies."""
 ROOM_WITHIN_S: Final = 30.0
 """How long a reply may wait for room, unless its request has a timeout."""
 ROUND_BYTES: Final = 1024 * 1024
@@ -57,6 +65,9 @@ CROWD_COPY_BYTES: Final = 8 * 1024
 LARGE_BODY: Final = "raft_engine.large_body"
 """The key under which an ASGI message passes a `LargeBody` to this package's own server."""
 _PART_OVERHEAD_BYTES: Final = 192
+_MANY_CLIENTS: Final = 4
+"""While fewer clients have stalled, `STALLED_AMONG_MANY_S` applies only to them."""
+_READERS_MAX: Final = 4096
 _SAMPLE_BYTES: Final = 128
 _WARN_EVERY_S: Final = 60.0
 
@@ -106,6 +117,8 @@ class LargeBody:
     def __init__(self, budget: ReplyBudget, parts: list[_Part]) -> None:
         self.size_bytes = sum(len(part.data) for part in parts)
         self.parts = parts
+        self.ticket: Ticket | None = None
+        self.was_queued = False
         self._budget = budget
         self._index = self._offset = 0
         """The part with which the next piece begins, and the position in that part."""
@@ -113,6 +126,10 @@ class LargeBody:
         self._written_bytes = 0
         """How long the body was blocked, and how much was written, since its client last completed `PIECE_BYTES`."""
         self._interruption: asyncio.Timeout | None = None
+
+    @property
+    def client(self) -> Hashable:
+        return None if self.ticket is None else self.ticket.client
 
     async def send(self, outlet: Outlet) -> None:
         """Write the body as fast as its client reads.
@@ -132,6 +149,8 @@ class LargeBody:
             self._interruption = None
         if not self.parts:  # it was dropped, and this task ran before the interruption
             raise ClientGoneError
+        if self.ticket is not None and self.size_bytes > PIECE_BYTES:  # a smaller body may lie unread in the sockets
+            self._budget.note_reader(self.ticket.connection)
 
     async def _wait_for_client(self, outlet: Outlet) -> None:
         """Wait until the last piece is sent. The waits for small pieces add up, so that a trickle counts as a stall."""
@@ -202,10 +221,16 @@ class ReplyBudget:
         self._bodies: dict[LargeBody, None] = {}
         """All bodies, the oldest first."""
         self._parts: dict[Hashable, _Part] = {}
-        self._queue = asyncio.Lock()
+        self._passed: set[LargeBody] = set()
+        """The bodies in `PASSING_SHARE`."""
+        self._readers: dict[Hashable, None] = {}
+        """The connections that have read a body to its end, the latest last."""
+        self._numbers = itertools.count()
+        self._queue = FairQueue(1)
         self._queued = 0
         self._stalled_bytes = 0
         """The memory that was taken from stalled clients since the queue was last empty."""
+        self._stalled_clients: set[Hashable] = set()
         self._freed = asyncio.Event()
         self._warned_at = -math.inf
 
@@ -221,8 +246,20 @@ class ReplyBudget:
         self._bodies[body] = None
         return body
 
+    def ticket(self, credential: str, peer: Sequence[str | int] | None) -> Ticket:
+        """Return the ticket of a request that has just arrived. `peer` is its host and port, if they are known."""
+        host, port = peer or ("", 0)
+        connection = (host, port)
+        return Ticket(next(self._numbers), (credential, host, connection in self._readers), connection)
+
+    def note_reader(self, connection: Hashable) -> None:
+        self._readers.pop(connection, None)
+        self._readers[connection] = None
+        if len(self._readers) > _READERS_MAX:
+            del self._readers[next(iter(self._readers))]
+
     async def hold_in_turn(
-        self, read: Callable[[], Awaitable[Reply]], within_s: float | None = None
+        self, read: Callable[[], Awaitable[Reply]], ticket: Ticket, within_s: float | None = None
     ) -> tuple[Reply, LargeBody | None]:
         """Return the reply of `read`, with its body apart if that is large.
 
@@ -233,21 +270,25 @@ class ReplyBudget:
         """
         reply = await read()
         needed_bytes = self._needed_bytes(reply.body)
-        may_pass = len(reply.body) <= SHORT_BYTES_MAX and self.held_bytes + needed_bytes <= self.bytes_max
-        if not needed_bytes or may_pass or (self._has_room(needed_bytes) and not self._queued):
-            return self.hold_body_of(reply)
+        if not needed_bytes or (self._has_room(needed_bytes) and not self._queued):
+            return self._hold_for(ticket, reply)
+        if self.held_bytes + needed_bytes <= self.bytes_max:
+            if len(reply.body) <= SHORT_BYTES_MAX:
+                return self._hold_for(ticket, reply)
+            if self._may_pass(ticket, needed_bytes):
+                return self._hold_for(ticket, reply, passes=True)
         del reply
         if within_s is None:
             within_s = ROOM_WITHIN_S
         self._queued += 1
         try:
-            async with asyncio.timeout(within_s), self._queue:
+            async with asyncio.timeout(within_s), self._queue.place(ticket):
                 while True:
                     await self._make_room(needed_bytes)
                     reply = await read()
                     needed_bytes = self._needed_bytes(reply.body)
                     if not needed_bytes or self._has_room(needed_bytes):
-                        return self.hold_body_of(reply)
+                        return self._hold_for(ticket, reply, was_queued=True)
                     del reply
         except TimeoutError:
             detail = f"other clients' large replies have left no memory for this one within {within_s:g} s"
@@ -257,6 +298,23 @@ class ReplyBudget:
             self._queued -= 1
             if not self._queued:
                 self._stalled_bytes = 0
+                self._stalled_clients.clear()
+
+    def _may_pass(self, ticket: Ticket, needed_bytes: int) -> bool:
+        if sum(body.size_bytes for body in self._passed) + needed_bytes > self.bytes_max * PASSING_SHARE:
+            return False
+        return all(body.client != ticket.client for body in self._bodies)
+
+    def _hold_for(
+        self, ticket: Ticket, reply: Reply, *, passes: bool = False, was_queued: bool = False
+    ) -> tuple[Reply, LargeBody | None]:
+        reply, body = self.hold_body_of(reply)
+        if body is not None:
+            body.ticket = ticket
+            body.was_queued = was_queued
+            if passes:
+                self._passed.add(body)
+        return reply, body
 
     def hold_body_of(self, reply: Reply) -> tuple[Reply, LargeBody | None]:
         """Return a reply, with its body apart if that is large. Room is made as in `hold`."""
@@ -266,6 +324,7 @@ class ReplyBudget:
 
     def give_back(self, body: LargeBody) -> None:
         self._bodies.pop(body, None)
+        self._passed.discard(body)
         self.blocked.pop(body, None)
         for part in body.parts:
             part.users -= 1
@@ -306,15 +365,25 @@ class ReplyBudget:
 
     def _drop_stalled(self, needed_bytes: int) -> float:
         """Drop stalled bodies while there is no room. Return the seconds after which to look again."""
+        again_in_s = STALLED_AMONG_MANY_S
         for body in self._longest_blocked_first():
-            allowed_s = STALLED_S if self._stalled_bytes < self.bytes_max / 2 else STALLED_AMONG_MANY_S
-            left_s = self.blocked[body] + allowed_s - time.monotonic()
-            if left_s > 0 or self._has_room(needed_bytes):
-                return left_s
+            if self._has_room(needed_bytes):
+                break
+            left_s = self.blocked[body] + self._allowed_s(body) - time.monotonic()
+            if left_s > 0:
+                again_in_s = min(again_in_s, left_s)
+                continue
             held_before = self.held_bytes
             self._drop(body)
             self._stalled_bytes += held_before - self.held_bytes
-        return STALLED_AMONG_MANY_S
+            if len(self._stalled_clients) < _MANY_CLIENTS:
+                self._stalled_clients.add(body.client)
+        return again_in_s
+
+    def _allowed_s(self, body: LargeBody) -> float:
+        is_suspect = body.client in self._stalled_clients or len(self._stalled_clients) >= _MANY_CLIENTS
+        is_among_many = body.was_queued and is_suspect and self._stalled_bytes >= self.bytes_max / 2
+        return STALLED_AMONG_MANY_S if is_among_many else STALLED_S
 
     def _longest_blocked_first(self) -> list[LargeBody]:
         return sorted(self.blocked, key=self.blocked.__getitem__)

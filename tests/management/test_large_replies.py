@@ -20,6 +20,7 @@ from raft_engine.management import admission, large_replies
 from raft_engine.management.http import connection, flow, server
 from raft_engine.management.http.lingering_close import LingeringTransport
 from raft_engine.management.large_replies import AsgiOutlet, ReplyBudget
+from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import Reply
 from raft_engine.management.routes import encoded_changes
 from tests.management.wire import read_reply, request, until
@@ -177,7 +178,7 @@ def clock(monkeypatch):
 @pytest.mark.usefixtures("clock")
 async def test_clients_get_less_time_only_while_many_stall():
     async def blocked_for(blocked_s, mark):
-        _, body = await budget.hold_in_turn(AsyncMock(return_value=Reply(200, mark + VALUE)))
+        _, body = await budget.hold_in_turn(AsyncMock(return_value=Reply(200, mark + VALUE)), budget.ticket("", None))
         budget.blocked[body] = -blocked_s
         return body
 
@@ -194,6 +195,60 @@ async def test_clients_get_less_time_only_while_many_stall():
     await until(lambda: budget._queue.locked() or later.done())
     assert third.parts
     later.cancel()
+
+
+class TestBesideAStalledCrowd:
+    """The budget has room for twelve replies from the queue, and for three that pass."""
+
+    @pytest.fixture
+    def budget(self, monkeypatch):
+        monkeypatch.setattr(large_replies, "SHORT_BYTES_MAX", 0)
+        return ReplyBudget(16 * 401_000)
+
+    async def ask(self, budget, credential="crowd", peer=("host", 0)):
+        """Return the body of a reply that differs from all others, or None if it would have to wait."""
+        ticket = budget.ticket(credential, peer)
+        with suppress(ProblemError):
+            return (await budget.hold_in_turn(AsyncMock(return_value=Reply(200, b"%d" % ticket.number + VALUE)), ticket, 0))[
+                1
+            ]
+
+    async def fill(self, budget):
+        bodies = [await self.ask(budget) for _ in range(13)]
+        assert bodies.pop() is None
+        return bodies
+
+    @pytest.mark.parametrize("other", [{"credential": "shop"}, {"peer": ("elsewhere", 0)}, {"peer": ("host", 1)}])
+    async def test_another_client_or_a_known_reader_passes_with_one_reply_at_a_time(self, budget, other):
+        read = await self.ask(budget, peer=("host", 1))
+        await read.send(AsgiOutlet(AsyncMock()))
+        read.release()
+        await self.fill(budget)
+        for _ in range(5):
+            body = await self.ask(budget, **other)
+            assert await self.ask(budget, **other) is None
+            body.release()
+
+    async def test_those_that_pass_leave_room_for_short_replies(self, budget):
+        await self.fill(budget)
+        assert [bool(await self.ask(budget, name)) for name in "abcd"] == [True, True, True, False]
+
+    @pytest.mark.usefixtures("clock")
+    @pytest.mark.parametrize(
+        ("was_queued", "others", "stays"), [(False, "abc", True), (True, "", True), (True, "abc", False)]
+    )
+    async def test_a_slow_reader_keeps_its_time_unless_it_is_like_those_that_stall(self, budget, was_queued, others, stays):
+        queued = (await self.fill(budget))[:2]
+        slow = await self.ask(budget, "shop")
+        slow.was_queued = was_queued
+        budget.blocked[slow] = -1.5
+        for body in queued:
+            body.was_queued = True
+            budget.blocked[body] = -1
+        budget._stalled_bytes = budget.bytes_max
+        budget._stalled_clients = {queued[0].client, *others}
+        assert await self.ask(budget)
+        assert bool(slow.parts) == stays
 
 
 @pytest.mark.parametrize(("piece_s", "stalls"), [(0.5, True), (0.05, False)])

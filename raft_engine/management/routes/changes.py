@@ -183,7 +183,8 @@ class ChangeRoutes:
         else:  # the value need not be among the latest changes, so any number of such values may differ
             del item
             read = partial(self._read_again, scope, feed, key, wanted)
-            reply, state.large_body = await self._context.read_replies.hold_in_turn(read, room_within_s(query))
+            ticket = self._context.ticket(scope)
+            reply, state.large_body = await self._context.read_replies.hold_in_turn(read, ticket, room_within_s(query))
         return reply
 
     async def _read_again(self, scope: Scope, feed: Feed, key: bytes, wanted: Preconditions | None) -> Reply:

@@ -47,6 +47,7 @@ from raft_engine.kv.prefix_deletion import FIRST_KEYS, YIELD_S, Deletion, next_d
 from raft_engine.kv.store import KeyValueStore
 from raft_engine.management.authentication import Caller, check_again
 from raft_engine.management.context import Context
+from raft_engine.management.fair_queue import FairQueue
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
 from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
@@ -143,7 +144,7 @@ class KeyValueRoutes:
         self._mutation = msgspec.json.Decoder(schema.Mutation)
         self._changes = ChangeRoutes(context)
         self._writes_of_item = {"PUT": self._put, "PATCH": self._renew, "DELETE": self._delete}
-        self._scans = asyncio.Semaphore(SCANS_MAX)
+        self._scans = FairQueue(SCANS_MAX)
         self._turns = Turns(ROUND_BYTES)
         """Spreads the decoding of long bodies over rounds of the event loop, so that the engine runs in between."""
 
@@ -311,7 +312,7 @@ class KeyValueRoutes:
             store = self._context.node.store
             check_absence_is_proved(store)
             applied_before = store.last_applied.index
-            async with self._scans:
+            async with self._scans.place(self._context.ticket(scope)):
                 batch = await read_off_loop(
                     store, partial(next_deletion, store, keys.prefix, keys.after, keys.upto_revision, limit)
                 )
@@ -532,6 +533,7 @@ class KeyValueRoutes:
         most = LIST_MAX if packed is None else PACKED_MAX
         limit = parse_count(query["limit"], "limit", 1, most) if "limit" in query else LIST_DEFAULT
         expiry = read_expiry_scan(query, self._context.node.expiry.clock)
+        ticket = self._context.ticket(scope)
 
         def read_page(store: KeyValueStore) -> Reply:
             if packed is not None:
@@ -543,13 +545,13 @@ class KeyValueRoutes:
         async def read() -> Reply:
             await self._until_readable(query)
             store = self._context.node.store
-            async with self._scans:
+            async with self._scans.place(ticket):
                 check_absence_is_proved(store)
                 return await (
                     read_off_loop(store, partial(read_page, store)) if packed is None else in_thread(read_page, store)
                 )
 
-        reply, state_of(scope).large_body = await self._context.read_replies.hold_in_turn(read, room_within_s(query))
+        reply, state_of(scope).large_body = await self._context.read_replies.hold_in_turn(read, ticket, room_within_s(query))
         return reply
 
     async def _until_readable(self, query: dict[str, bytes], left_s: float | None = None) -> None:
