@@ -16,6 +16,7 @@ from raftctl.cluster.observation import Observation
 
 _DECLARATION: Final = b"# TYPE raft_client_polls "
 _SERIES: Final = re.compile(r'^raft_client_(\w+?)(?:_total)?\{credential="((?:[^"\\\n]|\\.)*)"\} (\d{1,30})$', re.MULTILINE)
+_REFUSED: Final = re.compile(rb"^raft_kv_refused_writes_total (\d{1,30})$", re.MULTILINE)
 
 Counts = dict[str, Counter[str]]
 """For each credential's name, its `reads`, `writes`, `written_bytes` and `polls`."""
@@ -39,10 +40,14 @@ class CredentialLoad(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Load(msgspec.Struct, frozen=True):
-    """The credentials, busiest first, and the nodes whose clients are missing from the figures."""
+    """The credentials, busiest first, and the nodes whose clients are missing from the figures.
+
+    `refused_writes` counts the writes of all clients that were refused for lack of disk space.
+    """
 
     credentials: Sequence[CredentialLoad]
     missing_nodes: Sequence[int]
+    refused_writes: int = 0
 
 
 def counts_in(metrics: bytes) -> Counts | None:
@@ -87,7 +92,8 @@ class LoadMeter:
         credentials = [_credential_load(name, totals[name], growth.get(name), passed_s) for name in sorted(totals)]
         credentials.sort(key=lambda one: (one.requests_per_s, one.polls, one.written_bytes), reverse=True)
         nodes = {report.node_id for report in observed.nodes if report.node_id is not None}
-        return Load(credentials, sorted(nodes - {node for node, _, _ in present}))
+        refused = sum(int(count) for node, _, _ in present for count in _REFUSED.findall(metrics[node]))
+        return Load(credentials, sorted(nodes - {node for node, _, _ in present}), refused)
 
 
 def _credential_load(name: str, total: Counter[str], growth: Counter[str] | None, passed_s: float) -> CredentialLoad:

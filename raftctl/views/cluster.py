@@ -345,15 +345,22 @@ def run_lines(run: RunSummary | None, observed: Observation, dead_run: str | Non
 def alarm_lines(observed: Observation, run: RunSummary | None = None) -> list[Part]:
     """Return a line for each alarm, followed by its fix. Alarms that a step of `run` is expected to cause are left out.
 
+    A failed engine's error is already in the table, and its fix is printed once, so that the status fits on a screen.
     The last lines name the attributes of a replicated class that are set aside.
     """
     lines: list[Part] = []
+    fixed_first: dict[str, int] = {}
     for status in observed.statuses:
         for alarm in status.alarms:
             if is_planned(run, status, alarm):
                 continue
-            lines.append(printable(f"alarm: node {status.node_id}: {alarm.code}: {alarm.detail}"))
-            if alarm.hint:
+            is_in_table = alarm.code == "engine_failed" and alarm.detail == status.fatal
+            detail = "see the note above" if is_in_table else alarm.detail
+            first = fixed_first.setdefault(alarm.hint, status.node_id) if is_in_table else status.node_id
+            if first != status.node_id:
+                detail += f", and the fix for node {first}"
+            lines.append(printable(f"alarm: node {status.node_id}: {alarm.code}: {detail}"))
+            if alarm.hint and first == status.node_id:
                 lines.append(Labelled("  fix: ", workable(observed, alarm.advice, run)))
     if aside := observed.set_aside:
         lines += [printable(f"set aside: {aside.detail}"), Labelled("  fix: ", Advice(printable(aside.hint)))]

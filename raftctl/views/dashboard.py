@@ -102,6 +102,7 @@ def _event_lines(events: Sequence[str], height: int) -> list[Line]:
 def _load_lines(load: Load, width: int, height: int) -> list[Line]:
     """Return a table of the busiest credentials, in at most `height` lines. Return nothing if no row fits."""
     notes = [_not_counted(load)] if load.missing_nodes else []
+    notes += _refusals(load)
     room = height - len(notes) - 2  # an empty line and the titles
     if len(load.credentials) > room:
         room -= 1
@@ -136,7 +137,11 @@ def _load_phrases(load: Load) -> list[str]:
     ]
     if phrases and load.missing_nodes:
         phrases.append(_not_counted(load))
-    return phrases
+    return phrases + _refusals(load)
+
+
+def _refusals(load: Load) -> list[str]:
+    return [f"{counted(load.refused_writes, 'write')} refused so far for lack of disk space"] if load.refused_writes else []
 
 
 def _not_counted(load: Load) -> str:

@@ -388,3 +388,11 @@ def test_the_wide_status_has_the_durations_of_syncs_and_round_trips(cluster, raf
     cluster.nodes[2]["sync_ms"] = 0.3
     cluster.target(2)["round_trip_ms"] = 80.2
     assert "<1 ms 80 ms" in " ".join(raftctl("status -o wide").out.split())
+
+
+def test_failed_engines_repeat_neither_their_errors_nor_their_fix(cluster, raftctl):
+    alarm = {"code": "engine_failed", "detail": "ENOSPC", "hint": "read the log"}
+    for node in (2, 3):
+        cluster.nodes[node].update(state="shutdown", fatal="ENOSPC", alarms=[alarm])
+    shown = raftctl("status").out
+    assert [shown.count(text) for text in alarm.values()] == [2, 2, 1]

@@ -71,7 +71,15 @@ def test_json_names_the_nodes_that_are_not_counted(cluster, raftctl, other):
     assert raftctl("top --count 1 -o json").data["load"] == {
         "credentials": [{"name": "a", "reads": 1, "writes": 2, "written_bytes": 1024, "polls": 1, **rates}],
         "missing_nodes": [2, 3],
+        "refused_writes": 0,
     }
+
+
+def test_refused_writes_are_summed_over_the_nodes(cluster, observe, raftctl):
+    refusing = metrics(a=1) + b"\nraft_kv_refused_writes_total 4\n"
+    assert screen(observe(), {1: refusing, 2: refusing, 3: metrics()})[-1].startswith("8 writes refused")
+    cluster.answers("/metrics", httpx.Response(200, content=refusing), method="GET", node=1)
+    assert "4 writes refused" in raftctl("top --count 1").out
 
 
 def test_the_load_of_older_nodes_is_unknown(observe):
