@@ -138,11 +138,13 @@ class LeftOut(msgspec.Struct, frozen=True):
     """A selected node that the command cannot serve.
 
     `why` is a sentence that gives the reason. `later` is the command to run once the node is ready.
+    `instead` replaces that command if the node needs something else, after which the command may be refused.
     """
 
     node: int
     why: str
     later: Command
+    instead: Hint = ""
 
 
 def wait_s(session: Session) -> float:

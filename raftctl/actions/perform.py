@@ -175,7 +175,12 @@ def _show_results_and_skipped(
     if not outcome.results:
         return
     skipped_after_failure = [
-        LeftOut(node, f"node {node} failed ({error.message})", later.with_options(node=node))
+        LeftOut(
+            node,
+            f"node {node} failed ({error.message})",
+            later.with_options(node=node),
+            instead=error.hint if error.code == "storage_failed" else "",
+        )
         for node, error in outcome.failed.items()
     ]
     for one in skipped_after_failure:
@@ -193,7 +198,7 @@ def _explain_or_approve(session: Session, actions: Sequence[Action]) -> bool:
 
 
 def _warn_of_skipped(session: Session, one: LeftOut) -> None:
-    session.output.warn(f"{one.why}, and is skipped", "once it is ready", one.later)
+    session.output.warn(f"{one.why}, and is skipped", one.instead or Advice("once it is ready", one.later))
 
 
 def perform_in_turn(session: Session, whole: Action, steps: Sequence[Callable[[], Action]]) -> None:

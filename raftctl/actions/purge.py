@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from raftctl.actions import requests
 from raftctl.actions.action import Action, expectation, wait_s
 from raftctl.actions.triggers import foreseen, reachable_status, snapshot
+from raftctl.checks.space_rules import space_after_purge
 from raftctl.checks.trigger_rules import purge_rules
 from raftctl.cluster.models import ActionReply, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
@@ -104,6 +105,7 @@ def purge_log(
         extent = extent.after_snapshot
 
     findings = purge_rules(observed, status, extent.wanted_upto, strict=strict, everywhere=everywhere)
+    findings += space_after_purge(observed, status, extent.reachable_upto, _left_behind(observed, status, extent))
     starts_engine = status.full_disk is not None
     if not extent.is_done and status.is_started and not starts_engine:
         findings += foreseen(session, observed, status)
@@ -166,6 +168,14 @@ def _takes_snapshot(extent: Extent, *, is_requested: bool, may_offer: bool) -> b
     return may_offer and not is_served_by_present_snapshot
 
 
+def _left_behind(observed: Observation, status: NodeStatus, extent: Extent) -> list[int]:
+    """Return the nodes to which this node would have to send a snapshot after the purge."""
+    log_ends = {other: target.matching for other, target in (status.replication or {}).items()}
+    if observed.leader is None and any(one.full_disk is not None for one in observed.statuses):  # this node may lead next
+        log_ends = {one.node_id: one.last_log for one in observed.statuses if one.last_log is not None}
+    return [other for other, end in log_ends.items() if index_of(end) < extent.reachable_upto]
+
+
 # -- wording ---------------------------------------------------------------------------------------
 
 
@@ -184,11 +194,7 @@ def _steps(observed: Observation, status: NodeStatus, extent: Extent) -> list[st
     if extent.is_done:
         return [f"node {node}: already purged up to {extent.purged}; only spare files of the log are deleted"]
     steps = [f"node {node}: {_deletion(extent)}"]
-    log_ends = {other: target.matching for other, target in (status.replication or {}).items()}
-    if status.full_disk is not None and observed.leader is None:  # this node may lead once it is back
-        log_ends = {one.node_id: one.last_log for one in observed.statuses if one.last_log is not None}
-    behind = [other for other, end in log_ends.items() if index_of(end) < extent.reachable_upto]
-    if behind:
+    if behind := _left_behind(observed, status, extent):
         steps.append(f"{node_list(behind, 'still needs', 'still need')} these entries and will receive a snapshot instead")
     return steps
 

@@ -10,7 +10,7 @@ from raftctl.advice import Advice, Command, Hint
 from raftctl.checks.findings import Finding, finding, warning
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.limits import SPACE_RESERVE_BYTES
-from raftctl.cluster.models import KeyValueCounts, NodeStatus
+from raftctl.cluster.models import KeyValueCounts, NodeStatus, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.text import human_bytes
 
@@ -66,6 +66,22 @@ def space_for_fewer_voters(observed: Observation, voters: Collection[int]) -> li
             threshold = f"at least {human_bytes(needed)}"
             warnings.append(warning("space", f"{measured} may refuse puts or stop", threshold, overridable=True))
     return warnings[:1]
+
+
+def space_after_purge(observed: Observation, source: NodeStatus, upto: int, behind: Collection[int]) -> list[Finding]:
+    """Warn of the nodes in `behind` that the purge of `source` leaves in need of a snapshot, which may not fit."""
+    warnings = []
+    for target in observed.statuses:
+        node, free, log_end = target.node_id, target.free_bytes, index_of(target.last_log)
+        if node not in behind or free is None or not max(1, index_of(source.purged)) <= log_end < upto:
+            continue
+        # A stopped engine does not report the size of its data, so any full disk counts as too small.
+        if target.full_disk is not None or free < _needed(source, target).on_target:
+            measured = (
+                f"node {node} will need a whole snapshot, which may not fit into its {human_bytes(free)} of free space"
+            )
+            warnings.append(warning("space", measured, f"more space on node {node}, or --upto {log_end}", overridable=True))
+    return warnings
 
 
 # -- sizes -----------------------------------------------------------------------------------------

@@ -399,7 +399,9 @@ def _frees_space(status: NodeStatus, disk: FullDisk) -> Finding:
     )
     if free >= disk.needed_bytes:
         return finding("frees-space", True, f"node {node} has {human_bytes(free)} free", required)
-    return finding("frees-space", False, measured, required, hint=to_make_space(free, disk.needed_bytes))
+    return finding(
+        "frees-space", False, measured, required, hint=f"on node {node}, {to_make_space(free, disk.needed_bytes)}"
+    )
 
 
 def _engine_runs(status: NodeStatus) -> bool:

@@ -14,6 +14,7 @@ from raftctl.actions.etcd import election as etcd_election
 from raftctl.actions.perform import default_node_with_warning, offer_to_script, perform, perform_on_fit
 from raftctl.actions.settling import settled_plan
 from raftctl.advice import Advice, Command, see
+from raftctl.checks.findings import Finding, enforce
 from raftctl.checks.leader_fitness import best_successor
 from raftctl.checks.preferred_leader import preference
 from raftctl.checks.recovery_advice import no_leader
@@ -248,6 +249,7 @@ def purge_log(
                 session, observed, [plan(one, snapshots=True) for one in served], is_default_node=is_default_node
             )
     if everywhere:
+        _check_any_disk_gains(session, observed, actions)
         for_skipped_node = Command("purge-log", upto=upto, strict=strict, snapshot=snapshots, yes=True)
         _perform_on_all(session, observed, actions, for_skipped_node, strict=strict)
     else:
@@ -352,13 +354,28 @@ def _perform_on_all(
 
     refusals = _skippable_refusals(observed, actions, strict=strict)
     refused_members = [node for node in observed.membership.members if node in refusals]
-    refused = [LeftOut(node, refusals[node], suggestion.with_options(node=node)) for node in refused_members]
+    refused = [_refused_node(node, refusals[node], suggestion) for node in refused_members]
 
     remaining_actions = [one for one in actions if one.node not in refusals]
     perform_on_fit(session, remaining_actions, unfit + refused, suggestion, strict=strict)
 
 
-def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, strict: bool) -> dict[int, str]:
+def _refused_node(node: int, found: Finding, suggestion: Command) -> LeftOut:
+    return LeftOut(node, found.measured, suggestion.with_options(node=node), found.hint if _frees_nothing(found) else "")
+
+
+def _frees_nothing(found: Finding) -> bool:
+    return found.rule == "frees-space" and found.verdict.refuses
+
+
+def _check_any_disk_gains(session: Session, observed: Observation, purges: Sequence[Action]) -> None:
+    """Refuse with the space that each node needs, if no purge can free any. A dry run shows every node's rules anyway."""
+    stuck = [found for one in purges for found in one.findings if _frees_nothing(found)]
+    if len(stuck) == len(purges) and not session.flags.dry_run and not session.explains:
+        enforce(stuck, f"purge the logs of cluster {observed.cluster}")
+
+
+def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, strict: bool) -> dict[int, Finding]:
     """Return the nodes to skip because they are down and a rule refuses their action, each with the reason.
 
     Any other refusal stops the whole command. On a node that is up, the operator can follow the rule's hint at once.
@@ -371,7 +388,7 @@ def _skippable_refusals(observed: Observation, actions: Sequence[Action], *, str
             continue
         for found in action.findings:
             if found.verdict.refuses:
-                refusals[action.node] = found.measured
+                refusals[action.node] = found
     if len(refusals) == len(actions):
         return {}  # no node would be left to act on
     return refusals

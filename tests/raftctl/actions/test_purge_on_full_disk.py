@@ -46,9 +46,30 @@ def test_the_plan_names_a_node_that_will_need_a_snapshot(cluster, raftctl):
     assert "node 3 still needs" in str(raftctl(f"{PURGE} --node 1 --dry-run").data)
 
 
+@pytest.mark.parametrize(
+    ("full", "missing", "free", "warnings"),
+    [((1, 2, 3), 1, MIB, 1), ((2, 3), 1, MIB, 1), ((1, 2), 1, MIB, 1), ((1, 2), 1, 999 * MIB, 0), ((1, 2, 3), 0, MIB, 0)],
+)
+def test_a_script_is_warned_of_a_snapshot_that_may_not_fit(cluster, raftctl, full, missing, free, warnings):
+    fill(cluster, *full)
+    covered = cluster.nodes[1]["snapshot"]
+    log_end = covered["index"] - missing
+    cluster.nodes[3] |= {"last_log": covered | {"index": log_end}, "free_bytes": free}
+    assert raftctl(f"{PURGE} --all --yes").out.count(f"on node 3, or --upto {log_end}") == warnings
+
+
+def test_a_skipped_node_is_advised_space_and_no_second_purge(cluster, raftctl):
+    fill(cluster, 1, 3)
+    fill(cluster, 2, purgeable=0)
+    shown = raftctl(f"{PURGE} --all --yes", code=10).out
+    assert ("60.0 MiB" in shown, "--node 2" in shown) == (True, False)
+
+
 def test_with_nothing_to_free_the_refusal_names_the_missing_space(cluster, raftctl):
     fill(cluster, 1, 2, 3, purgeable=0)
-    assert "60.0 MiB" in raftctl(f"{PURGE} --all --yes", code=5).error["hint"]
+    cluster.nodes[3]["free_bytes"] = MIB
+    hint = raftctl(f"{PURGE} --all --yes", code=5).error["hint"]
+    assert all(part in hint for part in ("node 1", "node 2", "node 3", "60.0 MiB", "63.0 MiB"))
     assert not cluster.mutations
 
 
