@@ -154,16 +154,16 @@ class RebuildPacer(ReadPacer):
     def begin_step(self) -> None:
         super().begin_step()
         self._computed_before_s = time.thread_time()
-        self._disk_reads_before = _disk_reads()
+        self._disk_reads_before = disk_reads()
 
     def _pause_after(self, took_s: float, factor: float) -> float:
-        has_used_disk = _disk_reads() > self._disk_reads_before
+        has_used_disk = disk_reads() > self._disk_reads_before
         worked_s = took_s if has_used_disk else min(took_s, time.thread_time() - self._computed_before_s)
         waited_s = took_s - worked_s
         return factor * worked_s - waited_s
 
 
-def _disk_reads() -> int:
+def disk_reads() -> int:
     """Return how many blocks this thread has read from a disk. Systems other than Linux count the whole process."""
     return resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)).ru_inblock
 

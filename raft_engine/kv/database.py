@@ -49,6 +49,7 @@ from raft_engine.kv.connections import (
     raise_translated,
     require_checksums,
 )
+from raft_engine.kv.read_ahead import BackwardReadAhead
 from raft_engine.kv.tables import (  # noqa: F401 (released programs may import all of these from here)
     FORMAT,
     ROWS_PER_STATEMENT,
@@ -91,6 +92,9 @@ between pages from different commits. The cache has to hold one page for each of
 """
 _STEPS_PER_PAUSE: Final = 10_000
 """How many pages or instructions SQLite's check handles between two pauses. Each pause needs the GIL."""
+_PAGE_BYTES: Final = 4096
+_LARGE_ROWS_PER_PAGE: Final = 8
+"""SQLite keeps about an eighth of a page of a large row in the table, and the rest in overflow pages."""
 VACUUM_PAGES: Final = 256
 """The most pages by which one commit shrinks the file: 1 MiB."""
 _CLOSED_DESCRIPTOR: Final = -1
@@ -658,17 +662,30 @@ class Pinned:
         has_checksums = self.meta.format != UNCHECKED_FORMAT
         checks = ["quick_check(1)", "integrity_check(remembered)"] if has_checksums else ["integrity_check(1)"]
         pacer = ReadPacer()
+        # SQLite does not count overflow pages as steps, so large values need more frequent pauses.
+        overflow_pages_per_row = self.meta.data_bytes // max(1, self.meta.key_count) // _PAGE_BYTES
+        steps_per_pause = max(1, _STEPS_PER_PAUSE // (1 + overflow_pages_per_row))
+        pages_per_pause = steps_per_pause * (1 + _LARGE_ROWS_PER_PAGE * overflow_pages_per_row)
 
         def pause_or_abort() -> bool:
             """Pause for clients. SQLite aborts its check if the result is true."""
             pacer.pause()
             return bool(self._why_closed)
 
+        def between_steps() -> bool:
+            read_ahead.begin_step()
+            return pause_or_abort()
+
         for check in checks:
-            with self._reading("checking the state machine"):
-                self.connection.set_progress_handler(pause_or_abort, _STEPS_PER_PAUSE)
-                finding = str(self.connection.execute(f"PRAGMA {check}").fetchall()[0][0])
-                self.connection.set_progress_handler(None)
+            with (
+                self._reading("checking the state machine"),
+                closing(BackwardReadAhead(self.connection, pages_per_pause, pause_or_abort)) as read_ahead,
+            ):
+                self.connection.set_progress_handler(between_steps, steps_per_pause)
+                try:
+                    finding = str(self.connection.execute(f"PRAGMA {check}").fetchall()[0][0])
+                finally:
+                    self.connection.set_progress_handler(None)
             if finding != "ok":
                 self._raise_finding(finding)
 

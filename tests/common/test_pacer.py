@@ -82,7 +82,7 @@ def test_a_read_gets_half_of_the_time_however_late_the_event_loop_is(machine, mo
 def test_a_rebuild_counts_its_wait_for_a_processor_as_a_pause(machine, monkeypatch, computed_ms, blocks_read, pause_ms):
     used = SimpleNamespace(seconds=7.0, blocks=100)
     pacer.time.thread_time = lambda: used.seconds
-    monkeypatch.setattr(pacer, "_disk_reads", lambda: used.blocks)
+    monkeypatch.setattr(pacer, "disk_reads", lambda: used.blocks)
     monkeypatch.setattr(pacer, "threading", SimpleNamespace(Event=lambda: SimpleNamespace(wait=machine.paused.append)))
     machine.ticks(10, applied=1, late_ms=8)
     for step_s in pacer.paced([0.004, 0.004], pacer.RebuildPacer()):

@@ -1,10 +1,10 @@
-"""Shows a function each read that one connection makes from its write-ahead log, before SQLite uses the bytes.
+"""Shows a function each read that one connection makes from one of its files, before SQLite uses the bytes.
 
 A VFS in Python (`verifying_vfs.py`) would make the writing thread wait for the GIL at every read and write of
-every file. This hook replaces only the method `xRead` of the log's file, and only for the duration of a `with` block.
+every file. This hook replaces only the method `xRead` of that file, and only for the duration of a `with` block.
 It relies on two structures of SQLite's public interface, whose layout is fixed.
 
-Source: sqlite.org/c3ref/file.html, io_methods.html, c_fcntl_begin_atomic_write.html (SQLITE_FCNTL_JOURNAL_POINTER).
+Source: sqlite.org/c3ref/file.html, io_methods.html, c_fcntl_begin_atomic_write.html (the two file controls below).
 """
 
 from __future__ import annotations
@@ -18,18 +18,22 @@ from typing import Final
 
 import apsw
 
+LOG_FILE: Final = apsw.SQLITE_FCNTL_JOURNAL_POINTER
+DATABASE_FILE: Final = apsw.SQLITE_FCNTL_FILE_POINTER
 _Read: Final = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_int64)
 """The type of `xRead(file, buffer, amount, offset)`. A call of such a function releases the GIL."""
 
 
 class _Methods(ctypes.Structure):
-    """Version 1 of `sqlite3_io_methods`. Later versions append methods that SQLite calls only for a database file."""
+    """Version 3 of `sqlite3_io_methods`. Earlier versions end before the fields of later ones."""
 
     _fields_ = (
         ("version", ctypes.c_int),
         ("close", ctypes.c_void_p),
         ("read", ctypes.c_void_p),
         ("others", ctypes.c_void_p * 10),
+        ("of_version_2", ctypes.c_void_p * 4),
+        ("of_version_3", ctypes.c_void_p * 2),
     )
 
 
@@ -58,15 +62,17 @@ def _are_callbacks_allowed() -> bool:
 
 
 @contextmanager
-def hooked_reads(connection: apsw.Connection, check: Callable[[bytes, int], None], *, once: bool = False) -> Iterator[None]:
-    """Call `check` with the bytes and the offset of each read from the log, or with `once` only of the first read.
+def hooked_reads(
+    connection: apsw.Connection, check: Callable[[bytes, int], None], *, once: bool = False, of: int = LOG_FILE
+) -> Iterator[None]:
+    """Call `check` with the bytes and the offset of each read from a file, or with `once` only of the first read.
 
     If `check` raises an error, the read fails, and the `with` block raises that error. The connection must have
-    opened its log, and no other thread may use the connection meanwhile.
+    opened the file, and no other thread may use the connection meanwhile.
     """
-    file = _log_file_of(connection)
+    file = _file_of(connection, of)
     original_methods = file.methods
-    methods = _Methods.from_buffer_copy(_Methods.from_address(original_methods))
+    methods = _copy_methods(file)
     original_read = _Read(methods.read)
     errors: list[BaseException] = []
 
@@ -83,7 +89,6 @@ def hooked_reads(connection: apsw.Connection, check: Callable[[bytes, int], None
         return code
 
     callback = _Read(read)  # this reference keeps the callback alive
-    methods.version = 1
     methods.read = ctypes.cast(callback, ctypes.c_void_p).value
     file.methods = ctypes.addressof(methods)
     try:
@@ -94,9 +99,34 @@ def hooked_reads(connection: apsw.Connection, check: Callable[[bytes, int], None
             raise errors[0]
 
 
-def _log_file_of(connection: apsw.Connection) -> _File:
+def prefetcher(connection: apsw.Connection, size_bytes: int) -> Callable[[int], None]:
+    """Return a function that reads so many bytes of the database at an offset, and discards them and any error.
+
+    The function bypasses later hooks, and releases the GIL. It uses SQLite's own descriptor, because closing a second
+    one would release the locks of the whole process.
+    """
+    file = _file_of(connection, DATABASE_FILE)
+    read = _Read(_copy_methods(file).read)
+    buffer = ctypes.create_string_buffer(size_bytes)
+
+    def prefetch(offset: int) -> None:
+        read(ctypes.addressof(file), buffer, size_bytes, offset)
+
+    return prefetch
+
+
+def _copy_methods(file: _File) -> _Methods:
+    methods = _Methods()
+    version = min(_Methods.from_address(file.methods).version, 3)
+    sizes = {1: _Methods.of_version_2.offset, 2: _Methods.of_version_3.offset, 3: ctypes.sizeof(_Methods)}
+    ctypes.memmove(ctypes.addressof(methods), file.methods, sizes[version])
+    methods.version = version
+    return methods
+
+
+def _file_of(connection: apsw.Connection, file_control: int) -> _File:
     pointer = ctypes.POINTER(_File)()
-    connection.file_control("main", apsw.SQLITE_FCNTL_JOURNAL_POINTER, ctypes.addressof(pointer))
+    connection.file_control("main", file_control, ctypes.addressof(pointer))
     file = pointer.contents
-    assert file.methods, "the connection has opened its write-ahead log"
+    assert file.methods, "the connection has opened the file"
     return file
