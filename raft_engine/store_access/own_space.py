@@ -114,11 +114,11 @@ class OwnSpace:
         self.report = space.report(max(surplus for _, surplus in self._recent))
 
         if _is_near(space):
-            self._log._want_spare(is_wanted=False)  # noqa: SLF001 (a subclass of the log may have any public name)
+            self._data_dir.want_spare(is_wanted=False)
             if not was_freeing and space.reclaimable_bytes + space.unwritten_bytes > _MIB // 2:
                 self._freeing = asyncio.create_task(self._free(space), name="raft-space-freeing")
         elif not _is_near(space, less_bytes=2 * SEGMENT_BYTES):
-            self._log._want_spare(is_wanted=True)  # noqa: SLF001
+            self._data_dir.want_spare(is_wanted=True)
 
     def _read_space(self, allows_rejoin: bool) -> Space | None:
         """Measure the disk, in a thread. Return None if its file system reports no size."""
@@ -128,7 +128,7 @@ class OwnSpace:
             key_count, data_bytes, unwritten_bytes, reclaimable_bytes = store.footprint()
         else:
             key_count, data_bytes, unwritten_bytes, reclaimable_bytes = store.key_count, store.data_bytes, 0, 0
-        reclaimable_bytes += self._log._spare_bytes()  # noqa: SLF001
+        reclaimable_bytes += self._data_dir.spare_bytes()
         snapshot_bytes = outdated_bytes = 0
         copies = COPIES
         if not (store.is_on_disk and allows_rejoin and self._snapshots.keeps_points):
@@ -150,7 +150,7 @@ class OwnSpace:
         """
         kept = [meta.size_bytes for meta in self._snapshots.kept() if not meta.is_point]
         growth_bytes = max(0, self._data_dir.snapshots_to_keep * state_bytes - sum(kept))
-        needed_bytes = max(0, state_bytes + growth_bytes - self._snapshots._building_bytes())  # noqa: SLF001
+        needed_bytes = max(0, state_bytes + growth_bytes - self._data_dir.building_bytes())
         outdated_bytes = kept[0] - state_bytes if len(kept) == self._data_dir.snapshots_to_keep == 1 else 0
         return needed_bytes, outdated_bytes if outdated_bytes > max(4 * _MIB, state_bytes // 4) else 0
 

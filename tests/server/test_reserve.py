@@ -161,7 +161,7 @@ async def test_a_large_deletion_waits_for_the_purge_that_the_next_segment_needs(
     node = cluster.nodes[1]
     data = encode_operations([Delete(bytes(1000))] * 20)
     with monkeypatch.context() as patch:
-        patch.setattr(node.reserve.own, "_log", Mock(sizes=lambda: [(1, 0), (2, 0)], _spare_bytes=int))
+        patch.setattr(node.reserve.own, "_log", Mock(sizes=lambda: [(1, 0), (2, 0)]))
         assert (await node.reserve.admit(data, timeout_s=0)).code == "overloaded"
     assert await node.reserve.admit(data) is None
 

@@ -511,6 +511,21 @@ class DataDir:
         log = self._log
         return None if log is None else log._file_bytes()  # noqa: SLF001 (a subclass of the log may have any public name)
 
+    def spare_bytes(self) -> int:
+        """Return the size of the log's spare files, or 0 while the stores are closed."""
+        log = self._log
+        return 0 if log is None else log._spare_bytes()  # noqa: SLF001 (as in `log_bytes`)
+
+    def want_spare(self, *, is_wanted: bool) -> None:
+        """Allow or forbid the open log to prepare a segment before it is needed."""
+        if (log := self._log) is not None:
+            log._want_spare(is_wanted=is_wanted)  # noqa: SLF001 (as in `log_bytes`)
+
+    def building_bytes(self) -> int:
+        """Return the size of the snapshot that is being written, or 0 while the stores are closed."""
+        snapshots = self._snapshots
+        return 0 if snapshots is None else snapshots._building_bytes()  # noqa: SLF001 (as in `log_bytes`)
+
     def free_bytes(self) -> int:
         """Return how much an ordinary user can still write on this disk; 0 if the disk does not
         report it.
