@@ -51,7 +51,8 @@ def open_raft(
 ) -> SyncRaft:
     """Open or create a data directory, and run its node in a thread.
 
-    Only one process can open a directory. Other processes use `connect`.
+    Only one process can open a directory. Other processes use `connect`. On a full disk, the call behaves like
+    `raft_engine.open_raft`.
 
     Args:
         directory: The node's data directory.

@@ -24,7 +24,7 @@ from raft_engine.commands.path_arguments import written_path
 from raft_engine.commands.service_manager import READY, STOPPING, feed_watchdog, notify, sandbox_hint
 from raft_engine.common.signals import defer_hangup, had_hangup
 from raft_engine.errors import Damaged, RaftError, StorageError, StorageFailed, WrongDirectory
-from raft_engine.lifecycle.retries import is_disk_full, may_pass
+from raft_engine.lifecycle.retries import STAY_HINT, is_disk_full, may_pass, stays_on_full_disk
 from raft_engine.node_config import NodeConfig, load_node_config
 
 SUMMARY: Final = "Run a node in the foreground."
@@ -84,8 +84,8 @@ def run(options: argparse.Namespace) -> int:
         return _serve(options)
     except (StorageError, StorageFailed) as error:
         hint = sandbox_hint(os.environ) if _failed_with(error, "EROFS") else ""
-        if is_disk_full(error) and os.environ.get("RAFT_ENGINE_STAY_ON_FULL_DISK") != "1":
-            hint = "to free the space of the log, start the node with RAFT_ENGINE_STAY_ON_FULL_DISK=1, and purge its log"
+        if is_disk_full(error) and not stays_on_full_disk():
+            hint = STAY_HINT
         log_failure(f"{error}; {hint}" if hint else str(error), options.log_format)
         # `DIRECTORY` tells the service manager not to restart the node. That would be wrong for an error that may
         # pass, such as a disk that is still full at the first restart.
@@ -241,7 +241,7 @@ async def _run_node(config: NodeConfig, options: argparse.Namespace) -> bool:
         settings_file=SettingsFile(options.config, NextStart(options.config, config, options.state_machine).check),
         ends_on_failure=options.exit_on_failure,
         stays_on_damage=options.stay_on_damage,
-        stays_on_full_disk=os.environ.get("RAFT_ENGINE_STAY_ON_FULL_DISK") == "1",
+        stays_on_full_disk=stays_on_full_disk(),
     )
     loop.add_signal_handler(signal.SIGHUP, node.read_security)
     if had_hangup():  # the files may have changed after they were read

@@ -64,6 +64,9 @@ async def _purge_and_start(member: Member, upto: int) -> TriggerOutcome:
     except Fatal as error:
         if not is_disk_full(member.error):
             raise Fatal(f"{done}, and the engine does not run: {error}") from error
+        if member.final_failure():
+            message = f"{done}, but the state machine cannot continue in this process"
+            raise StorageFailed(message, hint="restart the process of this node") from error
         advice = to_make_space(await in_thread(member.data_dir.free_bytes), needed)
         raise StorageFailed(f"{done}, and the disk is still too full for the engine", hint=advice) from error
 

@@ -21,7 +21,8 @@ Who acts on the error depends on the kind of start:
 - A start in the background (`_replace_engine`) follows the table, and reports a final failure through `on_failure`.
 - A requested start (`start_raft`) raises every error to its caller, and plans no retry.
 
-While a full disk keeps the engine stopped, an operator may purge the log (`purge_full_disk`).
+While a full disk keeps the engine stopped, an operator may purge the log (`purge_full_disk`). The purge starts
+the engine unless the failure is final, as that of an application's state machine may be (`StateMachineFullError`).
 
 Source: docs/internals/design.md; docs/rejoin.md.
 """
@@ -229,7 +230,7 @@ class Member:
     @property
     def full_disk(self) -> FullDisk | None:
         """The state of the files if only a full disk keeps the engine from running, and otherwise None."""
-        if self.final_failure():
+        if self.final_failure() and not is_disk_full(self.error):
             return None
         if self.raft is not None:  # a failed engine takes a moment to end
             return FullDisk() if is_disk_full(self.error) else None
@@ -389,8 +390,11 @@ class Member:
                     self._end_retries()
                     self._handle_failed_restart(error)
                 raise
-            self._cancel_retry()
-            await self._start_unattended()
+            if self.final_failure():
+                await self._note_if_disk_full(self._error)
+            else:
+                self._cancel_retry()
+                await self._start_unattended()
             return freed
 
     async def _note_if_disk_full(self, error: Exception | None) -> None:
@@ -536,6 +540,7 @@ class Member:
                 await self._note_if_disk_full(error)
                 raise
             self._end_retries()
+            await self._note_if_disk_full(error)
             if self._is_first_start:  # the caller decides whether the process goes on at all
                 raise
             damage = self._as_rebuildable_damage(error)

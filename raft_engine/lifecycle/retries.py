@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 
 from raft_engine.errors import StorageFailed
@@ -11,6 +12,19 @@ PAUSE_MAX_S = 30.0
 CALM_S = 30.0
 """A failure this long after the last attempt counts as a new one, and gets the shortest pause."""
 _NO_SPACE = ("ENOSPC", "EDQUOT", "SQLITE_FULL", "SQLITE_IOERR_SHMSIZE")
+STAY_HINT = "to free the space of the log, start the node with RAFT_ENGINE_STAY_ON_FULL_DISK=1, and purge its log"
+
+
+class StateMachineFullError(StorageFailed):
+    """An application's state machine has found no space. Its own exception is the cause.
+
+    The log may be purged even without `may_pass`, because the snapshot was durable before this failure.
+    """
+
+
+def stays_on_full_disk() -> bool:
+    """Return whether the environment asks the node to wait for space instead of giving up."""
+    return os.environ.get("RAFT_ENGINE_STAY_ON_FULL_DISK") == "1"
 
 
 def may_pass(error: BaseException | None) -> bool:
@@ -20,6 +34,8 @@ def may_pass(error: BaseException | None) -> bool:
 
 def is_disk_full(error: BaseException | None) -> bool:
     """Return whether a write has found no space. A failed sync does not count, because it may have lost data."""
+    if isinstance(error, StateMachineFullError):
+        return True
     return isinstance(error, StorageFailed) and error.may_pass and error.error_name in _NO_SPACE
 
 

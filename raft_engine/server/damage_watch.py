@@ -41,9 +41,10 @@ from typing import Final
 import msgspec
 
 from raft_engine.kv.known_damage import KnownDamage
+from raft_engine.lifecycle.retries import is_disk_full
 from raft_engine.runtime.loop import EngineLoop
 from raft_engine.storage.directory.data_dir import DataDir
-from raft_engine.storage.directory.state_note import WITHOUT_DETAILS, read_note, write_empty_note, write_note
+from raft_engine.storage.directory.state_note import flag_damage, read_note, write_note
 from raft_engine.types.damage import Damage, Fitness
 from raft_engine.types.hints import Hint, run
 from raft_engine.types.metrics import Alarm, RaftMetrics
@@ -84,6 +85,8 @@ class DamageWatch:
         self._read_findings = known
         self.may_blame = may_blame
         self._directory = data_dir.state_machine_path
+        with suppress(OSError):  # a store in memory has no directory yet, and `flag_damage` will have no space for one
+            self._directory.mkdir(mode=0o700, exist_ok=True)
         self._snapshots = data_dir.snapshots
         self._loop = asyncio.get_running_loop()
         self.is_halted = False
@@ -247,8 +250,16 @@ class DamageWatch:
                 logger.warning("the record of the damage cannot be stored in %s: %s", self._directory, error)
                 if note.reason or note.differs:  # neither the next engine nor a purge may take the state for intact
                     with suppress(OSError):
-                        write_empty_note(self._directory)
-                        self._note_on_disk = WITHOUT_DETAILS
+                        flag_damage(self._directory)
+                    self._note_on_disk = read_note(self._directory)
+
+    def store_before_purge(self) -> None:
+        """If a full disk has ended the engine, store the findings that came too late for its threads. Blocks."""
+        if not is_disk_full(self._engine.fatal):
+            return
+        if self._read_findings.is_proven:
+            self.note = msgspec.structs.replace(self.note, reason=self._read_findings.reason)
+        self.store()
 
     def outlasts_restart(self) -> bool:
         """Try once more to store the note, and return whether it is stored. Blocks."""

@@ -151,6 +151,7 @@ class Node:
             starts.
         member: Starts, stops and wipes the engine.
         has_failed: Whether the node ends because its engine failed.
+        stays_on_full_disk: See `open`.
     """
 
     version = __version__
@@ -190,7 +191,7 @@ class Node:
         self.expiry = ExpiryCounts()
         self.has_failed = False
         self._ends_on_failure = ends_on_failure
-        self._stays_on_full_disk = stays_on_full_disk
+        self.stays_on_full_disk = stays_on_full_disk
         self._scrub: Scrub | None = None
         self._host = host
         host.node = self
@@ -412,6 +413,7 @@ class Node:
             interval_s=self.config.scrub_interval_s,
             machine=self._host,
         )
+        raft.owns(self._scrub.damage.store_before_purge)
         if self._host.is_renewed:
             self._scrub.examine(self.member)
         self._host.engine_started(raft)
@@ -424,7 +426,7 @@ class Node:
     def _engine_failed(self) -> None:
         """End the node if it was opened with `ends_on_failure`, unless it waits for its disk to recover."""
         # A failure is not final if its cause may pass.
-        waits_for_disk = self._stays_on_full_disk and self.member.final_failure() is None
+        waits_for_disk = self.stays_on_full_disk and self.member.final_failure() is None
         if self._ends_on_failure and not waits_for_disk:
             logger.error("the engine failed, so the process exits (--exit-on-failure)")
             self.has_failed = True

@@ -97,7 +97,8 @@ class ApplicationHost(Host):
 
     @functools.cached_property
     def _maker(self) -> MachineMaker:
-        return MachineMaker(self._source, self.node.data_dir.state_machine_path, self._results)
+        directory = self.node.data_dir.state_machine_path
+        return MachineMaker(self._source, directory, self._results, waits_for_space=self.node.stays_on_full_disk)
 
     @property
     def state_kind(self) -> StateKind:

@@ -13,7 +13,8 @@ from pathlib import Path
 
 from raft_engine.common.threads import in_daemon_thread
 from raft_engine.config import Config
-from raft_engine.errors import Damaged, WrongDirectory
+from raft_engine.errors import Damaged, Fatal, StorageFailed, WrongDirectory
+from raft_engine.lifecycle.retries import STAY_HINT, StateMachineFullError, is_disk_full, stays_on_full_disk
 from raft_engine.node_config import SCRUB_INTERVAL_S, NodeConfig
 from raft_engine.server.node import Node
 from raft_engine.service.addresses import add_management_addresses, differing_addresses
@@ -33,6 +34,8 @@ SILENT_S = 3.0
 """How long the first start waits before it logs which members are missing. Members that start
 together need less time.
 """
+LOOK_S = 0.1
+"""How often a start on a full disk checks whether a retry or a purge has started the engine."""
 
 
 async def open_raft(
@@ -57,6 +60,9 @@ async def open_raft(
     """Open or create a data directory, and start a node on it.
 
     Every initial member of a cluster calls this with the same `members`.
+
+    On a full disk, the call raises `StorageFailed`. With `RAFT_ENGINE_STAY_ON_FULL_DISK=1` in the environment, it
+    waits for space instead, and `raftctl purge-log` can free the log through `management`.
 
     Args:
         directory: The node's data directory.
@@ -137,6 +143,9 @@ async def open_here(given: Arguments, state_machine: MachineSource, wait_s: floa
     host = ApplicationHost(state_machine, is_open=given.insecure_allow_plaintext)
     node = await _open_node(node_config, host)
     try:
+        if not node.member.engine_starts:
+            await _wait_for_engine(node)
+            await host.check_start()
         await _wait_for_cluster(node, members, wait_s)
         _refuse_if_data_is_elsewhere(host, node_config.data_dir)
     except BaseException:
@@ -159,7 +168,13 @@ async def _open_node(config: NodeConfig, host: ApplicationHost) -> Node:
     from the first command on are then replaced by the advice to start a new incarnation.
     """
     try:
-        return await Node.open(config, host)
+        return await Node.open(config, host, stays_on_full_disk=stays_on_full_disk())
+    except StorageFailed as error:
+        # The caller gets the exception of its own state machine, as after any other failure to create it.
+        raised = (error.__cause__ or error) if isinstance(error, StateMachineFullError) else error
+        if is_disk_full(error) and not stays_on_full_disk():
+            raised.add_note(STAY_HINT)
+        raise raised from raised.__cause__
     except Damaged as error:
         steps = steps_of(error.hint)
         suggests_serve_stopped = any(step.command == tuple(SERVE_STOPPED.split()) for step in steps)
@@ -168,6 +183,22 @@ async def _open_node(config: NodeConfig, host: ApplicationHost) -> Node:
         before_first_command = takewhile(lambda step: not step.command, steps)
         hint = Hint(*before_first_command, NEW_INCARNATION_HINT)
         raise with_hint(error, for_node(hint, config.node_id)) from error
+
+
+async def _wait_for_engine(node: Node) -> None:
+    """Wait for the first engine, without which there is no handle. Raise the failure that ends the attempts."""
+    member = node.member
+    hint = "if the disk is full, free space or run raftctl purge-log --upto snapshot --all"
+    if not node.config.listen_management:
+        hint += ", for which open_raft needs the argument management"
+    logger.warning("open_raft waits until the engine can start (hint: %s)", hint)
+    while not member.engine_starts:
+        if member.error is not None and member.final_failure():
+            raise member.error
+        for alarm in member.alarms:
+            if alarm.code == "cannot_start":
+                raise Fatal(alarm.detail)
+        await asyncio.sleep(LOOK_S)
 
 
 def _refuse_if_data_is_elsewhere(host: ApplicationHost, data_dir: Path) -> None:

@@ -30,6 +30,7 @@ from raft_engine.kv.digests import MARK_DATA
 from raft_engine.kv.operator_keys import OPERATOR_KEYS_PREFIX, OperatorKeys, is_operator_entry
 from raft_engine.management.control import Application
 from raft_engine.service.local_results import LocalResults
+from raft_engine.service.no_space import no_space_errors, raise_if_no_space
 from raft_engine.storage.directory.data_dir import KEYS_FILE
 from raft_engine.storage.files import Files, disk_errors
 from raft_engine.storage.interface import DurableStateMachine, NeedsThread, StateMachine, SuppliesDigest
@@ -101,6 +102,7 @@ class ServiceMachine:
         *,
         has_own_loop: bool = False,
         may_use_threads: bool = False,
+        waits_for_space: bool = False,
     ) -> None:
         """Wrap a state machine.
 
@@ -109,6 +111,8 @@ class ServiceMachine:
                 is moved to a thread.
             may_use_threads: Whether the application may be called outside the loop's thread. If so, its
                 `snapshot` is always called in a thread, and so is an `apply` that may take long.
+            waits_for_space: Whether another engine may start after the application has found the disk full.
+                That needs consent, because the failed call may have been a sync, or have left data in a buffer.
             results: Receives the result of each entry.
             keys_file: The file for raftctl's keys, if the application stores its own state.
         """
@@ -119,6 +123,9 @@ class ServiceMachine:
         self._keys_file = keys_file
         self._results = results
         self._may_use_threads = may_use_threads
+        self._waits_for_space = waits_for_space
+        self._retries_changes = waits_for_space and has_own_loop
+        """An object would carry a half-made change into the next engine, whereas a class or function starts afresh."""
         self._loop_thread_id = get_ident()
         self.keys = OperatorKeys(self._take_content, views_in_thread=may_use_threads)
         self._gate = Lock()
@@ -172,7 +179,8 @@ class ServiceMachine:
 
         If there is such an entry, this also loads raftctl's keys from their file.
         """
-        applied = self.inner.applied()
+        with no_space_errors(may_pass=self._waits_for_space):
+            applied = self.inner.applied()
         self.keys.last_applied = self.inner_applied = applied
         if applied != BEFORE_LOG and self._keys_file.exists():
             self.keys.load(self._keys_file.read_bytes(), applied)
@@ -226,7 +234,11 @@ class ServiceMachine:
         """Let the application apply entries, and note if that was slow."""
         with self._gate:
             begun = monotonic()
-            results = self.inner.apply(entries)
+            try:
+                results = self.inner.apply(entries)
+            except Exception as error:
+                raise_if_no_space(error, may_pass=self._retries_changes)
+                raise
             self.inner_applied = entries[-1].log_id
         took_s = monotonic() - begun
         if took_s > SLOW_S and not self._is_built_in:
@@ -333,7 +345,8 @@ class ServiceMachine:
 
     def snapshot(self) -> Iterator[bytes]:
         self._raise_if_on_loop()
-        with self._gate:
+        # Any exception other than an `OSError` only postpones the snapshot.
+        with self._gate, no_space_errors(OSError, may_pass=self._retries_changes):
             chunks = self.inner.snapshot()
         if not self.keys.key_count:
             return chunks
@@ -349,7 +362,7 @@ class ServiceMachine:
         else:
             self.keys.forget(last_log_id)
         self._save_keys()
-        with self._gate:
+        with self._gate, no_space_errors(may_pass=self._waits_for_space):  # the next start restores it again
             self.inner.restore(prefixed(first, rest), last_log_id)
             self.inner_applied = last_log_id
         if self._results is not None:
@@ -363,7 +376,8 @@ class DurableServiceMachine(ServiceMachine, DurableStateMachine):
 
     def make_durable(self) -> int:
         assert isinstance(self.inner, DurableStateMachine)
-        return self.inner.make_durable()
+        with no_space_errors(OSError, may_pass=self._retries_changes):
+            return self.inner.make_durable()
 
 
 def _is_from_raftctl(blank: Entry) -> bool:
@@ -393,7 +407,9 @@ class MachineMaker:
     object is emptied and reused.
     """
 
-    def __init__(self, source: MachineSource, directory: Path, results: LocalResults | None = None) -> None:
+    def __init__(
+        self, source: MachineSource, directory: Path, results: LocalResults | None = None, *, waits_for_space: bool = False
+    ) -> None:
         """Remember how to create the state machine.
 
         Args:
@@ -401,9 +417,11 @@ class MachineMaker:
                 machine.
             directory: Passed to a class or function that takes an argument. A wipe removes this
                 directory with its contents.
+            waits_for_space: See `ServiceMachine`.
         """
         self._source: Any = source
         self._directory = directory
+        self._waits_for_space = waits_for_space
         self._results = results
         self._was_given_instance = is_object(source)
         self._kept: StateMachine | None = cast("StateMachine", source) if self._was_given_instance else None
@@ -420,7 +438,8 @@ class MachineMaker:
             ConfigError: The object still has the state of the previous engine and cannot be
                 emptied.
         """
-        self._previous_wrapper = self._wrapped(self._next_machine())
+        with no_space_errors(may_pass=self._waits_for_space):
+            self._previous_wrapper = self._wrapped(self._next_machine())
         return self._previous_wrapper
 
     def _next_machine(self) -> StateMachine:
@@ -477,7 +496,14 @@ class MachineMaker:
             return wrapper(inner, keys_file)
         has_own_loop = not self._was_given_instance  # an object runs on the application's event loop
         may_use_threads = has_own_loop or getattr(inner, "snapshot_in_thread", False)
-        return wrapper(inner, keys_file, self._results, has_own_loop=has_own_loop, may_use_threads=may_use_threads)
+        return wrapper(
+            inner,
+            keys_file,
+            self._results,
+            has_own_loop=has_own_loop,
+            may_use_threads=may_use_threads,
+            waits_for_space=self._waits_for_space,
+        )
 
 
 def _is_required_positional(parameter: inspect.Parameter) -> bool:

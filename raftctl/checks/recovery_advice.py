@@ -434,7 +434,8 @@ def _to_count_again(observed: Observation, status: NodeStatus) -> Hint:
     node = status.node_id
     absence = observed.absence(node)
     if status.full_disk is not None:
-        return to_purge_full_disk(observed, status) or f"free disk space on node {node}, which then returns by itself"
+        to_free = f"free disk space on node {node}, then restart its process unless it returns by itself"
+        return to_purge_full_disk(observed, status) or to_free
     if status.fatal is not None:
         return f"fix the cause of the failure of node {node}, and restart its process unless it returns by itself"
     if status.stopped:

@@ -79,8 +79,8 @@ def _for_stopped_engine(status: NodeStatus) -> Hint:
             upgrade if status.fatal is not None and not status.purges_on_full_disk else "",
         )
     if (status.free_bytes or 0) >= status.full_disk.needed_bytes:
-        return "unless the node returns by itself, check the disk's quota and inodes"
-    return f"{free} until {human_bytes(status.full_disk.needed_bytes)} are free; the node then returns by itself"
+        return "unless the node returns by itself, check the disk's quota and inodes, and restart its process"
+    return f"{free} until {human_bytes(status.full_disk.needed_bytes)} are free, then restart its process unless it returns by itself"
 
 
 def _to_purge(facts: DoctorInput, status: NodeStatus, short: Sequence[NodeStatus]) -> Advice:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from contextlib import ExitStack
 
 import pytest
 
 from raft_engine import Shared
+from raft_engine.storage.directory.state_note import read_note
 from raft_engine.sync import connect
 from tests.acceptance.cluster import CALM, ROOT, Cluster, wait_until
 from tests.acceptance.mounts import disk_of_kind, fill_up
@@ -110,3 +113,91 @@ def test_a_served_class_returns_after_a_start_on_a_full_disk(on_disks):
     cluster.raftctl(*PURGE, "--all")
     cluster.leader()
     assert items.get("key") == VALUE
+
+
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4", "xfs"])
+def test_damage_that_is_found_on_a_full_disk_stays_refused_after_a_restart(on_disks, kind):
+    cluster = on_disks(kind, snapshot_logs_since_last=0)
+    node = cluster[1]
+    cluster.put("victim", b"intact" * 10_000)
+    for _ in range(20):
+        cluster.put("key", VALUE)
+    cluster.raftctl("snapshot")
+    node.terminate()
+    database = node.data / "node/sm/state-1.db"
+    with database.open("r+b") as file:
+        file.seek(file.read().index(b"intact" * 600))
+        file.write(b"broken")
+    node.start()
+    cluster.settled()
+    fill_up(node.data)
+    assert node.get("victim").is_error
+    wait_until(lambda: read_note(database.parent).reason, "the damage is recorded")
+
+    node.kill()
+    fill_up(node.data)
+    node.start(before=STAYING)
+    segments = {*node.data.glob("node/log/*.seg")}
+    assert "is damaged" in node.post("/v1/trigger/purge-log", {"upto": 999}).text
+    assert {*node.data.glob("node/log/*.seg")} == segments
+
+
+APPLICATION = """
+import sys
+from raft_engine import Member
+from raft_engine.sync import open_raft
+from tests.service.services import Counter
+
+class Reporting(Counter):
+    def __init__(self, directory):
+        super().__init__()
+        self.report = directory / "report"
+
+    def apply(self, entries):
+        results = super().apply(entries)
+        if self.value > 52:
+            self.report.write_bytes(bytes(2**22))
+        return results
+
+directory, address, url = sys.argv[1:]
+members, management = {1: Member(address, url)}, url.removeprefix("http://")
+raft = open_raft(directory, cluster="demo", node_id=1, members=members, management=management, state_machine=Reporting)
+for line in sys.stdin:
+    try:
+        print(raft.write(b"1".rjust(int(line)), timeout_s=60).result, flush=True)
+    except Exception as error:
+        print(error, flush=True)
+"""
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4", "xfs"])
+def test_an_application_whose_own_write_has_found_no_space_returns(make_cluster, kind, restarts):
+    cluster = make_cluster(1)
+    node = cluster[1]
+
+    def launch() -> None:
+        words = [*STAYING, sys.executable, "-c", APPLICATION, str(node.data / "node"), node.raft_address, node.url]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        node.process = stack.enter_context(subprocess.Popen(words, cwd=ROOT, start_new_session=True, **pipes))
+        stack.callback(node.process.kill)
+        node.until_up()
+
+    def add_one(size: int = 1) -> str:
+        print(size, file=node.process.stdin, flush=True)
+        return node.process.stdout.readline().strip()
+
+    with disk_of_kind(node.data, kind), ExitStack() as stack:
+        launch()
+        for _ in range(COUNT):
+            add_one(len(VALUE))
+        cluster.raftctl("snapshot")
+        fill_up(node.data)
+        assert "the state machine failed with ENOSPC" in add_one()
+        if restarts:
+            node.kill()
+            fill_up(node.data)
+            launch()
+        node.wait(lambda status: "full_disk" in status, "the engine is stopped")
+        cluster.raftctl(*PURGE, "--all")
+        assert add_one() == str(COUNT + 2)

@@ -148,6 +148,31 @@ async def test_damage_that_is_found_on_the_full_disk_is_refused(app):
     assert ((await app.purge()).get("code"), app.segment_count()) == ("storage_failed", 4)
 
 
+async def test_damage_is_recorded_beside_an_earlier_note_without_space(app):
+    directory = app.node.data_dir.state_machine_path
+    write_note(directory, Note(is_copy=True))
+    app.node.scrub.damage.may_blame = True
+    with failing("pwrite", errno.ENOSPC):
+        app.node.scrub.damage.blame("the digests differ")
+        app.node.scrub.damage.store()
+        assert read_note(directory).reason
+
+
+def test_a_directory_with_the_mode_of_tmp_is_not_damaged(tmp_path):
+    tmp_path.chmod(0o1777)
+    assert read_note(tmp_path) == Note()
+
+
+async def test_damage_that_is_found_as_the_engine_ends_is_refused(app):
+    async def find_and_fail(_raft):
+        app.node.store.known_damage.record("a page is altered")
+        fail_for_space(app.node.raft)
+
+    await app.raft.run(find_and_fail)
+    await until(lambda: app.node.raft is None)
+    assert ((await app.purge()).get("code"), app.segment_count()) == ("storage_failed", 4)
+
+
 async def test_damage_that_is_repaired_on_the_full_disk_is_forgotten(app):
     damage = app.node.scrub.damage
     damage.may_blame = True

@@ -1,18 +1,21 @@
 """The file in which a node records the known problems of its state machine.
 
-The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage. It is
-empty if the disk had no space for the findings.
+The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage.
+
+A full disk may refuse even an empty file, a link or a new name. The damage is then flagged with the sticky
+bit of `sm/`, which needs no space. That bit is common on directories that all users can write, so it does not count there.
 """
 
 from __future__ import annotations
 
+import stat
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from raft_engine.storage.directory.data_dir import DAMAGE_FILE
-from raft_engine.storage.files import FILE_MODE, Files
+from raft_engine.storage.files import Files
 from raft_engine.types.unreadable import UNREADABLE
 
 
@@ -30,18 +33,26 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     is_copy: bool = False
 
 
-WITHOUT_DETAILS: Final = Note(reason="damage was found earlier, but the details could not be stored")
+_WITHOUT_DETAILS: Final = "damage was found earlier, but the details could not be stored"
 
 
 def read_note(directory: Path) -> Note:
     """Return the findings about the state machine in `directory`. An unreadable note is a finding itself."""
     try:
-        data = (directory / DAMAGE_FILE).read_bytes()
-        return msgspec.json.decode(data, type=Note) if data else WITHOUT_DETAILS
-    except (FileNotFoundError, NotADirectoryError):
-        return Note()
+        note = _read_file(directory)
+        is_flagged = _is_flagged(directory)
     except (OSError, *UNREADABLE) as error:
         return Note(reason=f"the note of earlier damage cannot be read: {error}")
+    if is_flagged and not (note.reason or note.differs):
+        return msgspec.structs.replace(note, reason=_WITHOUT_DETAILS)
+    return note
+
+
+def _read_file(directory: Path) -> Note:
+    try:
+        return msgspec.json.decode((directory / DAMAGE_FILE).read_bytes(), type=Note)
+    except (FileNotFoundError, NotADirectoryError):
+        return Note()
 
 
 def write_note(directory: Path, note: Note) -> None:
@@ -52,15 +63,22 @@ def write_note(directory: Path, note: Note) -> None:
     """
     if note == Note():
         (directory / DAMAGE_FILE).unlink(missing_ok=True)
-        return
-    directory.mkdir(mode=0o700, exist_ok=True)
-    Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
+    else:
+        directory.mkdir(mode=0o700, exist_ok=True)
+        Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
+    if _is_flagged(directory):
+        directory.chmod(stat.S_IMODE(directory.stat().st_mode) & ~stat.S_ISVTX)
 
 
-def write_empty_note(directory: Path) -> None:
-    """Store `WITHOUT_DETAILS`, for which most file systems need no free block.
+def flag_damage(directory: Path) -> None:
+    """Record durably that the state is damaged, without using any space. The next `write_note` removes the flag.
 
     Raises:
-        OSError: The disk failed, or there is a note already.
+        OSError: The disk failed.
     """
-    (directory / DAMAGE_FILE).touch(FILE_MODE, exist_ok=False)
+    directory.chmod((stat.S_IMODE(directory.stat().st_mode) | stat.S_ISVTX) & ~stat.S_IWOTH)
+    Files().fsync_dir(directory)
+
+
+def _is_flagged(directory: Path) -> bool:
+    return directory.is_dir() and directory.stat().st_mode & (stat.S_ISVTX | stat.S_IWOTH) == stat.S_ISVTX
