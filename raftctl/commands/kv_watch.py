@@ -15,6 +15,7 @@ from raftctl.commands.options import argument, option
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import ExitCode, usage
+from raftctl.output.reader import ending_with_reader
 from raftctl.session import Session
 from raftctl.text import printable, typed_bytes
 
@@ -45,7 +46,7 @@ def watch(
     for_s = math.inf if seconds is None else parse_duration(seconds, "--for")
     if key is not None and key.endswith("/"):
         session.output.note(Advice("This follows one key. For all keys that begin with it", Command("kv watch", prefix=key)))
-    with requiring_coordination(session, "kv watch"):
+    with ending_with_reader(), requiring_coordination(session, "kv watch"):
         followed = KeyWatch(session, typed_bytes(start), is_prefix=prefix is not None, for_s=for_s)
         try:
             if after is None:

@@ -15,6 +15,7 @@ from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, ExitCode, usage
 from raftctl.output.document import now
+from raftctl.output.reader import ending_with_reader
 from raftctl.output.tables import Tone
 from raftctl.session import Session
 from raftctl.text import printable
@@ -48,13 +49,14 @@ def watch(
         watcher.listen_to(one)
     shown = 0
     try:
-        for event in watcher.events(deadline):
-            if kind and event.kind not in kind:
-                continue
-            _show(session, event)
-            shown += 1
-            if shown == count:
-                return
+        with ending_with_reader():
+            for event in watcher.events(deadline):
+                if kind and event.kind not in kind:
+                    continue
+                _show(session, event)
+                shown += 1
+                if shown == count:
+                    return
     except KeyboardInterrupt:
         session.exit_code = ExitCode.INTERRUPTED
     finally:
