@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from types import FrameType
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from raft_engine.common.signals import end_by_interrupt as kill_with_sigint
 
 _ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _ALL: Final = (*_ASKED_TO_END, signal.SIGHUP, signal.SIGALRM)
+_OF_LOCK_HOLDER: Final = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 _AGAIN_S: Final = 0.005
 """An interrupt that hits an import is tried again after this time; a module is loaded in a few
 milliseconds.
@@ -50,7 +51,7 @@ def allow_interrupts() -> None:
 def ignore_all() -> None:
     """Ignore every signal that asks the program to exit. The program is about to exit, and its exit code is decided."""
     for number in _ALL:
-        _handle(number, signal.SIG_IGN)
+        ignore(number)
 
 
 def interrupt_on_sigterm(*, survives_hangup: bool = True) -> None:
@@ -59,21 +60,28 @@ def interrupt_on_sigterm(*, survives_hangup: bool = True) -> None:
     """
     _handle(signal.SIGTERM, interrupt)
     if survives_hangup and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
-        _handle(signal.SIGHUP, _ignore)
+        _handle(signal.SIGHUP, _do_nothing)
 
 
 @contextlib.contextmanager
-def handled_by(handler: Callable[[int], None], numbers: Iterable[int]) -> Iterator[None]:
-    """Give these signals to `handler` inside the block. A signal that is ignored, as under `nohup`, stays ignored."""
-    before = {number: signal.getsignal(number) for number in numbers}
-    for number, earlier in before.items():
-        if earlier is not signal.SIG_IGN:
+def handled_then_ignored(handler: Callable[[int], None], numbers: Sequence[int]) -> Iterator[None]:
+    """Give these signals to `handler` inside the block, and ignore them afterwards, when the outcome is known.
+
+    A signal that is ignored, as under `nohup`, stays ignored.
+    """
+    for number in numbers:
+        if signal.getsignal(number) is not signal.SIG_IGN:
             _handle(number, lambda taken, _frame: handler(taken))
     try:
         yield
     finally:
-        for number, earlier in before.items():
-            _handle(number, earlier)
+        for number in numbers:
+            ignore(number)
+
+
+def ignore(number: int) -> None:
+    """Ignore a signal, also in the programs that are started from here on."""
+    _handle(number, signal.SIG_IGN)
 
 
 def _handle(number: int, handler: Any) -> None:
@@ -112,7 +120,7 @@ def _is_inside_import(frame: FrameType | None) -> bool:
     return False
 
 
-def _ignore(_number: int, _frame: FrameType | None) -> None:
+def _do_nothing(_number: int, _frame: FrameType | None) -> None:
     """Ignore a signal. Unlike SIG_IGN, this handler is not inherited by the commands that a runbook starts."""
 
 
@@ -145,7 +153,7 @@ def deferred() -> Iterator[None]:
 def restored() -> Iterator[None]:
     """Restore the handlers of a process that continues afterwards."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())  # blocks nothing, and returns the present mask
-    handlers = {number: signal.getsignal(number) for number in _ALL}
+    handlers = {number: signal.getsignal(number) for number in (*_ALL, *_OF_LOCK_HOLDER)}
     try:
         yield
     finally:

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Mapping, Sequence
 
 from raftctl.actions import lock_guard
+from raftctl.actions.job_control import is_input_of_another_job
 from raftctl.actions.lock_guard import now
 from raftctl.actions.process_tree import ProcessTree
 from raftctl.errors import CtlError
@@ -93,6 +94,7 @@ class GuardedCommand:
         try:
             self._guard = subprocess.Popen(  # noqa: S603 (our own script)
                 [sys.executable, "-P", "-S", lock_guard.__file__, *arguments, *self._command],
+                stdin=subprocess.DEVNULL if is_input_of_another_job() else None,
                 env=lock_guard.original_environment() | dict(variables),
                 close_fds=False,
                 start_new_session=True,

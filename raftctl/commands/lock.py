@@ -12,9 +12,10 @@ from raft_engine.common.ttl_keys import TTL_MAX_S
 from raftctl import signals
 from raftctl.actions.coordination_support import requiring_coordination
 from raftctl.actions.guarded_command import GuardedCommand, Stopped, check_can_start
+from raftctl.actions.job_control import signals_of_holder
 from raftctl.actions.key_lock import RETRY_AFTER_S, KeyLock
 from raftctl.actions.key_requests import read_key
-from raftctl.actions.lock_guard import PASSED_ON, TERMINATE_AT, now
+from raftctl.actions.lock_guard import TERMINATE_AT, now
 from raftctl.actions.roles import check_role
 from raftctl.advice import Advice, Command
 from raftctl.commands.options import argument, option
@@ -101,11 +102,10 @@ def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Seq
     """Run the command, and release the lock once none of its processes is left."""
     variables = {"RAFTCTL_LOCK_KEY": key, "RAFTCTL_LOCK_REVISION": str(key_lock.revision)}
     guarded = GuardedCommand(command, ttl_s)
-    with signals.handled_by(guarded.pass_on, PASSED_ON):
+    with signals_of_holder(guarded.pass_on, session.output):
         with closing(guarded):
             outcome = or_error(_run, key_lock, guarded, key, variables, ttl_s)
         key_lock.release()
-        signals.block_interrupts()  # the outcome is known
     if isinstance(outcome, int) and key_lock.was_broken:
         outcome = _broken(key, outcome)
     if isinstance(outcome, int) or session.output.for_people:  # an error document stands alone
