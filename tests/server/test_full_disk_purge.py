@@ -158,8 +158,9 @@ async def test_damage_is_recorded_beside_an_earlier_note_without_space(app):
         assert read_note(directory).reason
 
 
-def test_a_directory_with_the_mode_of_tmp_is_not_damaged(tmp_path):
-    tmp_path.chmod(0o1777)
+@pytest.mark.parametrize("mode", [0o1777, 0o1775, 0o1770, 0o1700, 0o744])
+def test_a_mode_that_an_administrator_may_set_is_no_damage(tmp_path, mode):
+    tmp_path.chmod(mode)
     assert read_note(tmp_path) == Note()
 
 

@@ -2,8 +2,9 @@
 
 The file is `sm/damaged`. It is a `Note` as a JSON object, and exists while the node knows of damage.
 
-A full disk may refuse even an empty file, a link or a new name. The damage is then flagged with the sticky
-bit of `sm/`, which needs no space. That bit is common on directories that all users can write, so it does not count there.
+A full disk may refuse even an empty file, a link or a new name. The damage is then flagged in the mode
+of `sm/`, which needs no space. The flag is the sticky bit together with `r--` for other users. That combination is useless
+on a directory, so no administrator sets it on all nodes by accident.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     is_copy: bool = False
 
 
+_FLAG_BITS: Final = stat.S_ISVTX | stat.S_IRWXO
+_FLAG: Final = stat.S_ISVTX | stat.S_IROTH
 _WITHOUT_DETAILS: Final = "damage was found earlier, but the details could not be stored"
 
 
@@ -67,7 +70,7 @@ def write_note(directory: Path, note: Note) -> None:
         directory.mkdir(mode=0o700, exist_ok=True)
         Files().replace(directory / DAMAGE_FILE, msgspec.json.encode(note))
     if _is_flagged(directory):
-        directory.chmod(stat.S_IMODE(directory.stat().st_mode) & ~stat.S_ISVTX)
+        directory.chmod(stat.S_IMODE(directory.stat().st_mode) & ~_FLAG_BITS)
 
 
 def flag_damage(directory: Path) -> None:
@@ -76,9 +79,9 @@ def flag_damage(directory: Path) -> None:
     Raises:
         OSError: The disk failed.
     """
-    directory.chmod((stat.S_IMODE(directory.stat().st_mode) | stat.S_ISVTX) & ~stat.S_IWOTH)
+    directory.chmod((stat.S_IMODE(directory.stat().st_mode) & ~_FLAG_BITS) | _FLAG)
     Files().fsync_dir(directory)
 
 
 def _is_flagged(directory: Path) -> bool:
-    return directory.is_dir() and directory.stat().st_mode & (stat.S_ISVTX | stat.S_IWOTH) == stat.S_ISVTX
+    return directory.is_dir() and directory.stat().st_mode & _FLAG_BITS == _FLAG
