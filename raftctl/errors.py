@@ -1,4 +1,4 @@
-"""Errors, and the exit code of each: one table.
+"""The errors of raftctl. `error_codes` says what each code means.
 
 Scripts branch on the exit code; people read the message and the hint. A message says what failed,
 where, and what was measured. The hint is an `Advice`. Error codes of the endpoint are used unchanged.
@@ -7,126 +7,17 @@ Source: docs/cli.md (exit codes); docs/http-api.md (errors).
 
 from __future__ import annotations
 
-import enum
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Final, ParamSpec, TypeVar
 
 from raftctl.advice import Advice, Hint
+from raftctl.error_codes import ExitCode as ExitCode  # noqa: PLC0414 (exported)
+from raftctl.error_codes import Meaning, Trait, meaning_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
-
-
-class ExitCode(enum.IntEnum):
-    """The exit codes of raftctl. 0 means done *and observed*, never merely "accepted"."""
-
-    DONE = 0
-    BUG = 1
-    USAGE = 2
-    CONFIG = 3
-    UNREACHABLE = 4
-    REFUSED = 5
-    CONFLICT = 6
-    NOT_OBSERVED = 7
-    UNDONE = 8
-    ATTENTION = 9
-    DEGRADED = 10
-    NO_QUORUM = 11
-    AUTH = 12
-    NOT_FOUND = 13
-    MISMATCH = 14
-    DECLINED = 20
-    NOT_EXECUTABLE = 126
-    NO_COMMAND = 127
-    INTERRUPTED = 130
-
-
-_ERROR_CODES_BY_EXIT_CODE: Final = {
-    ExitCode.BUG: ("bug", "internal", "output_lost", "target_failed"),
-    ExitCode.USAGE: (
-        *("usage", "confirmation_needed"),
-        # the endpoint rejects the request
-        *("malformed", "unknown_parameter", "method_not_allowed", "unsupported_media_type"),
-        *("too_large", "headers_too_large"),
-    ),
-    ExitCode.CONFIG: ("config", "tls_required", "unusable_certificate"),
-    ExitCode.UNREACHABLE: ("unreachable", "not_an_endpoint", "overloaded", "shutting_down", "too_many_connections"),
-    ExitCode.REFUSED: (
-        *("refused", "writes_refused", "newer_format", "no_healthy_member", "not_supported", "confirmation_mismatch"),
-        # the node is in the wrong state
-        *("not_voter", "is_leader", "recovering", "blank", "raft_stopped", "raft_running", "busy", "no_space"),
-        # an election, a transfer, a snapshot or a purge is not possible
-        *("pre_vote_refused", "target_lagging", "target_unreachable", "target_refused"),
-        *("no_snapshot", "beyond_snapshot", "snapshot_deferred"),
-        # the members do not allow it
-        *("quorum_impossible", "not_in_members", "member_unreachable", "learner_not_found", "empty_membership"),
-        # the node is not the expected one
-        *("other_cluster", "other_node", "duplicate_id", "another_life", "incarnation_changed"),
-    ),
-    ExitCode.CONFLICT: (
-        *("locked", "port_taken", "change_in_progress", "transfer_in_progress", "rejoin_in_progress"),
-        *("precondition_failed", "not_leader", "leadership_lost", "digest_not_available", "changes_unavailable"),
-        *("already_initialized", "prepared_for_another", "idempotency_key_in_use", "idempotency_key_reused"),
-    ),
-    ExitCode.NOT_OBSERVED: (
-        *("not_observed", "reply_lost", "unclear_answer", "out_of_time", "connection_lost"),
-        # the node has tried
-        *("outcome_unknown", "timed_out", "transfer_timed_out", "election_lost"),
-    ),
-    ExitCode.UNDONE: ("undone",),
-    ExitCode.ATTENTION: (
-        *("needs_attention", "needs_operator", "point_of_no_return"),
-        *("lock_lost", "journal_damaged", "command_failed"),
-    ),
-    ExitCode.DEGRADED: ("degraded", "not_recorded", "not_ready", "fatal", "storage_failed"),
-    ExitCode.NO_QUORUM: ("no_cluster_leader", "no_leader", "no_quorum"),
-    ExitCode.AUTH: (
-        *("login_failed", "unauthorized", "forbidden", "too_many_attempts"),
-        *("certificate_refused", "host_refused", "origin_refused"),
-    ),
-    ExitCode.NOT_FOUND: (
-        "not_found_here",
-        *("not_found", "not_available", "key_not_found", "node_not_found", "backup_not_found"),
-    ),
-    ExitCode.MISMATCH: ("digest_mismatch", "damaged"),
-    ExitCode.DECLINED: ("declined",),
-    ExitCode.NOT_EXECUTABLE: ("command_not_executable",),
-    ExitCode.NO_COMMAND: ("command_not_found",),
-    ExitCode.INTERRUPTED: ("interrupted",),
-}
-"""The codes of raftctl's own errors and of the nodes' errors. The `*(…)` groups only keep related codes on one line."""
-
-EXIT_CODES: Final[Mapping[str, ExitCode]] = {
-    code: exit_code for exit_code, codes in _ERROR_CODES_BY_EXIT_CODE.items() for code in codes
-}
-"""The exit code of each error code. An unknown code from a newer endpoint gets the exit code of its HTTP status."""
-
-_BY_STATUS: Final[Mapping[int, ExitCode]] = {
-    400: ExitCode.USAGE,
-    401: ExitCode.AUTH,
-    403: ExitCode.AUTH,
-    404: ExitCode.NOT_FOUND,
-    409: ExitCode.REFUSED,
-    412: ExitCode.CONFLICT,
-    413: ExitCode.USAGE,
-    421: ExitCode.CONFLICT,
-    429: ExitCode.AUTH,
-    422: ExitCode.REFUSED,
-    423: ExitCode.CONFLICT,
-    503: ExitCode.UNREACHABLE,
-    504: ExitCode.NOT_OBSERVED,
-}
-
-UNKNOWN_OUTCOMES: Final = frozenset({"outcome_unknown", "timed_out", "reply_lost", "unclear_answer"})
-"""After these errors the change may still take effect. The user should check the outcome, and not repeat the change."""
-
-
-_TRANSIENT: Final = (UNKNOWN_OUTCOMES - {"unclear_answer"}) | {
-    *("no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress", "overloaded", "unreachable"),
-    "out_of_time",
-}
 
 
 _LOGIN_IN_URL: Final = r"""(?x)
@@ -214,13 +105,17 @@ class CtlError(Exception):
         self._hint = Advice(Advice(*parts), self._hint) if first else Advice(self._hint, *parts)
 
     @property
+    def meaning(self) -> Meaning:
+        return meaning_of(self.code, self.status)
+
+    @property
     def exit_code(self) -> ExitCode:
-        return EXIT_CODES.get(self.code, _BY_STATUS.get(self.status or 0, ExitCode.BUG))
+        return self.meaning.exit_code
 
     @property
     def outcome_unknown(self) -> bool:
         """Whether the request may have been carried out."""
-        return self.code in UNKNOWN_OUTCOMES
+        return self.meaning.has(Trait.UNKNOWN)
 
     @property
     def is_still_reading(self) -> bool:
@@ -230,7 +125,7 @@ class CtlError(Exception):
     @property
     def is_transient(self) -> bool:
         """Whether the same request may succeed in a moment. A change must be repeated with the same request id."""
-        return self.code in _TRANSIENT
+        return self.meaning.has(Trait.TRANSIENT)
 
 
 IS_IT_THERE: Final = "is the node running, and is this its management address?"

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from raft_engine.commands import exit_codes as engine
-from raftctl import errors
 from raftctl.cli.app import whole_tree
 from raftctl.cli.exit_codes import EXIT_CODES
 from raftctl.cli.reference import reference
+from raftctl.error_codes import TABLE
 from raftctl.errors import ExitCode
 from scripts.generate_man_pages import engine_commands
 from scripts.generated_blocks import filled, table
@@ -98,6 +98,6 @@ def _scripting() -> str:
 
 
 def _json() -> str:
-    names = {code: sorted(name for name, its in errors.EXIT_CODES.items() if its is code) for code in ExitCode}
+    names = {code: sorted(name for name, its in TABLE.items() if its.exit_code is code) for code in ExitCode}
     codes = [(str(code.value), ", ".join(f"`{name}`" for name in each)) for code, each in names.items() if each]
     return filled(JSON, {"error-codes": table(("exit code", "values of `code`"), codes)})

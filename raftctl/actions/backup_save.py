@@ -32,6 +32,7 @@ from raftctl.advice import Command
 from raftctl.checks.backup_rules import CLOCK_TOLERANCE_S, sources
 from raftctl.cluster.models import BackupPart, index_of
 from raftctl.cluster.observation import Observation
+from raftctl.error_codes import Trait
 from raftctl.errors import CtlError, ExitCode
 from raftctl.output import streams
 from raftctl.output.prompt import Tier
@@ -54,28 +55,6 @@ _SAME_NODE_TRIES: Final = 3
 _RETRY_PAUSE_S: Final = 0.5
 _RECORD_TRIES: Final = 20
 _UNUSABLE_OUTPUT: Final = "the output is not a usable backup"
-_NO_QUORUM: Final = frozenset({"no_leader", "no_quorum", "not_leader", "leadership_lost", "transfer_in_progress"})
-_NODE_FAILED: Final = frozenset(
-    {
-        "backup_not_found",
-        "blank",
-        "busy",
-        "fatal",
-        "not_an_endpoint",
-        "not_found",
-        "overloaded",
-        "raft_stopped",
-        "range_not_satisfiable",
-        "recovering",
-        "reply_lost",
-        "shutting_down",
-        "snapshot_deferred",
-        "storage_failed",
-        "too_many_connections",
-        "unreachable",
-    }
-)
-"""Errors after which another node may still be able to make the backup."""
 
 
 class SavePlan(Plan, frozen=True, kw_only=True):
@@ -296,7 +275,7 @@ class Saver:
                     raise
                 self._session.output.note(f"{printable(error.message)}; starting over")
                 return None
-            if error.code in _NODE_FAILED:
+            if error.meaning.has(Trait.NODE_FAILED):
                 self._skip_node_or_raise(source.node, error)
                 file.remove()
                 return None
@@ -439,7 +418,7 @@ class Saver:
             write(beginning)
             summary = self._fetch_and_verify(source, "the output", iter([beginning]), len(beginning), write)
         except CtlError as error:
-            if error.code in _NODE_FAILED:
+            if error.meaning.has(Trait.NODE_FAILED):
                 message = f"node {source.node} failed during the download ({error.message}); {_UNUSABLE_OUTPUT}"
                 raise CtlError("unreachable", message, hint="repeat the command") from error
             self._free_on_node(source)
@@ -473,9 +452,9 @@ class Saver:
             try:
                 return self._request_from(node)
             except CtlError as error:
-                if error.code in _NODE_FAILED:
+                if error.meaning.has(Trait.NODE_FAILED):
                     self._skip_node_or_raise(node, error)
-                elif error.code in _NO_QUORUM:
+                elif error.meaning.has(Trait.ELECTION):
                     has_waited_enough = time.monotonic() >= quorum_deadline
                     if has_waited_enough:
                         hint = "to save the data of one node without a quorum, add --stale"

@@ -22,7 +22,7 @@ from raftctl.client.interface import find_key
 from raftctl.client.unconfirmed_changes import operator_and_host
 from raftctl.cluster.lock_holder import LockHolder, holder_in
 from raftctl.deadline import Deadline
-from raftctl.errors import CtlError, ExitCode, or_error
+from raftctl.errors import CtlError, or_error
 from raftctl.session import Session
 from raftctl.text import printable, typed_bytes
 
@@ -37,8 +37,6 @@ _RETRY_WAIT_AFTER_S: Final = 1.0
 _LAST_ANSWER_S: Final = 2.0
 """The time for an answer that is due when `--timeout` expires."""
 _RELEASE_WITHIN_S: Final = 5.0
-_LASTING: Final = frozenset({"not_supported", "not_found", "other_cluster", "writes_refused"})
-"""Errors that waiting does not cure, besides those of the command line, the configuration and the credentials."""
 
 
 class KeyLock:
@@ -94,7 +92,7 @@ class KeyLock:
                 if not self._wait_for_deletion(timeout):
                     break
             except CtlError as error:
-                if _is_lasting(error) or not retries.again(_RETRY_WAIT_AFTER_S if is_waiting else RETRY_AFTER_S):
+                if error.meaning.is_lasting or not retries.again(_RETRY_WAIT_AFTER_S if is_waiting else RETRY_AFTER_S):
                     raise
                 if error.code == "no_space" and not is_told_of_space:
                     is_told_of_space = True
@@ -206,7 +204,7 @@ class KeyLock:
                 if not self.was_broken:
                     self._session.output.warn(f"the lock {printable(self._key)} was already gone when it was released")
                 break
-            if _is_lasting(error) or not retries.again(RETRY_AFTER_S):
+            if error.meaning.is_lasting or not retries.again(RETRY_AFTER_S):
                 self._session.output.warn(
                     f"the lock {printable(self._key)} was not released, and expires by itself: {error.message}",
                     "check with",
@@ -225,7 +223,3 @@ class KeyLock:
                 self.revision = found.revision
         if self.revision is not None:
             self._session.client.kv_delete(self._raw_key, revision=self.revision, request_id=request_id)
-
-
-def _is_lasting(error: CtlError) -> bool:
-    return error.code in _LASTING or error.exit_code in {ExitCode.USAGE, ExitCode.CONFIG, ExitCode.AUTH}

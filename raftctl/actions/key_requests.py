@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from raftctl.advice import Advice, Command
 from raftctl.client import transport
@@ -24,8 +24,6 @@ PAGE_KEYS = 20_000
 _REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
 _NODES_RUNNING = Advice("check that the nodes are running", Command("status"))
-_RESTARTING: Final = frozenset({"raft_stopped", "shutting_down"})
-"""Refusals of a node that is being restarted, while the others elect a leader."""
 
 
 def until_decided(session: Session, attempt: Callable[[], T]) -> T:
@@ -70,7 +68,7 @@ def _more_telling(previous: CtlError | None, latest: CtlError) -> CtlError:
 
 def _is_final(error: CtlError, *, may_have_taken_effect: bool) -> bool:
     """Return whether an error ends the retries. `may_have_taken_effect` refers to the earlier attempts."""
-    if error.is_transient or error.code in _RESTARTING:
+    if error.meaning.try_again:
         return False
     is_refusal = error.exit_code in {ExitCode.REFUSED, ExitCode.AUTH}
     if is_refusal:

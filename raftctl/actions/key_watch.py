@@ -16,6 +16,7 @@ from raft_engine.common.ttl_keys import is_ttl_bookkeeping
 from raftctl.actions.key_requests import pages, read_key
 from raftctl.advice import Advice, Command
 from raftctl.cluster.models import ChangeList, KeyChange
+from raftctl.error_codes import Trait
 from raftctl.errors import CtlError, ExitCode
 from raftctl.session import Session
 
@@ -23,8 +24,6 @@ WAIT_S: Final = 5.0
 """How long one poll waits. A node that hangs is noticed only after this time and the request timeout."""
 ROUNDS_WITH_GAP: Final = 5
 """How often all nodes are asked while some lack the changes and others do not answer. A balancer needs several tries."""
-_GAPS: Final = frozenset({"changes_unavailable", "other_cluster"})
-_UNSUPPORTED: Final = frozenset({"not_supported", "not_found"})
 
 
 class KeyWatch:
@@ -92,7 +91,8 @@ class KeyWatch:
                 try:
                     return self._ask(url, after, may_wait=not has_failed)
                 except CtlError as error:
-                    if error.exit_code in {ExitCode.AUTH, ExitCode.USAGE} or error.code in _UNSUPPORTED:
+                    is_of_one_node = error.meaning.has(Trait.GAP) or error.exit_code is ExitCode.CONFIG
+                    if error.meaning.is_lasting and not is_of_one_node:
                         raise
                     if url not in errors or not deadline.is_over:  # a try without time says nothing about the node
                         errors[url] = error
@@ -101,7 +101,7 @@ class KeyWatch:
                     deadline.restart()  # the search for another node gets the whole time
             if self._url is None and all(map(_is_other_server, errors.values())):
                 raise next(iter(errors.values()))
-            gaps = [error for error in errors.values() if error.code in _GAPS]
+            gaps = [error for error in errors.values() if error.meaning.has(Trait.GAP)]
             rounds_with_gap += bool(gaps)
             if len(gaps) == len(errors) or rounds_with_gap == ROUNDS_WITH_GAP or not deadline.again(every_s=0.2):
                 raise self._gap(after, errors) if gaps and after is not None else self._no_node_serves(errors)

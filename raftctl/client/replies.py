@@ -13,6 +13,7 @@ from raftctl.advice import Advice, Command, Hint, see
 from raftctl.client.http_types import Reply
 from raftctl.cluster import models
 from raftctl.cluster.models import NodeStatus
+from raftctl.error_codes import Trait, meaning_of
 from raftctl.errors import CtlError
 from raftctl.text import printable
 
@@ -26,8 +27,6 @@ _HINTS_FOR_RAFTCTL: Final[Mapping[str, Hint]] = {
     "raft_running": Advice("the engine was started meanwhile", see("status")),
 }
 """For these error codes, the node's hint names an HTTP request. That would not help a user of raftctl."""
-_CANNOT_SERVE: Final = frozenset({"no_leader", "raft_stopped", "recovering", "blank", "shutting_down", "other_cluster"})
-"""The error codes of a node that did nothing. Another node may be able to serve the request."""
 GAVE_UP: Final = "timed_out"
 """Error code of a read that was not confirmed in time, for example on an isolated node."""
 
@@ -148,7 +147,7 @@ def cluster_id_of(reply: Reply) -> str:
 
 def cannot_serve(reply: Reply) -> bool:
     """Return whether the node did nothing, so that another node may serve the request."""
-    return reply.status in {409, 503} and code_of(reply) in _CANNOT_SERVE
+    return reply.status in {409, 503} and meaning_of(code_of(reply)).has(Trait.CANNOT_SERVE)
 
 
 def code_of(reply: Reply) -> str:

@@ -16,7 +16,8 @@ from typing import Final
 
 from raftctl.advice import Advice, Command
 from raftctl.checks.findings import TRANSIENT_RULES
-from raftctl.errors import EXIT_CODES, CtlError, ExitCode
+from raftctl.error_codes import TABLE
+from raftctl.errors import CtlError, ExitCode
 from raftctl.runbook.framework import Runbook
 from raftctl.runbook.journal import RunFile, find_run
 from raftctl.session import Session
@@ -36,6 +37,8 @@ _LASTING: Final = frozenset(
     {ExitCode.BUG, ExitCode.USAGE, ExitCode.CONFIG, ExitCode.AUTH, ExitCode.NOT_FOUND, ExitCode.MISMATCH, ExitCode.DECLINED}
 )
 """Exit codes of failures that would happen again if the same command were repeated."""
+_NO_BUGS: Final = frozenset({"aborted", "no_time", "request_timeout", "start_failed"})
+"""Failures of a step that share their exit code with bugs, but need not happen again."""
 
 
 def fields_of_result(run_id: str) -> dict[str, object]:
@@ -99,6 +102,6 @@ def _may_succeed_later(error: CtlError, last_step: Mapping[str, object]) -> bool
     if was_refused or error.exit_code in _LASTING or error.code == "journal_damaged":
         return False
     if was_rolled_back:  # `undone` names no cause, so the error of the failed step decides
-        exit_code_of_step = EXIT_CODES.get(str(last_step.get("code")))
-        return exit_code_of_step not in _LASTING
+        code = str(last_step.get("code"))
+        return code not in TABLE or code in _NO_BUGS or TABLE[code].exit_code not in _LASTING
     return True

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from raftctl.actions.action import same_members_as
 from raftctl.cluster.models import Expect, NodeStatus
 from raftctl.cluster.observation import Observation
+from raftctl.error_codes import Trait, codes_with
 from raftctl.errors import CtlError
 from raftctl.runbook.framework import Run
 
@@ -21,9 +22,7 @@ LEADER_WAIT_S: Final = 60.0
 """How long a step waits if the cluster loses its leader. The time covers a hundred elections, or the restart
 of a process.
 """
-LEADER_CHANGED: Final = frozenset(
-    {"not_leader", "no_leader", "no_quorum", "leadership_lost", "precondition_failed", "transfer_in_progress"}
-)
+LEADER_CHANGED: Final = codes_with(Trait.ELECTION) | {"precondition_failed"}
 """Errors after a change of leadership: poll again, then repeat the step."""
 _RETRIED: Final = LEADER_CHANGED | {"unreachable", "change_in_progress"}
 _POLL_EVERY_S: Final = 0.2
