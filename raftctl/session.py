@@ -368,6 +368,7 @@ class Session:
             configured_poll_timeout_s=settings.poll_timeout_s,
             deadline=self.deadline,
             token=settings.token if uses_own_credentials else None,
+            token_file=settings.token_file_in_use if uses_own_credentials and settings.token else None,
             tls=tls,
             read_only=self.flags.dry_run,
             verbose=self.flags.verbose,

@@ -16,3 +16,5 @@ BULK_RESERVE_BYTES: Final = 32 * 1024 * 1024
 """The disk space that a transfer, a backup or a digest must leave free for the log: two log segments."""
 EARLY_COPY_RESERVE_BYTES: Final = 256 * 1024 * 1024
 """The disk space that an early copy must leave free. It is more, because the node goes on storing writes beside the copy."""
+IDEMPOTENCY_KEYS_REMEMBERED: Final = 65536
+"""How many of the latest idempotency keys the key-value store remembers, for all clients together."""

@@ -34,7 +34,11 @@ def open_socket(host: str, port: int, timeout_s: float, lookup_s: float | None =
     Raises:
         OSError: The name cannot be resolved, its first look-up is slow, or no address has accepted in time.
     """
-    ips = addresses_of(host, timeout_s if lookup_s is None else lookup_s)
+    return connect_to(addresses_of(host, timeout_s if lookup_s is None else lookup_s), port, timeout_s)
+
+
+def connect_to(ips: Sequence[str], port: int, timeout_s: float) -> socket.socket:
+    """Do what `open_socket` does, for a host whose addresses are known."""
     sock = socket.create_connection((ips[0], port), timeout_s) if len(ips) == 1 else _run_race(ips, port, timeout_s)
     with contextlib.suppress(OSError):  # the other side may have closed the connection already
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -27,6 +27,7 @@ from typing import ClassVar, Final
 
 import msgspec
 
+from raft_engine.common.limits import IDEMPOTENCY_KEYS_REMEMBERED
 from raft_engine.errors import is_unreadable
 from raft_engine.kv.blocks import PAGE_BYTES
 from raft_engine.kv.commands import (
@@ -55,7 +56,7 @@ from raft_engine.types.entry import Entry, EntryKind
 from raft_engine.types.ids import LogIndex
 from raft_engine.types.log_id import BEFORE_LOG, LogId
 
-REMEMBERED_MAX: Final = 65536
+REMEMBERED_MAX: Final = IDEMPOTENCY_KEYS_REMEMBERED
 """The number of idempotency keys that are kept. Every node drops the oldest at the same entry."""
 MANY_OPERATIONS: Final = 128
 """From this number of operations on, a store may check the conditions of a command together."""

@@ -7,17 +7,14 @@ not mistaken for a node that does not answer.
 from __future__ import annotations
 
 import asyncio
-import math
-import socket
 import ssl
 from collections.abc import Callable
-from contextlib import closing
 from typing import NamedTuple, TypeVar
 
+from raft_engine.common.awaited_sockets import first_to_connect
 from raft_engine.common.certificates import Certificate
 from raft_engine.common.lookups import awaited_addresses_of
-from raft_engine.common.sockets import Race
-from raft_engine.common.tasks import settle, wait_set
+from raft_engine.common.tasks import settle
 from raft_engine.common.tls import Explanation, explain, node_name
 from raft_engine.errors import TransportError
 from raft_engine.transport.connection import Connection, split_address
@@ -100,37 +97,10 @@ async def _open(make: Callable[[], P], target: Target) -> P:
     if len(target.ips) == 1:
         _, protocol = await loop.create_connection(make, target.ips[0], target.port)
     else:
-        _, protocol = await loop.create_connection(make, sock=await _race(target))
+        _, protocol = await loop.create_connection(
+            make, sock=await first_to_connect(target.ips, target.port, target.timeout_s)
+        )
     return protocol
-
-
-async def _race(target: Target) -> socket.socket:
-    """Return the socket that connects first. `sock_connect` is not used, because uvloop runs it in its shared threads."""
-    with closing(Race(target.ips, target.port, target.timeout_s)) as race:
-        while True:
-            wait_s = race.start_next()
-            if winner := race.winner_among(await _writable(race.pending, wait_s)):
-                return winner
-
-
-async def _writable(sockets: list[socket.socket], timeout_s: float) -> set[socket.socket]:
-    """Return the writable sockets as soon as there are any, or none after the timeout."""
-    loop = asyncio.get_running_loop()
-    writable = set()
-    is_any_writable = asyncio.Event()
-
-    def note(sock: socket.socket) -> None:
-        writable.add(sock)
-        is_any_writable.set()
-
-    try:
-        for sock in sockets:
-            loop.add_writer(sock.fileno(), note, sock)
-        await wait_set(is_any_writable, None if timeout_s == math.inf else timeout_s)
-    finally:
-        for sock in sockets:
-            loop.remove_writer(sock.fileno())
-    return writable
 
 
 async def _connect_with_tls(

@@ -9,10 +9,10 @@ from concurrent.futures import Future
 from functools import partial
 from typing import TypeVar
 
-from raftctl.advice import Advice, Command
 from raftctl.client import transport
 from raftctl.client.http import NoTimeLeftError
 from raftctl.client.interface import find_key
+from raftctl.client.key_protocol import deadline_error
 from raftctl.cluster.models import KeyPage, Value
 from raftctl.errors import CtlError, ExitCode
 from raftctl.session import Session
@@ -23,7 +23,6 @@ PAGE_KEYS = 20_000
 """The most keys that an endpoint returns in one page."""
 _REPORT_AFTER_S = 1.0
 """After this time the user is informed of the retries."""
-_NODES_RUNNING = Advice("check that the nodes are running", Command("status"))
 
 
 def until_decided(session: Session, attempt: Callable[[], T]) -> T:
@@ -52,7 +51,7 @@ def until_decided(session: Session, attempt: Callable[[], T]) -> T:
                 unknown_outcome = error
             last_error = _more_telling(last_error, error)
             if not session.deadline.again(every_s=0.2):
-                raise _deadline_error(last_error, unknown_outcome, try_for_s) from error
+                raise deadline_error(last_error, unknown_outcome, try_for_s, "--timeout") from error
             if not is_reported and time.monotonic() >= report_at:
                 session.output.note(f"{error.message}; retrying for up to {try_for_s:g} s")
                 is_reported = True
@@ -74,18 +73,6 @@ def _is_final(error: CtlError, *, may_have_taken_effect: bool) -> bool:
     if is_refusal:
         return not may_have_taken_effect  # a refusal does not tell whether an earlier attempt took effect
     return True
-
-
-def _deadline_error(last_error: CtlError, unknown_outcome: CtlError | None, tried_for_s: float) -> CtlError:
-    """Return the error at the deadline. An unknown outcome decides its code, because that attempt may have taken effect."""
-    decisive = unknown_outcome or last_error
-    message = decisive.message
-    if decisive is not last_error:
-        message += f"; then: {last_error.message}"
-    if tried_for_s:
-        message += f"; gave up after {tried_for_s:g} s (--timeout)"
-    hint = decisive.hint or last_error.hint or _NODES_RUNNING
-    return CtlError(decisive.code, message, hint=hint, rule_ids=decisive.rule_ids, status=decisive.status)
 
 
 def pages(

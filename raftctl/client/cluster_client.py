@@ -33,6 +33,7 @@ from raftctl.client.discovery import Discovery
 from raftctl.client.endpoint_selection import EndpointSelector
 from raftctl.client.http import Http, NoTimeLeftError, no_node_answers
 from raftctl.client.http_types import Reply
+from raftctl.client.key_protocol import condition, duration, escaped, list_path, value_in
 from raftctl.client.parallel import ask_each
 from raftctl.client.progress import ProgressSampler
 from raftctl.client.replies import (
@@ -117,11 +118,11 @@ class HttpClusterClient:
 
     def digests(self, nodes: Sequence[int], at: int | None, *, wait_s: float) -> Mapping[int, models.DigestReply | CtlError]:
         where = "" if at is None else f"at={at}&"
-        return self._get_each(nodes, f"/v1/digest?{where}wait={_duration(wait_s)}", models.DigestReply, wait_s=wait_s)
+        return self._get_each(nodes, f"/v1/digest?{where}wait={duration(wait_s)}", models.DigestReply, wait_s=wait_s)
 
     def resume_digest(self, node: int, index: int, *, wait_s: float) -> models.DigestReply | CtlError:
         """Go on waiting for the digest of a node's current state, whose request has timed out and named this index."""
-        path = f"/v1/digest?resume={index}&wait={_duration(wait_s)}"
+        path = f"/v1/digest?resume={index}&wait={duration(wait_s)}"
         return self._get_each([node], path, models.DigestReply, wait_s=wait_s)[node]
 
     def settings(self, nodes: Sequence[int], tokens_tag: str = "") -> Mapping[int, models.NodeSettings | CtlError]:
@@ -255,7 +256,7 @@ class HttpClusterClient:
         return self._act_on_leader("/v1/membership/voters", body, expect, wait_s)
 
     def remove_member(self, node: int, *, expect: Expect | None, wait_s: float) -> models.ActionReply:
-        path = f"/v1/membership/{node}?wait={_duration(wait_s)}"
+        path = f"/v1/membership/{node}?wait={duration(wait_s)}"
         return self._call_leader("DELETE", path, models.ActionReply, _expectation(expect), wait_s=wait_s)
 
     # -- changes -----------------------------------------------------------------------------------
@@ -263,7 +264,7 @@ class HttpClusterClient:
     def init(self, members: Mapping[int, Address], *, wait_s: float) -> models.ActionReply:
         """Form the cluster, through the first endpoint that is a member."""
         body = {"members": dict(members)}
-        path = f"/v1/init?wait={_duration(wait_s)}"
+        path = f"/v1/init?wait={duration(wait_s)}"
         member_addresses = {host_and_port(address.management) for address in members.values()}
         member_endpoints = (url for url in self._nodes.endpoints if host_and_port(url) in member_addresses)
         url = next(member_endpoints, self._nodes.endpoints[0])
@@ -274,14 +275,14 @@ class HttpClusterClient:
         return self._call(node, "POST", "/v1/init", models.ActionReply, {"abort": True})
 
     def set_runtime_config(self, node: int, flags: Mapping[str, bool], *, wait_s: float) -> models.ActionReply:
-        path = f"/v1/runtime-config?wait={_duration(wait_s)}"
+        path = f"/v1/runtime-config?wait={duration(wait_s)}"
         return self._call(node, "PATCH", path, models.ActionReply, dict(flags), wait_s=wait_s)
 
     def barrier(self, exclude: Sequence[int], *, digest: bool, expect: Expect | None, wait_s: float) -> models.BarrierReply:
         body: dict[str, object] = {"exclude": list(exclude)}
         if digest:
             body["digest"] = True
-        path = f"/v1/barrier?wait={_duration(wait_s)}"
+        path = f"/v1/barrier?wait={duration(wait_s)}"
         return self._call_leader("POST", path, models.BarrierReply, body | _expectation(expect), wait_s=wait_s)
 
     def append_entry(self, *, wait_s: float) -> None:
@@ -367,7 +368,7 @@ class HttpClusterClient:
             stale: The node does not ask a quorum.
             skip_damaged: The backup holds only the node's intact keys.
         """
-        query = f"?wait={_duration(wait_s)}"
+        query = f"?wait={duration(wait_s)}"
         body = {"stale": stale} | ({"skip_damaged": True} if skip_damaged else {})
         with ignoring("not_found"):  # version 0.2 has only `/v1/backup`
             return self._call(node, "POST", f"/v1/backup-stream{query}", models.BackupReply, body, wait_s=wait_s)
@@ -380,7 +381,7 @@ class HttpClusterClient:
             CtlError: `timed_out` if the node is still making the backup.
         """
         url = self._nodes.url_of(node)
-        path = f"/v1/backup/{_escaped(backup_id.encode())}?wait={_duration(wait_s)}"
+        path = f"/v1/backup/{escaped(backup_id.encode())}?wait={duration(wait_s)}"
         headers = {"range": f"bytes={begin}-{begin + count - 1}"}
         reply = send_to_node(self._http, node, "GET", url + path, headers=headers, wait_s=wait_s, within_s=_PART_WITHIN_S)
         require_success(reply, url)
@@ -397,7 +398,7 @@ class HttpClusterClient:
 
     def drop_backup(self, node: int, backup_id: str) -> models.ActionReply:
         """Let the node free the disk space of a backup."""
-        path = f"/v1/backup/{_escaped(backup_id.encode())}"
+        path = f"/v1/backup/{escaped(backup_id.encode())}"
         return self._call(node, "DELETE", path, models.ActionReply, {})
 
     def begin_with_backup(
@@ -416,15 +417,15 @@ class HttpClusterClient:
         self, key: bytes, value: bytes, *, revision: int | None, create: bool, request_id: str, ttl_s: float | None = None
     ) -> models.WriteReply:
         headers = {"content-type": "application/octet-stream", "idempotency-key": request_id}
-        headers |= _condition(revision, create=create)
-        query = "" if ttl_s is None else f"?ttl={_duration(ttl_s)}"
-        reply = self._send_with_one_retry("PUT", f"/v1/kv/{_escaped(key)}{query}", value, headers)
+        headers |= condition(revision, create=create)
+        query = "" if ttl_s is None else f"?ttl={duration(ttl_s)}"
+        reply = self._send_with_one_retry("PUT", f"/v1/kv/{escaped(key)}{query}", value, headers)
         return decoded(reply, models.WriteReply, "the leader")
 
     def kv_delete(self, key: bytes, *, revision: int | None, request_id: str) -> models.WriteReply:
-        headers = {"idempotency-key": request_id} | _condition(revision, create=False)
+        headers = {"idempotency-key": request_id} | condition(revision, create=False)
         return decoded(
-            self._send_with_one_retry("DELETE", f"/v1/kv/{_escaped(key)}", None, headers), models.WriteReply, "the leader"
+            self._send_with_one_retry("DELETE", f"/v1/kv/{escaped(key)}", None, headers), models.WriteReply, "the leader"
         )
 
     def kv_write_all(self, operations: Sequence[Mapping[str, object]], *, request_id: str) -> models.WriteReply:
@@ -444,10 +445,8 @@ class HttpClusterClient:
         return decoded(self._send_with_one_retry("DELETE", f"/v1/kv?{query}"), models.Deletion, "the leader")
 
     def kv_get(self, key: bytes, *, consistency: str) -> models.Value:
-        reply = self._send_with_one_retry("GET", f"/v1/kv/{_escaped(key)}?consistency={consistency}")
-        require_success(reply, "the node")
-        revision = reply.headers.get("etag", "0").removeprefix("W/").strip('"')  # the tag is `"N"` or `W/"N"`
-        return models.Value(reply.body, int(revision or 0))
+        reply = self._send_with_one_retry("GET", f"/v1/kv/{escaped(key)}?consistency={consistency}")
+        return value_in(reply)
 
     def kv_renew(self, key: bytes, *, revision: int, ttl_s: float) -> None:
         """Give a key a full ttl again.
@@ -455,13 +454,13 @@ class HttpClusterClient:
         Raises:
             CtlError: `precondition_failed` if the key no longer has this revision.
         """
-        path = f"/v1/kv/{_escaped(key)}?ttl={_duration(ttl_s)}"
-        reply = self._send_with_one_retry("PATCH", path, None, _condition(revision, create=False))
+        path = f"/v1/kv/{escaped(key)}?ttl={duration(ttl_s)}"
+        reply = self._send_with_one_retry("PATCH", path, None, condition(revision, create=False))
         decoded(reply, models.WriteReply, "the leader")
 
     def kv_wait_for_deletion(self, key: bytes, *, wait_s: float) -> bool:
         """Return True as soon as a key is absent, or False if it still exists after `wait_s`."""
-        path = f"/v1/kv/{_escaped(key)}?wait={_duration(wait_s)}"
+        path = f"/v1/kv/{escaped(key)}?wait={duration(wait_s)}"
         reply = self._send_with_one_retry("GET", path, None, {"if-none-match": "*"}, wait_s)
         if reply.status == 404 and code_of(reply) == "key_not_found":
             return True
@@ -474,7 +473,7 @@ class HttpClusterClient:
 
         A node that does not know the content sends rows.
         """
-        path = _list_path(prefix, after, consistency)
+        path = list_path(prefix, after, consistency)
         if self._asks_for_packed:
             reply = self._send_with_one_retry("GET", f"{path}&limit={limit}&packed={content}")
             if content == "usage" and reply.status == 400 and code_of(reply) == "malformed":  # a node before 0.8
@@ -494,7 +493,7 @@ class HttpClusterClient:
             timed: Prefer the leader's page if a key expires. Each node counts a ttl from its own start at the earliest,
                 and the leader's count decides.
         """
-        path = f"{_list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry={'only' if only else 'true'}"
+        path = f"{list_path(prefix, after, consistency)}&limit={limit}&packed=rows&expiry={'only' if only else 'true'}"
         reply = self._send_with_one_retry("GET", path)
         if _is_parameter_unknown(reply):
             return None
@@ -522,14 +521,28 @@ class HttpClusterClient:
         """Return the changes of a key or a prefix from the node at `url`. Without `after`, return only the revision."""
         query: dict[str, object] = {"prefix" if is_prefix else "key": start}
         if after is not None:
-            query |= {"after_revision": after, "wait": _duration(wait_s)}
-        query["timeout"] = _duration(min(self._http.request_timeout_s / 2, 60.0))  # a refusal must arrive in time
+            query |= {"after_revision": after, "wait": duration(wait_s)}
+        query["timeout"] = duration(min(self._http.request_timeout_s / 2, 60.0))  # a refusal must arrive in time
         return decoded(self._http.send("GET", f"{url}/v1/changes?{urlencode(query)}", wait_s=wait_s), models.ChangeList, url)
 
     def urls_for_keys(self) -> list[str]:
         """Return the endpoints and the members, with those last that did not answer the latest poll."""
         unanswered = self._nodes.history.unanswered
         return sorted(self._candidates(needs_leader=False), key=lambda url: url in unanswered) or [*self._nodes.endpoints]
+
+    @property
+    def http(self) -> Http:
+        return self._http
+
+    def polled_urls(self) -> dict[str, bool]:
+        """Return the endpoints and the members, each with whether it has answered the latest poll.
+
+        Raises:
+            CtlError: The endpoints belong to different clusters.
+        """
+        self._nodes.learn_cluster()
+        urls = self._candidates(needs_leader=False) or self._nodes.endpoints
+        return {self._http.with_scheme_in_use(url): url not in self._nodes.history.unanswered for url in urls}
 
     # -- routing of requests for keys --------------------------------------------------------------
 
@@ -784,30 +797,11 @@ def _unix_time(date: str) -> float | None:
 
 
 def _with_wait(path: str, wait_s: float) -> str:
-    return f"{path}?wait={_duration(wait_s)}" if wait_s > 0 else path
+    return f"{path}?wait={duration(wait_s)}" if wait_s > 0 else path
 
 
 def _expectation(expect: Expect | None) -> dict[str, object]:
     return {} if expect is None else {"expect": expect}
-
-
-def _condition(revision: int | None, *, create: bool) -> dict[str, str]:
-    if create:
-        return {"if-none-match": "*"}
-    return {} if revision is None else {"if-match": f'"{revision}"'}
-
-
-def _escaped(key: bytes) -> str:
-    """Escape everything except letters and digits: a key named `..` must not become a path."""
-    return "".join(chr(byte) if chr(byte).isascii() and chr(byte).isalnum() else f"%{byte:02X}" for byte in key)
-
-
-def _duration(seconds: float) -> str:
-    return f"{round(seconds * 1000)}ms"
-
-
-def _list_path(prefix: bytes, after: bytes | None, consistency: str) -> str:
-    return f"/v1/kv?{urlencode({'prefix': prefix, 'after': after or b'', 'consistency': consistency})}"
 
 
 def _is_parameter_unknown(reply: Reply) -> bool:

@@ -12,20 +12,21 @@ request is *cut short*. It fails with `NoTimeLeftError`, so that the node is not
 
 from __future__ import annotations
 
-import functools
 import math
 import ssl
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from raftctl.advice import NO_ADVICE, Advice, Command, Hint
+from raftctl.client.access import Access
 from raftctl.client.http_types import NO_TLS_FILES, Reply, Tls
-from raftctl.client.tls import context_of, explained, stamps_of
+from raftctl.client.tls import explained
 from raftctl.client.transport import (
     ConnectTimeoutError,
     NoReplyError,
@@ -49,6 +50,7 @@ _PROBE: Final = "/livez"
 _POLLS: Final = ("/v1/status", _PROBE)
 REASON_CHARACTERS_MAX: Final = 500
 """The length limit of a reason, which must still fit into the headers when it is percent-encoded."""
+_DENIED: Final = (401, 403)
 _POLL_SHARE_MAX: Final = 0.5
 """The share of the time left that a poll may take, because another request follows the poll."""
 _ENOUGH_S: Final = 0.1
@@ -97,6 +99,7 @@ class Http:
             By default, polls use the request timeout.
         deadline: No request starts or lasts beyond it. If the user did not set it with `--timeout`, the time in which
             large bodies travel does not count.
+        token_file: The file from which `token` was read. Like the TLS files, it is read again after a refusal.
         read_only: Whether this is a dry run. Any request but a GET is then a bug, and is not sent.
         has_longer_timeout: Whether a request gets more time than a poll.
     """
@@ -105,6 +108,7 @@ class Http:
     configured_poll_timeout_s: float = math.inf
     deadline: Deadline = field(default_factory=lambda: Deadline(0.0))
     token: str | None = None
+    token_file: Path | None = None
     tls: Tls = NO_TLS_FILES
     read_only: bool = False
     verbose: bool = False
@@ -112,8 +116,7 @@ class Http:
 
     def __post_init__(self) -> None:
         self.has_longer_timeout = self.configured_poll_timeout_s < self.request_timeout_s
-        self._stamps: object = None
-        """The stamps of the certificate files in use, by which a replaced file is detected."""
+        self.access = Access.of(self.tls, self.token, self.token_file)
         self._transport = Transport(direct=self.tls.direct)
         self._answered_polls: set[str] = set()
         """The URLs of the polls that have been answered so far."""
@@ -166,9 +169,10 @@ class Http:
         left_s = self.deadline.left_s
         if left_s <= 0.0:
             raise self._out_of_time(method, url)
+        access_version = self.access.version
         all_headers = self._headers(url, headers)
         if method != "GET":
-            all_headers |= self._audit_headers(url)
+            all_headers |= self.audit_headers(url)
 
         limits = self._limits(url, left_s, wait_s=wait_s, within_s=within_s)
         tls = None if is_plain(url) else self._context
@@ -178,7 +182,7 @@ class Http:
         with (
             self.changes.track(method, url) as note_reply,
             self._translated_errors(method, url, is_cut_short=limits.is_cut_short),
-            self._traced(method, url) as line,
+            traced(method, url, verbose=self.verbose) as line,
         ):
             reply = self._transport.send(
                 method,
@@ -193,6 +197,8 @@ class Http:
             )
             line.outcome = f"{reply.status} in"
             note_reply(reply.status)
+        if reply.status in _DENIED and self.access.refresh() != access_version:
+            return self.send(method, url, body=body, headers=headers, wait_s=wait_s, within_s=within_s)
         self._extend_deadline_by_transfer(begun, size_bytes=len(body or b"") + len(reply.body))
         if url.endswith(_POLLS):
             self._answered_polls.add(url)
@@ -237,33 +243,15 @@ class Http:
             return NoTimeLeftError(f"{url}: not polled: {over}", option)
         return CtlError("out_of_time", f"{method} {url} was not sent: {over}", hint=f"use a longer {option}")
 
-    @contextmanager
-    def _traced(self, method: str, url: str) -> Iterator[_VerboseLine]:
-        """With --verbose, print a line such as `GET URL -> 200 in 3 ms`, however the request ends.
-
-        If the request succeeds, the caller sets the outcome, here `200 in`.
-        """
-        begun = time.monotonic()
-        line = _VerboseLine()
-        try:
-            yield line
-        except (NotSentError, NoReplyError) as error:
-            line.outcome = f"{printable(str(error))}, after"
-            raise
-        finally:
-            if self.verbose:
-                took_ms = (time.monotonic() - begun) * 1000
-                sys.stderr.write(f"{method} {url} -> {line.outcome} {took_ms:.0f} ms\n")
-
     def _headers(self, url: str, headers: Mapping[str, str] | None) -> dict[str, str]:
         all_headers = {**_DEFAULT_HEADERS, **(headers or {})}
         if self.cluster and not url.endswith(_POLLS):
             all_headers["x-raft-cluster"] = self.cluster
-        if self.token is not None and not url.endswith(_PROBE):
-            all_headers["authorization"] = f"Bearer {self.token}"
+        if (token := self.access.token.last()) is not None and not url.endswith(_PROBE):
+            all_headers["authorization"] = f"Bearer {token}"
         return all_headers
 
-    def _audit_headers(self, url: str) -> dict[str, str]:
+    def audit_headers(self, url: str) -> dict[str, str]:
         """Return the headers that the node writes into its audit log together with the change."""
         changes = self.changes
         fields = {
@@ -288,7 +276,7 @@ class Http:
         """
         url = self.with_scheme_in_use(url)
         tls = None if is_plain(url) else self._context
-        with self._translated_errors("GET", url), self._traced("GET", url) as line:
+        with self._translated_errors("GET", url), traced("GET", url, verbose=self.verbose) as line:
             yield from self._transport.stream(
                 url, self._headers(url, headers), connect_timeout_s=self.request_timeout_s, silent_s=silent_s, tls=tls
             )
@@ -306,10 +294,9 @@ class Http:
         """
         _ = self._context  # the first use loads the files
 
-    @functools.cached_property
+    @property
     def _context(self) -> ssl.SSLContext:
-        self._stamps = stamps_of(self.tls)
-        return context_of(self.tls)
+        return self.access.tls.last().context
 
     def with_scheme_in_use(self, url: str) -> str:
         """Return a URL as requests use it: with `https` if this client always uses TLS."""
@@ -326,17 +313,30 @@ class Http:
             yield
         except (NotSentError, NoReplyError) as error:
             if not is_plain(url) and (why := explained(error, url, self.tls)) is not None:
-                self._reload_changed_files()
+                self.access.refresh()
                 raise why from error
+            if isinstance(error, StatusError) and error.status in _DENIED:
+                self.access.refresh()
             raise _translated(error, method, url, self.deadline, is_cut_short=is_cut_short) from error
 
-    def _reload_changed_files(self) -> None:
-        """Reload the TLS files if they have changed, because a long command can outlive a certificate or a CA."""
-        stamps = stamps_of(self.tls)
-        if stamps != self._stamps:
-            with suppress(CtlError):  # the new files may be only partly copied
-                self._context = context_of(self.tls)
-                self._stamps = stamps
+
+@contextmanager
+def traced(method: str, url: str, *, verbose: bool) -> Iterator[_VerboseLine]:
+    """With --verbose, print a line such as `GET URL -> 200 in 3 ms`, however the request ends.
+
+    If the request succeeds, the caller sets the outcome, here `200 in`.
+    """
+    begun = time.monotonic()
+    line = _VerboseLine()
+    try:
+        yield line
+    except (NotSentError, NoReplyError) as error:
+        line.outcome = f"{printable(str(error))}, after"
+        raise
+    finally:
+        if verbose:
+            took_ms = (time.monotonic() - begun) * 1000
+            sys.stderr.write(f"{method} {url} -> {line.outcome} {took_ms:.0f} ms\n")
 
 
 def is_plain(url: str) -> bool:
@@ -354,6 +354,12 @@ def _translated(
         return CtlError("forbidden", f"{url}: access is forbidden ({why})")
     if is_cut_short and _may_only_need_time(error, method):
         return NoTimeLeftError(f"{url}: {why}, and no time was left to try again", deadline.option)
+    return missing_reply(error, method, url)
+
+
+def missing_reply(error: NotSentError | NoReplyError, method: str, url: str) -> CtlError:
+    """Return `reply_lost` for a change that may have arrived, and otherwise `unreachable`."""
+    why = printable(str(error))
     if isinstance(error, ProxyRefusedError):
         hint = "write the login into HTTPS_PROXY, as http://USER:PASSWORD@HOST:PORT, or add the nodes to NO_PROXY"
         return CtlError("unreachable", f"{url}: {why}", hint=hint)

@@ -34,7 +34,7 @@ GAVE_UP: Final = "timed_out"
 # happens here, before there is a second thread. A signal during a first use crashes it too, which is
 # the reason for each `signals.deferred()` in this module.
 with signals.deferred():
-    msgspec.json.Decoder(NodeStatus)
+    msgspec.json.Decoder(tuple[NodeStatus, models.Problem, models.KeyPage, models.ChangeList, models.WriteReply])
 
 
 def decoded(reply: Reply, kind: type[T], where: str) -> T:
@@ -56,8 +56,7 @@ def key_page(reply: Reply) -> models.KeyPage:
         rows = [(item.key_bytes, item.value_base64, item.revision) for item in page.items]
         return models.KeyPage(rows, [row[0] for row in rows], len(rows), page.after)
     try:
-        with signals.deferred():
-            return msgspec.msgpack.decode(reply.body, type=models.KeyPage)
+        return msgspec.msgpack.decode(reply.body, type=models.KeyPage)
     except msgspec.MsgspecError as error:
         raise not_an_endpoint("the node", str(error)) from error
 
@@ -130,8 +129,7 @@ def problem_of(reply: Reply) -> models.Problem | None:
     try:
         raw = msgspec.json.decode(reply.body)
         fields = {name: value for name, value in raw.items() if value is not None}
-        with signals.deferred():
-            return msgspec.convert(fields, models.Problem, strict=False)
+        return msgspec.convert(fields, models.Problem, strict=False)
     except (msgspec.MsgspecError, UnicodeDecodeError, AttributeError):
         return None
 

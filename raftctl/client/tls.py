@@ -17,9 +17,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raft_engine.common.certificates import Certificate, read_certificate
-from raft_engine.common.file_stamp import Stamp, stamp_of
 from raft_engine.common.hosts import is_ip_address, is_loopback
-from raft_engine.common.tls import Explanation, TlsFileError, client_context, explain, read_credentials
+from raft_engine.common.tls import Credentials, Explanation, TlsFileError, client_context, explain, read_credentials
 from raftctl.advice import NO_ADVICE, Advice, Command
 from raftctl.client.http_types import NO_TLS_FILES, Tls
 from raftctl.client.parallel import ParallelCalls
@@ -50,6 +49,11 @@ class DueCertificate(NamedTuple):
     not_after: float
 
 
+class LoadedTls(NamedTuple):
+    context: ssl.SSLContext
+    credentials: Credentials
+
+
 def context_of(files: Tls) -> ssl.SSLContext:
     """Return the TLS context that verifies nodes. It trusts only the CAs in `cacert` if given, otherwise the
     system's CAs.
@@ -57,13 +61,14 @@ def context_of(files: Tls) -> ssl.SSLContext:
     Raises:
         CtlError: `config` if a TLS file cannot be used.
     """
+    return load_tls(files).context
+
+
+def load_tls(files: Tls) -> LoadedTls:
+    """Return the `context_of` the files, together with their contents."""
     with as_config_error():
-        return client_context(read_credentials(files.cert, files.key, files.cacert))
-
-
-def stamps_of(files: Tls) -> tuple[Stamp, ...]:
-    """Return a stamp for each TLS file. A stamp changes when its file is replaced."""
-    return tuple(map(stamp_of, (files.cert, files.key, files.cacert)))
+        credentials = read_credentials(files.cert, files.key, files.cacert)
+        return LoadedTls(client_context(credentials), credentials)
 
 
 def certificates_due_for_renewal(files: Tls, in_use: Collection[str] = ()) -> list[DueCertificate]:
@@ -102,11 +107,16 @@ def _authorities_to_check(authorities: Sequence[Certificate], in_use: Collection
     return by_expiry[-1:]
 
 
-def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlError | None:
+def explained(
+    error: NotSentError | NoReplyError, url: str, files: Tls, loaded: Credentials | None = None
+) -> CtlError | None:
     """Return what a failed request means if TLS is the reason, else None.
 
     With TLS 1.3 a node checks the client's certificate after the client has sent its request.
     A node that refuses the certificate has not read the request.
+
+    Args:
+        loaded: The contents of the files. With it, this function does no I/O, and so omits the node's certificate.
     """
     cause = cause_of(error)
     address = host_and_port(url)
@@ -114,12 +124,12 @@ def explained(error: NotSentError | NoReplyError, url: str, files: Tls) -> CtlEr
         return None
     host, port = address
     node_certificate = None
-    if isinstance(cause, ssl.SSLCertVerificationError):
+    if loaded is None and isinstance(cause, ssl.SSLCertVerificationError):
         with contextlib.suppress(NotSentError):
             node_certificate = presented(url, files, _PROBE_TIMEOUT_S)
     credentials = None
     with contextlib.suppress(TlsFileError):  # the files were readable before, so they are being replaced
-        credentials = read_credentials(files.cert, files.key, files.cacert)
+        credentials = loaded or read_credentials(files.cert, files.key, files.cacert)
     origin = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
     why = explain(cause, origin, own=credentials, host=host, theirs=node_certificate)
 

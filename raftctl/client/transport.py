@@ -135,8 +135,7 @@ class Transport:
                 for piece in response.iter_raw():
                     received += piece
                     exchange.timeout_s = min(initial_timeout_s + transfer_s(len(received)), most_s - exchange.stopped_s())
-                    if len(received) > REPLY_BYTES_MAX:
-                        raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
+                    check_size(len(received))
                     if exchange.is_abandoned:
                         raise NoReplyError("abandoned")  # ends this thread, for which no caller waits
             return Reply(response.status_code, dict(response.headers), bytes(received))
@@ -167,18 +166,11 @@ class Transport:
     def pool(self, tls: ssl.SSLContext | None, proxy: str | None) -> httpx.HTTPTransport:
         """Return the connections of this TLS context and proxy."""
         load_httpx()
-        import httpx  # noqa: PLC0415
-
         from raftctl.client.connector import new_pool  # noqa: PLC0415
 
         with self._lock:
             if (tls, proxy) not in self._pools:
-                self._pools[tls, proxy] = new_pool(
-                    # For http, an empty context spares loading the system's authorities.
-                    verify=tls or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-                    proxy=proxy,
-                    limits=httpx.Limits(keepalive_expiry=_KEEP_S),
-                )
+                self._pools[tls, proxy] = new_pool(tls, proxy, _KEEP_S)
             return self._pools[tls, proxy]
 
 
@@ -187,11 +179,103 @@ def _close_all(pools: Mapping[Any, httpx.HTTPTransport]) -> None:
         pool.close()
 
 
+class Stages:
+    """Follows one request through the stages of httpx, to tell whether a request that failed may have arrived."""
+
+    def __init__(self, url: str, connect_timeout_s: float, timeout_s: float, *, may_use_proxy: bool) -> None:
+        address = host_and_port(url)
+        if address is None:
+            raise NotSentError("not the URL of an endpoint")
+        self.url = url
+        self.timeout_s = timeout_s
+        self.connect_timeout_s = min(connect_timeout_s, timeout_s)
+        self._host, port = address
+        self.proxy = proxy_for(self._host, port) if may_use_proxy else None
+        self._began_connecting = False
+        """Whether this request began to open a new connection, instead of using one from the pool."""
+        self._dialed_host = ""
+        """The host to which the new connection is opened, which may be the proxy."""
+        self._began_sending = False
+
+    def prepared(
+        self, method: str, headers: Mapping[str, str], body: bytes, trace: Callable[[str, dict[str, Any]], object]
+    ) -> httpx.Request:
+        """Return the request. httpx calls `trace` at each stage, which must lead to the method of that name."""
+        import httpx  # noqa: PLC0415
+
+        for name, value in headers.items():
+            if not (value.isascii() and value.isprintable()):  # httpx's own error would show the value, perhaps a token
+                raise NotSentError(f"the value of {name} is not allowed in a header")
+        timeout = httpx.Timeout(self.timeout_s, connect=self.connect_timeout_s).as_dict()
+        fields = {name: value.strip() for name, value in headers.items()} | {"accept-encoding": "identity"}
+        return httpx.Request(method, self.url, headers=fields, content=body, extensions={"timeout": timeout, "trace": trace})
+
+    def trace(self, event: str, info: dict[str, Any]) -> None:
+        """Handle an event of httpx on the request's thread. Raising here stops the request before it is sent."""
+        if event.endswith("connect_tcp.started"):
+            self._began_connecting = True
+            self._dialed_host = info["host"]
+        elif event.endswith("send_request_headers.started"):
+            is_for_proxy = info["request"].method == b"CONNECT"
+            if is_for_proxy:
+                _bracket_ipv6(info["request"])
+            else:
+                self._begin_sending()
+
+    def _begin_sending(self) -> None:
+        self._began_sending = True
+
+    @contextlib.contextmanager
+    def translating(self) -> Iterator[None]:
+        """Turn the errors of httpx into NotSentError and NoReplyError."""
+        import httpx  # noqa: PLC0415
+
+        try:
+            yield
+        except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
+            raise self._translated(error) from error
+
+    def _translated(self, error: Exception) -> NotSentError | NoReplyError:
+        import httpx  # noqa: PLC0415
+
+        if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
+            return ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})")
+        is_invalid_url = not isinstance(error, httpx.HTTPError)
+        could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
+        failed_before_sending = self._began_connecting and not self._began_sending
+        is_timeout = isinstance(error, httpx.TimeoutException)
+        if is_invalid_url or could_not_connect or failed_before_sending:
+            return self._connect_timed_out() if is_timeout else self._not_sent(error)
+        return NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error))
+
+    def _connect_timed_out(self) -> NotSentError:
+        if (error := why_unresolved(self._dialed_host)) is not None:
+            return self._not_sent(error)
+        return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{self._proxy_remark()}")
+
+    def _not_sent(self, error: Exception) -> NotSentError:
+        cause = cause_of(error)
+        if isinstance(cause, SlowLookupError):
+            return SlowNameError(f"{cause}{self._proxy_remark()}")
+        if isinstance(cause, socket.gaierror) and self.proxy is None:  # with a proxy, the unknown name is the proxy's
+            return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
+        return NotSentError(self._reason(error) + self._proxy_remark())
+
+    def _proxy_remark(self) -> str:
+        return "" if self.proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
+
+    def _reason(self, error: Exception) -> str:
+        cause = cause_of(error)
+        system_text = cause.strerror if cause is not None else None
+        text = system_text or str(error)[:200].rstrip(".") or type(error).__name__
+        return "connection refused" if "connection refused" in text.lower() else text
+
+
 @dataclass
-class _Exchange(Generic[T]):
+class _Exchange(Stages, Generic[T]):
     """One request, shared by the caller's thread and a worker thread. `T` is the result of the worker.
 
-    The caller waits in `run`, while the worker makes the `request`. httpx calls `_trace` on the worker at each stage,
+    The caller waits in `run`, while the worker makes the `request`. httpx calls `trace` on the worker at each stage,
     which shows whether sending has begun. The caller gives up at one of two times:
 
     - After `connect_timeout_s`, if sending has not begun. This is a `NotSentError`.
@@ -214,22 +298,16 @@ class _Exchange(Generic[T]):
     """Whether to stop before the request is sent, because only the server's `certificate` is wanted."""
 
     def __post_init__(self) -> None:
-        address = host_and_port(self.url)
-        if address is None:
-            raise NotSentError("not the URL of an endpoint")
-        self._host, port = address
-        may_use_proxy = self.tls is not None and not self.transport.direct
-        self._proxy = proxy_for(self._host, port) if may_use_proxy else None
-        self._pool = self.transport.pool(self.tls, self._proxy)
-        self.connect_timeout_s = min(self.connect_timeout_s, self.timeout_s)
+        super().__init__(
+            self.url,
+            self.connect_timeout_s,
+            self.timeout_s,
+            may_use_proxy=self.tls is not None and not self.transport.direct,
+        )
+        self._pool = self.transport.pool(self.tls, self.proxy)
         self._lock = threading.Lock()
-        self._began_connecting = False
-        """Whether this request began to open a new connection, instead of using one from the pool."""
-        self._dialed_host = ""
-        """The host to which the new connection is opened, which may be the proxy."""
         self._stopped = (0.0, 0.0)
         """From when until when the clock of this request stands still. The end is infinite while it does."""
-        self._began_sending = False
         self.is_abandoned = False
         self.certificate = b""
 
@@ -297,14 +375,7 @@ class _Exchange(Generic[T]):
         """Send the request, and return the reply once its headers have arrived."""
         import httpx  # noqa: PLC0415
 
-        for name, value in headers.items():
-            if not (value.isascii() and value.isprintable()):  # httpx's own error would show the value, perhaps a token
-                raise NotSentError(f"the value of {name} is not allowed in a header")
-        timeout = httpx.Timeout(self.timeout_s, connect=self.connect_timeout_s).as_dict()
-        fields = {name: value.strip() for name, value in headers.items()} | {"accept-encoding": "identity"}
-        request = httpx.Request(
-            method, self.url, headers=fields, content=body, extensions={"timeout": timeout, "trace": self._trace}
-        )
+        request = self.prepared(method, headers, body, self.trace)
         try:
             response = self._pool.handle_request(request)
         except (httpx.NetworkError, httpx.RemoteProtocolError):
@@ -313,74 +384,34 @@ class _Exchange(Generic[T]):
             if method != "GET" or not has_reused_connection:
                 raise
             response = self._pool.handle_request(request)
-        coding = response.headers.get("content-encoding", "identity")
-        if coding.lower() != "identity":
+        try:
+            check_coding(response)
+        except NoReplyError:
             response.close()
-            raise NoReplyError(f"the reply is encoded with {coding}, which was not asked for")
+            raise
         return response
 
-    def _trace(self, event: str, info: dict[str, Any]) -> None:
-        """Handle an event of httpx on the request's thread. Raising here stops the request before it is sent."""
+    def trace(self, event: str, info: dict[str, Any]) -> None:
+        super().trace(event, info)
         if event.endswith("connect_tcp.started"):
-            self._began_connecting = True
-            self._dialed_host = info["host"]
             self._wait_for_lookup()
         elif event.endswith("start_tls.complete"):
             connection = info["return_value"].get_extra_info("socket")
             # Without close_notify, anyone on the network path could truncate a reply.
             connection.suppress_ragged_eofs = False
             self.certificate = info["return_value"].get_extra_info("ssl_object").getpeercert(True)
-        elif event.endswith("send_request_headers.started"):
-            is_for_proxy = info["request"].method == b"CONNECT"
-            if is_for_proxy:
-                _bracket_ipv6(info["request"])
-            else:
-                self._begin_sending()
 
-    @contextlib.contextmanager
-    def translating(self) -> Iterator[None]:
-        """Turn the errors of httpx into NotSentError and NoReplyError."""
-        import httpx  # noqa: PLC0415
 
-        try:
-            yield
-        except (httpx.HTTPError, httpx.InvalidURL, UnicodeError) as error:  # UnicodeError: no host can have the name
-            raise self._translated(error) from error
+def check_coding(response: httpx.Response) -> None:
+    """Refuse a compressed reply, whose size no limit would cover."""
+    coding = response.headers.get("content-encoding", "identity")
+    if coding.lower() != "identity":
+        raise NoReplyError(f"the reply is encoded with {coding}, which was not asked for")
 
-    def _translated(self, error: Exception) -> NotSentError | NoReplyError:
-        import httpx  # noqa: PLC0415
 
-        if isinstance(error, httpx.ProxyError) and str(error).startswith("407"):  # httpx has the status only as text
-            return ProxyRefusedError(f"the proxy of HTTPS_PROXY requires a login ({error})")
-        is_invalid_url = not isinstance(error, httpx.HTTPError)
-        could_not_connect = isinstance(error, httpx.ConnectError | httpx.ConnectTimeout)
-        failed_before_sending = self._began_connecting and not self._began_sending
-        is_timeout = isinstance(error, httpx.TimeoutException)
-        if is_invalid_url or could_not_connect or failed_before_sending:
-            return self._connect_timed_out() if is_timeout else self._not_sent(error)
-        return NoReplyError(no_answer(self.timeout_s) if is_timeout else self._reason(error))
-
-    def _connect_timed_out(self) -> NotSentError:
-        if (error := why_unresolved(self._dialed_host)) is not None:
-            return self._not_sent(error)
-        return ConnectTimeoutError(f"no connection in {_seconds(self.connect_timeout_s)} s{self._proxy_remark()}")
-
-    def _not_sent(self, error: Exception) -> NotSentError:
-        cause = cause_of(error)
-        if isinstance(cause, SlowLookupError):
-            return SlowNameError(f"{cause}{self._proxy_remark()}")
-        if isinstance(cause, socket.gaierror) and self._proxy is None:  # with a proxy, the unknown name is the proxy's
-            return UnknownHostError(f"unknown host {self._host} ({cause.strerror})")
-        return NotSentError(self._reason(error) + self._proxy_remark())
-
-    def _proxy_remark(self) -> str:
-        return "" if self._proxy is None else " (through the proxy of HTTPS_PROXY; see also NO_PROXY)"
-
-    def _reason(self, error: Exception) -> str:
-        cause = cause_of(error)
-        system_text = cause.strerror if cause is not None else None
-        text = system_text or str(error)[:200].rstrip(".") or type(error).__name__
-        return "connection refused" if "connection refused" in text.lower() else text
+def check_size(size_bytes: int) -> None:
+    if size_bytes > REPLY_BYTES_MAX:
+        raise NoReplyError(f"the reply is longer than {REPLY_BYTES_MAX} bytes")
 
 
 def _bracket_ipv6(connect: Any) -> None:

@@ -638,17 +638,20 @@ class Settings:
         """The bearer token, without white space around it."""
         from_env = variable("TOKEN")
         if self.flags.token_file is None and from_env is not None:
-            return _one_token(from_env, "RAFTCTL_TOKEN")
+            return one_token(from_env, "RAFTCTL_TOKEN")
         path = self.token_file
-        return None if path is None else _one_token(_secret_in(path, "token"), f"the token file {path}")
+        return None if path is None else read_token(path)
+
+    @property
+    def token_file_in_use(self) -> Path | None:
+        """The token file, unless RAFTCTL_TOKEN takes precedence."""
+        return self.token_file if self.flags.token_file is not None or variable("TOKEN") is None else None
 
     @property
     def secret_files(self) -> list[Path]:
         """The files with secrets that requests are sent with."""
-        is_token_of_file = self.flags.token_file is not None or variable("TOKEN") is None
-        token_file = self.token_file if is_token_of_file else None
         key_file = self.key if self.always_tls else None
-        files = [token_file, key_file, self.path("password_file")]
+        files = [self.token_file_in_use, key_file, self.path("password_file")]
         return [path for path in files if path is not None and str(path) != "-"]
 
     @property
@@ -765,7 +768,12 @@ def _secret_in(path: Path, what: str) -> str:
         raise CtlError("config", f"the {what} file {path} cannot be read: {error.strerror}") from error
 
 
-def _one_token(text: str, where: str) -> str:
+def read_token(path: Path) -> str:
+    """Return the token in a file, or raise the error `config`."""
+    return one_token(_secret_in(path, "token"), f"the token file {path}")
+
+
+def one_token(text: str, where: str) -> str:
     """Return the token in `text`.
 
     Raises:

@@ -20,6 +20,7 @@ from raftctl.cli import program
 from raftctl.client import parallel, progress
 from raftctl.client.cluster_client import HttpClusterClient
 from raftctl.client.http import Http
+from raftctl.keys import threads as key_threads
 from raftctl.runbook import lock
 from raftctl.runbook.builtin import replace_node
 from raftctl.runbook.steps import catch_up, digest_proof, early_copy
@@ -76,7 +77,7 @@ def _interruptible():
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Time that passes only while raftctl sleeps, so that no test waits."""
     mine = Clock()
-    for module in (deadline, progress, lock, catch_up, digest_proof, early_copy, replace_node):
+    for module in (deadline, progress, lock, catch_up, digest_proof, early_copy, replace_node, key_threads):
         monkeypatch.setattr(module, "time", mine)
     return mine
 

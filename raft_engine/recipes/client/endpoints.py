@@ -26,8 +26,9 @@ import msgspec
 
 from raft_engine import __version__
 from raft_engine.api.call_style import BLOCKING, Style
+from raft_engine.common.endpoint_urls import endpoint_urls
 from raft_engine.common.file_stamp import stamp_of
-from raft_engine.common.hosts import host_named, is_loopback
+from raft_engine.common.hosts import host_named
 from raft_engine.common.lookups import begin_first_lookup
 from raft_engine.common.text import UnreadableTextError, read_text
 from raft_engine.common.tls import Credentials, TlsFileError, client_context, explain, read_credentials
@@ -171,39 +172,11 @@ class Access(msgspec.Struct, frozen=True):
 
 
 def checked_urls(endpoints: str | Sequence[str], *, has_secret: bool) -> list[str]:
-    """Return the URLs of a list, or of a string with commas.
-
-    Args:
-        has_secret: Whether a token will be sent. Other machines must then be reached over TLS.
-
-    Raises:
-        ConfigError: There is no URL, or a URL is invalid or would expose the token.
-    """
-    written = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-    urls = list(dict.fromkeys(url.strip().rstrip("/") for url in written if url.strip()))
-    if not urls:
-        raise ConfigError("endpoints is empty; name the management endpoints of the members")
-    for url in urls:
-        if "@" in url or "?" in url or "#" in url:
-            raise ConfigError(
-                "an endpoint must not contain a user, a query or a fragment; pass a token as token or token_file"
-            )
-        scheme, host = _scheme_and_host(url)
-        if scheme not in {"http", "https"} or not host:
-            raise ConfigError(f"the endpoint {url!r} is not a URL such as https://10.0.0.1:9101")
-        if has_secret and scheme == "http" and not is_loopback(host):
-            hint = "use https, or accept the risk with insecure_allow_plaintext=True"
-            raise ConfigError(f"the token would be sent to {url} without encryption; {hint}")
-    return urls
-
-
-def _scheme_and_host(url: str) -> tuple[str, str | None]:
-    """Return the scheme and the host of a URL, or "" and None if the URL or its port is invalid."""
-    with contextlib.suppress(ValueError):
-        parts = urlsplit(url)
-        if parts.port != 0 and url.isprintable() and " " not in url:
-            return parts.scheme, parts.hostname
-    return "", None
+    """Return the `endpoint_urls`, or raise `ConfigError`."""
+    try:
+        return endpoint_urls(endpoints, has_secret=has_secret)
+    except ValueError as error:
+        raise ConfigError(str(error)) from None
 
 
 def pool_class(style: Style) -> type[BlockingPool | AwaitedPool]:

@@ -1,0 +1,71 @@
+"""The public client for asyncio."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from typing import Self
+
+from raftctl.keys.base import BaseKeys
+from raftctl.keys.errors import public_errors
+from raftctl.keys.tasks import AsyncioDriver
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
+
+
+class AsyncKeys(BaseKeys):
+    """A client of the key-value store for asyncio, with the arguments, the calls and the errors of `Keys`.
+
+    It may be made at import, and used on any event loop. A write that is cancelled may still take effect.
+    """
+
+    _new_driver = AsyncioDriver
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close the idle connections of this event loop. This is optional, and a later call connects again."""
+        self._store.driver.disconnect()
+
+    async def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
+        """Return a key with its value and revision, or None if there is no such key. The read is linearizable."""
+        stored_key = as_bytes(key)
+        with public_errors(is_read=True):
+            found = await self._store.get(stored_key, self._call(timeout_s))
+        return None if found is None else Item(as_text(stored_key), found.value, found.revision)
+
+    async def put(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        ttl_s: float | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Write a key, and return its new revision."""
+        call = self._call(timeout_s)
+        with public_errors():
+            return await self._store.put(
+                as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s
+            )
+
+    async def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
+        """Delete a key. Without a condition, a key that does not exist is no error."""
+        with public_errors():
+            await self._store.delete(as_bytes(key), self._call(timeout_s), revision=if_revision)
+
+    async def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
+        """Carry out all operations or none, and return the revision that they share."""
+        with public_errors():
+            return await self._store.batch(operations, self._call(timeout_s))
+
+    async def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncIterator[Item]:
+        """Yield the keys that begin with a prefix, in the order of their bytes."""
+        with public_errors(is_read=True):
+            async for page in self._store.pages(as_bytes(prefix), self._call(timeout_s)):
+                for key, value, revision in page.rows:
+                    yield Item(as_text(key), value, revision)

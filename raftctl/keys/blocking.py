@@ -1,0 +1,121 @@
+"""The public client for threads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Self
+
+from raftctl.keys.base import BaseKeys
+from raftctl.keys.errors import public_errors
+from raftctl.keys.threads import ThreadDriver, iterate, run
+from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
+
+
+class Keys(BaseKeys):
+    """A client of the key-value store, whose calls block.
+
+    It connects at its first call, so it may be made at import and before a fork. Threads may share it. Each call is
+    retried at one endpoint after another, and a write takes effect at most once unless it raises `OutcomeUnknown`.
+    A call that no node has served in time raises `ForwardToLeader`. Keys and values that are text are stored as UTF-8.
+
+    Args:
+        endpoints: The URLs of nodes or balancers, as a list or separated by commas. One that is reachable is enough.
+        token: A token with the role `write`, or `read` for a client that only reads.
+        token_file: A file with such a token. All files are read at the first call, and again when they have changed.
+        ca_file: The CA that signed the nodes' certificates. None uses the CAs of the system.
+        cert_file: This client's certificate, if the nodes ask for one.
+        key_file: The key of that certificate, unless the key is in `cert_file`.
+        timeout_s: How long a call may take, including its retries. Each call can set its own.
+        insecure_allow_plaintext: Allow sending the token to other machines without encryption.
+
+    Raises:
+        ConfigError: An endpoint or another argument is invalid.
+    """
+
+    _new_driver = ThreadDriver
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the idle connections. This is optional, and a later call connects again."""
+        self._store.driver.disconnect()
+
+    def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
+        """Return a key with its value and revision, or None if there is no such key. The read is linearizable."""
+        stored_key = as_bytes(key)
+        with public_errors(is_read=True):
+            found = run(self._store.get(stored_key, self._call(timeout_s)))
+        return None if found is None else Item(as_text(stored_key), found.value, found.revision)
+
+    def put(
+        self,
+        key: str | bytes,
+        value: str | bytes,
+        *,
+        if_revision: int | None = None,
+        if_absent: bool = False,
+        ttl_s: float | None = None,
+        timeout_s: float | None = None,
+    ) -> int:
+        """Write a key, and return its new revision.
+
+        Args:
+            key: The key, of up to 1,024 bytes.
+            value: The value, of up to 1 MiB.
+            if_revision: Write only if the key has this revision.
+            if_absent: Write only if the key does not exist.
+            ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
+            timeout_s: Replaces the client's timeout.
+
+        Raises:
+            PreconditionFailed: The condition does not hold, and nothing was written.
+            OutcomeUnknown: The write may have taken effect.
+        """
+        call = self._call(timeout_s)
+        with public_errors():
+            return run(
+                self._store.put(as_bytes(key), as_bytes(value), call, revision=if_revision, create=if_absent, ttl_s=ttl_s)
+            )
+
+    def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
+        """Delete a key. Without a condition, a key that does not exist is no error.
+
+        Args:
+            key: The key.
+            if_revision: Delete only if the key has this revision.
+            timeout_s: Replaces the client's timeout.
+
+        Raises:
+            PreconditionFailed: The condition does not hold, and nothing was deleted.
+            OutcomeUnknown: The deletion may have taken effect.
+        """
+        with public_errors():
+            run(self._store.delete(as_bytes(key), self._call(timeout_s), revision=if_revision))
+
+    def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
+        """Carry out all operations or none, and return the revision that they share.
+
+        Args:
+            operations: From 1 to 4,096 operations.
+            timeout_s: Replaces the client's timeout.
+
+        Raises:
+            PreconditionFailed: A `Check` does not hold, and nothing was changed.
+            OutcomeUnknown: The batch may have taken effect.
+        """
+        with public_errors():
+            return run(self._store.batch(operations, self._call(timeout_s)))
+
+    def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Iterator[Item]:
+        """Yield the keys that begin with a prefix, in the order of their bytes.
+
+        A long list is read in pages, so it is not of one moment. The timeout applies to each page.
+        """
+        with public_errors(is_read=True):
+            for page in iterate(self._store.pages(as_bytes(prefix), self._call(timeout_s))):
+                for key, value, revision in page.rows:
+                    yield Item(as_text(key), value, revision)

@@ -1,0 +1,105 @@
+"""A connection of httpx that keeps a request's deadline on the caller's own thread."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+import threading
+from typing import Any, Final
+
+import httpcore
+from httpcore._backends.sync import SyncStream
+
+from raft_engine.common.lookups import addresses_of
+from raft_engine.common.sockets import connect_to
+from raftctl.client.connector import connect_errors, new_pool
+from raftctl.client.http_types import Reply
+from raftctl.client.transport import check_coding
+from raftctl.keys.connections import KEEP_S, Connection, Exchange, Route
+
+_WRITE_BYTES: Final = 16 * 1024
+"""The deadline is checked after each piece of this size."""
+
+
+class BlockingConnection(Connection):
+    """A connection for threads. It is opened by the first request, and again if the server has closed it."""
+
+    def __init__(self, route: Route) -> None:
+        self._stream = _Stream()
+        self._pool = new_pool(route.tls, route.proxy, KEEP_S, self._stream)
+
+    def send(self, exchange: Exchange) -> Reply:
+        attempt = exchange.attempt
+        self._stream.exchange = exchange
+        with exchange.translating():
+            request = exchange.prepared(attempt.method, attempt.headers, attempt.body, exchange.trace)
+            with contextlib.closing(self._pool.handle_request(request)) as response:
+                check_coding(response)
+                for piece in response.iter_raw():
+                    exchange.receive(piece)
+        del self._stream.exchange  # an idle connection keeps no bodies
+        return Reply(response.status_code, dict(response.headers.items()), bytes(exchange.received))
+
+    def interrupt(self, exchange: Exchange) -> None:
+        """End a request from another thread. If it is still connecting, it ends after that, and sends nothing."""
+        exchange.is_abandoned = True
+        self._stream.shut_down()
+
+    def close(self) -> None:
+        self._stream.close()
+
+
+class _Stream(httpcore.NetworkBackend, httpcore.NetworkStream):
+    """The backend of a pool with one connection, and the stream of that connection. It ignores httpcore's timeouts."""
+
+    exchange: Exchange
+    _inner: httpcore.NetworkStream
+
+    def __init__(self) -> None:
+        self._socket: socket.socket | None = None
+        self._closing = threading.Lock()
+        """Keeps `shut_down` from hitting a descriptor that was closed, and then reused for another file."""
+
+    def connect_tcp(self, host: str, port: int, *_: Any, **__: Any) -> httpcore.NetworkStream:
+        with connect_errors():
+            ips = addresses_of(host, self.exchange.left_s())
+            self._socket = connect_to(ips, port, self.exchange.left_s())
+        self._inner = SyncStream(self._socket)
+        return self
+
+    def start_tls(
+        self, ssl_context: ssl.SSLContext, server_hostname: str | None = None, *_: Any, **__: Any
+    ) -> httpcore.NetworkStream:
+        with connect_errors():
+            self._inner = self._inner.start_tls(ssl_context, server_hostname, self.exchange.left_s())
+        secured = self._inner.get_extra_info("socket")
+        secured.suppress_ragged_eofs = False  # without close_notify, anyone on the network path could truncate a reply
+        self._socket = secured
+        return self
+
+    def read(self, max_bytes: int, *_: Any, **__: Any) -> bytes:
+        return self._inner.read(max_bytes, self._left_s())
+
+    def write(self, buffer: bytes, *_: Any, **__: Any) -> None:
+        for start in range(0, len(buffer), _WRITE_BYTES):
+            self._inner.write(buffer[start : start + _WRITE_BYTES], self._left_s())
+
+    def _left_s(self) -> float:
+        try:
+            return self.exchange.left_s()
+        except TimeoutError as error:
+            raise httpcore.ReadTimeout(error) from error
+
+    def get_extra_info(self, info: str) -> Any:
+        return self._inner.get_extra_info(info)
+
+    def shut_down(self) -> None:
+        with self._closing, contextlib.suppress(OSError):
+            if self._socket is not None:
+                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # the method of `SSLSocket` would turn TLS off
+
+    def close(self) -> None:
+        with self._closing:
+            if self._socket is not None:
+                self._socket.close()

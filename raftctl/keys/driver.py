@@ -1,0 +1,86 @@
+"""What the protocol needs from threads or from asyncio.
+
+The protocol is written once, as coroutines that await nothing but a `Driver`. The driver for threads blocks instead
+of suspending, so its coroutines run to their end without an event loop.
+"""
+
+from __future__ import annotations
+
+import math
+import ssl
+from collections.abc import Coroutine, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol, TypeVar
+
+from raftctl.client.http_types import Reply
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True, repr=False)  # the headers hold the token
+class Attempt:
+    """One HTTP request to one endpoint.
+
+    Attributes:
+        connect_s: The time for opening a connection.
+        timeout_s: The time until the end of the reply. Large bodies add to it.
+        most_s: The limit that holds even with large bodies.
+    """
+
+    method: str
+    endpoint: str
+    path: str
+    headers: Mapping[str, str]
+    body: bytes
+    tls: ssl.SSLContext | None
+    connect_s: float
+    timeout_s: float
+    most_s: float
+
+
+class Event(Protocol):
+    """A flag that is set once."""
+
+    def set(self) -> None: ...
+
+    def is_set(self) -> bool: ...
+
+    async def wait(self, timeout_s: float = math.inf) -> bool:
+        """Return True once the flag is set, or False after the timeout."""
+
+
+class Task(Protocol):
+    """Work in the background, which handles its own errors."""
+
+    def cancel(self) -> None:
+        """Interrupt the work's sleep, wait or request with a `BaseException`, and return at once."""
+
+    async def stop(self) -> None:
+        """Cancel the work, and wait until it can send nothing more."""
+
+
+class Driver(Protocol):
+    """The clock, the connections and the concurrency of a client."""
+
+    def now(self) -> float:
+        """Return the monotonic time in seconds."""
+
+    async def sleep(self, seconds: float) -> None: ...
+
+    def event(self) -> Event: ...
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task: ...
+
+    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run `work` to its end, even if the caller is cancelled."""
+
+    async def send(self, attempt: Attempt) -> Reply:
+        """Return the reply, whatever its status. No request waits for another one.
+
+        Raises:
+            NotSentError: The request certainly did not arrive.
+            NoReplyError: The request may have arrived, but there was no complete reply.
+        """
+
+    def disconnect(self, endpoint: str | None = None) -> None:
+        """Close the idle connections to one endpoint, or to all."""

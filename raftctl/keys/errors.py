@@ -1,0 +1,56 @@
+"""Turns raftctl's errors into those of `connect`, which the public client raises."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from raft_engine.errors import (
+    AccessDenied,
+    ConfigError,
+    ForwardToLeader,
+    OutcomeUnknown,
+    Overloaded,
+    PreconditionFailed,
+    RaftError,
+    Refused,
+    Rejected,
+)
+from raft_engine.types.outcomes import Refusal, RefusalCode
+from raftctl.errors import CtlError, ExitCode
+from raftctl.keys.retries import is_other_server, is_worth_repeating
+
+_REFUSALS: Final[dict[str, type[Refused]]] = {
+    "precondition_failed": PreconditionFailed,
+    "overloaded": Overloaded,
+    "no_space": Refused,
+}
+_OF_OLDER_NODES: Final = frozenset({"unknown_parameter", "method_not_allowed", "not_found"})
+
+
+def public(error: CtlError, *, is_read: bool = False) -> RaftError:
+    """Return the exception for an error. A read has no effect, so its outcome is never unknown."""
+    hint = str(error.hint)
+    meaning = error.meaning
+    if error.code in _REFUSALS:
+        return _REFUSALS[error.code](Refusal(RefusalCode(error.code), error.message, hint=hint))
+    if meaning.may_have_taken_effect and not is_read:
+        return OutcomeUnknown(Refusal(RefusalCode.OUTCOME_UNKNOWN, error.message, hint="read the key before you retry"))
+    if error.code in _OF_OLDER_NODES:
+        return ConfigError(f"{error.message}; the URL is not that of a management endpoint, or the node is older than 0.7.0")
+    if is_other_server(error):
+        return ConfigError(f"{error.message}; check the endpoints")
+    if not meaning.is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
+        return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
+    kind = {ExitCode.AUTH: AccessDenied, ExitCode.USAGE: Rejected}.get(error.exit_code, ConfigError)
+    return kind(f"{error.message}; {hint}" if hint else error.message)
+
+
+@contextmanager
+def public_errors(*, is_read: bool = False) -> Iterator[None]:
+    """Raise the `public` exception for a `CtlError` of the block."""
+    try:
+        yield
+    except CtlError as error:
+        raise public(error, is_read=is_read) from None

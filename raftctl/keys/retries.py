@@ -1,0 +1,169 @@
+"""Decides whether a call tries again, how long the next attempt may take, and with which error the call ends."""
+
+from __future__ import annotations
+
+import math
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+from raftctl.advice import Command
+from raftctl.client.http import no_node_answers
+from raftctl.client.key_protocol import deadline_error
+from raftctl.error_codes import Trait
+from raftctl.errors import CtlError
+
+ROUNDS_WITH_GAP: Final = 5
+"""How often the endpoints are asked for a history that some lack. A balancer needs several tries to reach each node."""
+_FIRST_PAUSE_S: Final = 0.05
+_PAUSE_MAX_S: Final = 0.5
+_GROWTH: Final = (1, 1, 2, 2, 4)
+"""The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
+_jitter: Final = random.SystemRandom()
+
+
+class Position(NamedTuple):
+    """A revision that a cluster is known to have reached, and when the client last heard from an endpoint."""
+
+    cluster: str = ""
+    revision: int = 0
+    seen_at: float = -math.inf
+
+
+@dataclass(slots=True)
+class Call:
+    """The limits of one request with all its attempts, and what became of them.
+
+    Pass the same call again to repeat a write with the same idempotency key.
+
+    Args:
+        timeout_s: The time for all attempts, besides the wait of a long poll. With 0, each endpoint is tried once.
+        attempt_s: The time for one attempt, instead of the client's.
+        cluster: The id of the only cluster that may serve the call.
+        once: Make one attempt. If it fails, the next call goes to the next endpoint.
+        on_retry: Gets each error after which the call goes on.
+
+    Attributes:
+        sent_at: When the last attempt began, on the driver's clock.
+        answered_by: The cluster id in the last reply.
+        is_duplicate: Whether the answer is that of an earlier attempt.
+        errors: The last error of each endpoint.
+        undecided: The number of attempts that may have taken effect without saying so.
+        before: A position before the first of those attempts.
+    """
+
+    timeout_s: float
+    attempt_s: float | None = None
+    cluster: str = ""
+    once: bool = False
+    on_retry: Callable[[CtlError], None] | None = None
+    request_id: str = ""
+    sent_at: float = 0.0
+    attempts: int = 0
+    answered_by: str = ""
+    is_duplicate: bool = False
+    errors: dict[str, CtlError] = field(default_factory=dict)
+    undecided: int = 0
+    before: Position | None = None
+
+    @property
+    def may_be_written(self) -> bool:
+        return self.undecided > 0
+
+
+def is_worth_repeating(error: CtlError) -> bool:
+    return error.meaning.try_again or error.meaning.try_elsewhere
+
+
+class Retries:
+    """The failures of a call. The endpoints are tried in rounds, with a pause after each round.
+
+    Attributes:
+        tried: The endpoints that have failed in this round.
+        unknown_outcome: The error of the last attempt that may have taken effect. No later refusal disproves it.
+    """
+
+    def __init__(self, call: Call, now: float, attempt_s: float, wait_s: float) -> None:
+        self._call = call
+        self._attempt_s = call.attempt_s or attempt_s
+        self.wait_s = wait_s
+        self.ends_at = now + wait_s + (call.timeout_s or math.inf)
+        self.tried: set[str] = set()
+        self.unknown_outcome: CtlError | None = None
+        self._timeouts = 0
+        self._rounds_with_gap = 0
+        self._pause_s = _FIRST_PAUSE_S
+        call.errors = {}
+
+    @property
+    def attempt_s(self) -> float:
+        return self._attempt_s * _GROWTH[min(self._timeouts, len(_GROWTH) - 1)]
+
+    def note(self, url: str, error: CtlError, now: float) -> None:
+        """Record a failed attempt."""
+        call = self._call
+        self.tried.add(url)
+        self._timeouts += now - call.sent_at >= self.attempt_s + self.wait_s
+        was_cut_short = now >= self.ends_at and error.status is None
+        if not was_cut_short or url not in call.errors:  # an attempt without time says nothing about the node
+            call.errors[url] = error
+        if self.wait_s:  # the search for another node gets the whole time, and no node that may hang gets to wait
+            self.wait_s = 0.0
+            self.ends_at = now + (call.timeout_s or math.inf)
+
+    def pause_s(self, error: CtlError, urls: Sequence[str]) -> float:
+        """Return how long to wait before the next attempt, which is infinite if there is no time for one.
+
+        Raises:
+            CtlError: No further attempt can help.
+        """
+        may_learn_outcome = self.unknown_outcome is not None and not error.meaning.is_lasting
+        if self._call.once or not (is_worth_repeating(error) or may_learn_outcome):
+            raise self._final(error)
+        if not self.tried.issuperset(urls):
+            return 0.0
+        self.tried.clear()
+        if lasting := self._lasting_error([self._call.errors[url] for url in urls]):
+            raise self._final(lasting)
+        pause_s, self._pause_s = self._pause_s, min(2 * self._pause_s, _PAUSE_MAX_S)
+        return pause_s * _jitter.uniform(0.5, 1.0) if self._call.timeout_s else math.inf
+
+    def _lasting_error(self, errors: Sequence[CtlError]) -> CtlError | None:
+        """Return the error that ends the call after a round with these errors, if there is one."""
+        gaps = [error for error in errors if error.meaning.has(Trait.GAP)]
+        if not gaps:
+            return errors[0] if all(error.meaning.is_lasting or is_other_server(error) for error in errors) else None
+        gap = min(gaps, key=lambda error: error.meaning.is_lasting)
+        if gap.meaning.is_lasting and any(error.meaning.has(Trait.ELECTION) for error in errors):
+            return None  # one endpoint leads to another cluster, but ours is still there
+        self._rounds_with_gap += 1
+        return gap if len(gaps) == len(errors) > 1 or self._rounds_with_gap >= ROUNDS_WITH_GAP else None
+
+    def _final(self, error: CtlError) -> CtlError:
+        return error if self.unknown_outcome in {None, error} else deadline_error(error, self.unknown_outcome, 0.0, "")
+
+    def at_deadline(self, option: str) -> CtlError:
+        """Return the error of a call whose time is over. `option` names the setting of that time."""
+        errors = list(self._call.errors.values())
+        telling = max(errors, key=_weight)
+        if len(errors) > 1 and telling.code == "unreachable":
+            telling = no_node_answers([(error.message, error.hint) for error in errors], Command("status"))
+        return deadline_error(telling, self.unknown_outcome, self._call.timeout_s, option)
+
+
+def _weight(error: CtlError) -> tuple[bool, ...]:
+    """Rank an error by how much it tells. One about the whole cluster says more than that of a stopped node."""
+    meaning = error.meaning
+    return error.code == "changes_unavailable", meaning.has(Trait.ELECTION), error.code != "unreachable"
+
+
+def is_other_server(error: CtlError) -> bool:
+    """Return whether something other than a node or its balancer has answered, such as etcd."""
+    status = error.status or 0
+    is_busy = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in {
+        HTTPStatus.REQUEST_TIMEOUT,
+        HTTPStatus.TOO_MANY_REQUESTS,
+    }
+    return error.code == "not_an_endpoint" and not is_busy

@@ -1,0 +1,184 @@
+"""The requests of the key-value store, for any driver. Every failure is a `CtlError`.
+
+Source: docs/clients.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Iterable
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import urlencode
+
+import msgspec
+
+from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S
+from raftctl.client.http_types import Reply
+from raftctl.client.key_protocol import condition, duration, escaped, list_path, value_in
+from raftctl.client.replies import code_of, key_page, not_an_endpoint, require_endpoint, require_success
+from raftctl.cluster.models import ChangeList, KeyPage, Value, WriteReply
+from raftctl.errors import CtlError, usage
+from raftctl.keys.calls import Caller, Request
+from raftctl.keys.retries import Call
+from raftctl.keys.values import Check, Delete, Put, as_bytes
+
+PAGE_KEYS = 5000
+"""Few enough that decoding a page does not hold up an event loop."""
+_KEY_BYTES_MAX: Final = 1024
+
+
+class Store:
+    """The store as one client sees it. `timeout_s` is the default for its calls."""
+
+    def __init__(self, caller: Caller, timeout_s: float) -> None:
+        self._caller = caller
+        self.driver = caller.driver
+        self.timeout_s = timeout_s
+
+    @property
+    def urls(self) -> list[str]:
+        return self._caller.endpoints.urls
+
+    @property
+    def cluster(self) -> str:
+        """The id of the cluster for calls that name none, or an empty string if any cluster may serve them."""
+        return self._caller.cluster
+
+    def call(
+        self,
+        timeout_s: float | None = None,
+        *,
+        attempt_s: float | None = None,
+        cluster: str = "",
+        once: bool = False,
+        on_retry: Callable[[CtlError], None] | None = None,
+    ) -> Call:
+        """Return a new call, by default with the client's timeout."""
+        return Call(self.timeout_s if timeout_s is None else timeout_s, attempt_s, cluster, once, on_retry)
+
+    async def get(self, key: bytes, call: Call) -> Value | None:
+        return await self._caller.ask(Request("GET", _path(key), _value), call)
+
+    async def put(
+        self,
+        key: bytes,
+        value: bytes,
+        call: Call,
+        *,
+        revision: int | None = None,
+        create: bool = False,
+        ttl_s: float | None = None,
+    ) -> int:
+        """Write a key, and return its revision."""
+        if create and revision is not None:
+            raise usage("a key cannot both be absent and have a revision", "pass either if_absent or if_revision")
+        headers = _condition(revision, create=create)
+        return await self._caller.ask(
+            Request("PUT", _write_path(key, ttl_s), _revision, headers, value, is_write=True), call
+        )
+
+    async def delete(self, key: bytes, call: Call, *, revision: int | None = None) -> None:
+        await self._caller.ask(Request("DELETE", _write_path(key), _revision, _condition(revision), is_write=True), call)
+
+    async def batch(self, operations: Iterable[Put | Delete | Check], call: Call) -> int:
+        """Carry out all operations or none, and return their revision."""
+        body = msgspec.json.encode({"ops": [_encoded(operation) for operation in operations]})
+        headers = {"content-type": "application/json"}
+        return await self._caller.ask(Request("POST", "/v1/kv?forward=proxy", _revision, headers, body, is_write=True), call)
+
+    async def renew(self, key: bytes, call: Call, *, revision: int, ttl_s: float) -> None:
+        """Give a key a full ttl again, which counts from `call.sent_at`."""
+        await self._caller.ask(Request("PATCH", _write_path(key, ttl_s), _revision, _condition(revision)), call)
+
+    async def wait_for_change(self, key: bytes, call: Call, *, revision: int | None, wait_s: float) -> bool:
+        """Return True as soon as a key is absent, or has another revision than a given one. False may come early."""
+        headers = {"if-none-match": "*" if revision is None else f'"{revision}"'}
+
+        def has_changed(reply: Reply, url: str) -> bool:
+            if reply.status == HTTPStatus.NOT_MODIFIED:
+                return False
+            found = _value(reply, url)
+            return found is None or revision not in {None, found.revision}  # a proxy may drop the condition
+
+        return await self._caller.ask(Request("GET", _path(key), has_changed, headers, wait_s=wait_s), call)
+
+    async def changes(
+        self, start: bytes, call: Call, *, is_prefix: bool, after: int | None, wait_s: float = 0.0
+    ) -> ChangeList:
+        """Return the changes of a key or a prefix, or none, perhaps early. Without `after`, return only the revision."""
+        query: dict[str, object] = {"prefix" if is_prefix else "key": start}
+        if after is not None:
+            query["after_revision"] = after
+        return await self._caller.ask(Request("GET", f"/v1/changes?{urlencode(query)}", _changes, wait_s=wait_s), call)
+
+    async def pages(self, prefix: bytes, call: Call) -> AsyncGenerator[KeyPage, None]:
+        """Yield the rows with a prefix in order, all from one cluster. Each page gets the call's whole time."""
+        after: bytes | None = b""
+        while after is not None:
+            path = f"{list_path(prefix, after, 'linearizable')}&limit={PAGE_KEYS}&packed=rows"
+            page = await self._caller.ask(Request("GET", path, _page), call)
+            call.cluster = call.cluster or call.answered_by
+            after = page.next
+            yield page
+
+
+def _path(key: bytes) -> str:
+    if not 0 < len(key) <= _KEY_BYTES_MAX:
+        raise usage(f"the key has {len(key)} bytes, but it must have from 1 to {_KEY_BYTES_MAX}")
+    return f"/v1/kv/{escaped(key)}"
+
+
+def _write_path(key: bytes, ttl_s: float | None = None) -> str:
+    if ttl_s is None:
+        return f"{_path(key)}?forward=proxy"
+    if not TTL_MIN_S <= ttl_s <= TTL_MAX_S:
+        raise usage(f"ttl_s is {ttl_s:g}, but it must be from {TTL_MIN_S:g} to {TTL_MAX_S:g}")
+    return f"{_path(key)}?ttl={duration(ttl_s)}&forward=proxy"
+
+
+def _condition(revision: object, *, create: bool = False) -> dict[str, str]:
+    if revision is not None and not isinstance(revision, int):
+        raise TypeError(f"a revision must be an int, not {type(revision).__name__}")
+    return condition(revision, create=create)
+
+
+def _encoded(operation: object) -> dict[str, object]:
+    match operation:
+        case Put(key, value):
+            return {"op": "put", "key_base64": as_bytes(key), "value_base64": as_bytes(value)}
+        case Delete(key):
+            return {"op": "delete", "key_base64": as_bytes(key)}
+        case Check(key, revision):
+            return {"op": "check", "key_base64": as_bytes(key), "revision": revision}
+    raise TypeError(f"a batch takes Put, Delete and Check, not {type(operation).__name__}")
+
+
+def _value(reply: Reply, url: str) -> Value | None:
+    if reply.status == HTTPStatus.NOT_FOUND and code_of(reply) == "key_not_found":
+        return None
+    require_success(reply, url)
+    return value_in(require_endpoint(reply, "GET", url, "/v1/kv/"))
+
+
+def _page(reply: Reply, url: str) -> KeyPage:
+    require_success(reply, url)
+    return key_page(require_endpoint(reply, "GET", url, "/v1/kv?"))
+
+
+def _changes(reply: Reply, url: str) -> ChangeList:
+    require_success(reply, url)
+    try:
+        return msgspec.json.decode(reply.body, type=ChangeList)
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        raise not_an_endpoint(url, str(error)) from error
+
+
+def _revision(reply: Reply, url: str) -> int:
+    require_success(reply, url)
+    try:
+        revision = msgspec.json.decode(reply.body, type=WriteReply).revision
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        revision = 0
+    if not revision:
+        raise CtlError("unclear_answer", f"{url} answered a write with status {reply.status}, but without a revision")
+    return revision

@@ -1,0 +1,112 @@
+"""Drives the protocol on asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncGenerator, Coroutine
+from typing import Any, NamedTuple, TypeVar
+
+from raft_engine.common.forks import PerProcess
+from raft_engine.common.tasks import wait_set
+from raftctl.client.http_types import Reply
+from raftctl.keys.awaited_connection import AwaitedConnection
+from raftctl.keys.connections import Exchange, IdleConnections
+from raftctl.keys.driver import Attempt, Event, Task
+
+T = TypeVar("T")
+
+
+class _Event:
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    def set(self) -> None:
+        self._event.set()
+
+    def is_set(self) -> bool:
+        return self._event.is_set()
+
+    async def wait(self, timeout_s: float = math.inf) -> bool:
+        await wait_set(self._event, None if timeout_s == math.inf else timeout_s)
+        return self.is_set()
+
+
+class _Task(NamedTuple):
+    task: asyncio.Task[None]
+
+    def cancel(self) -> None:
+        self.task.cancel()
+
+    async def stop(self) -> None:
+        self.cancel()
+        await asyncio.wait([self.task])
+
+
+class _OfLoop(NamedTuple):
+    idle: IdleConnections[AwaitedConnection]
+    keeper: object
+
+
+async def _kept_connections() -> AsyncGenerator[IdleConnections[AwaitedConnection], None]:
+    """Yield the connections of a loop. The loop ends a generator when it shuts down, or when the generator is dropped."""
+    idle: IdleConnections[AwaitedConnection] = IdleConnections()
+    try:
+        yield idle
+    finally:
+        idle.close()
+
+
+class AsyncioDriver:
+    """The `Driver` for asyncio. Each event loop of each process has its own connections."""
+
+    def __init__(self) -> None:
+        self._loops: PerProcess[dict[asyncio.AbstractEventLoop, _OfLoop]] = PerProcess(dict)
+
+    def now(self) -> float:
+        return time.monotonic()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def event(self) -> Event:
+        return _Event()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
+        return _Task(asyncio.create_task(work, name=name))
+
+    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+        task = asyncio.create_task(work)
+        try:
+            return await asyncio.shield(task)
+        except asyncio.CancelledError:
+            await asyncio.wait([task])  # the loop may end with the caller
+            raise
+
+    async def send(self, attempt: Attempt) -> Reply:
+        exchange = Exchange(attempt)
+        idle = await self._idle()
+        connection = idle.take(exchange.route) or AwaitedConnection(exchange.route)
+        try:
+            reply = await connection.send(exchange)
+        except BaseException:
+            connection.close()
+            raise
+        idle.keep(exchange.route, connection)
+        return reply
+
+    async def _idle(self) -> IdleConnections[AwaitedConnection]:
+        loops = self._loops.get()
+        loop = asyncio.get_running_loop()
+        if loop not in loops:
+            for other in loops.copy():
+                if other.is_closed():
+                    loops.pop(other, None)
+            keeper = _kept_connections()
+            loops[loop] = _OfLoop(await anext(keeper), keeper)
+        return loops[loop].idle
+
+    def disconnect(self, endpoint: str | None = None) -> None:
+        if of_loop := self._loops.get().get(asyncio.get_running_loop()):
+            of_loop.idle.close(endpoint)

@@ -1,0 +1,193 @@
+"""Drives the protocol on threads. Nothing here suspends, so a coroutine runs to its end in one step."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import signal
+import threading
+import time
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
+from typing import Any, Final, Generic, TypeVar, cast
+
+from raft_engine.common.forks import PerProcess
+from raftctl.client.http_types import Reply
+from raftctl.keys.connections import Exchange, IdleConnections
+from raftctl.keys.driver import Attempt, Event, Task
+
+T = TypeVar("T")
+
+_STOP_S: Final = 0.1
+"""How long `stop` waits for a thread. One that is connecting cannot be interrupted, but sends nothing afterwards."""
+
+
+def run(step: Awaitable[T]) -> T:
+    """Return the result of a step that awaits only a `ThreadDriver`."""
+    try:
+        step.__await__().send(None)
+    except StopIteration as end:
+        return cast("T", end.value)
+    raise AssertionError("a step has awaited something other than its driver")
+
+
+def iterate(steps: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+    """Yield the items of a generator that awaits only a `ThreadDriver`."""
+    try:
+        while True:
+            yield run(anext(steps))
+    except StopAsyncIteration:
+        return
+    finally:
+        run(steps.aclose())
+
+
+def entered(block: contextlib.AbstractAsyncContextManager[T]) -> contextlib.AbstractContextManager[T]:
+    """Return the blocking form of a context manager that awaits only a `ThreadDriver`."""
+    return _Entered(block)
+
+
+class _Entered(Generic[T]):
+    def __init__(self, block: contextlib.AbstractAsyncContextManager[T]) -> None:
+        self._block = block
+
+    def __enter__(self) -> T:
+        return run(self._block.__aenter__())
+
+    def __exit__(self, *error: object) -> bool | None:
+        return run(self._block.__aexit__(*error))
+
+
+class Cancelled(BaseException):
+    """Raised in a task that was cancelled, by each of its waits that is not shielded."""
+
+
+class _Current(threading.local):
+    task: _Task | None = None
+
+
+_current: Final = _Current()
+
+
+def _interruptible(interrupt: Callable[[], None]) -> contextlib.AbstractContextManager[None]:
+    """Return a block around a wait, which `interrupt` ends if this thread's task is cancelled."""
+    return contextlib.nullcontext() if _current.task is None else _current.task.waiting(interrupt)
+
+
+class _Task:
+    def __init__(self, work: Coroutine[Any, Any, None], name: str) -> None:
+        self._lock = threading.Lock()
+        self._is_cancelled = False
+        self._interrupt: Callable[[], None] | None = None
+        self._thread = threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
+        # The thread inherits the mask. A signal that it received would not wake the main thread.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        try:
+            self._thread.start()
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        _current.task = self
+        with contextlib.suppress(Cancelled):
+            run(work)
+
+    @contextlib.contextmanager
+    def waiting(self, interrupt: Callable[[], None]) -> Iterator[None]:
+        self._set_interrupt(interrupt)
+        try:
+            yield
+        finally:
+            self._set_interrupt(None)
+
+    def _set_interrupt(self, interrupt: Callable[[], None] | None) -> None:
+        with self._lock:
+            if self._is_cancelled:
+                raise Cancelled
+            self._interrupt = interrupt
+
+    def cancel(self) -> None:
+        if not self._thread.is_alive():  # as in a forked child, which must not shut down its parent's socket
+            return
+        with self._lock:
+            if self._interrupt is not None and not self._is_cancelled:
+                self._interrupt()
+            self._is_cancelled = True
+
+    async def stop(self) -> None:
+        self.cancel()
+        self._thread.join(_STOP_S)
+
+
+class _Event:
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiters: list[threading.Event] = []
+
+    def set(self) -> None:
+        self._is_set = True
+        for waiter in self._waiters.copy():
+            waiter.set()
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    async def wait(self, timeout_s: float = math.inf) -> bool:
+        waiter = threading.Event()
+        self._waiters.append(waiter)
+        try:
+            with _interruptible(waiter.set):
+                if not self._is_set:
+                    waiter.wait(None if timeout_s > threading.TIMEOUT_MAX else timeout_s)
+        finally:
+            self._waiters.remove(waiter)
+        return self._is_set
+
+
+class ThreadDriver:
+    """The `Driver` for threads. A request runs on the caller's thread, and a forked child opens its own connections."""
+
+    def __init__(self) -> None:
+        from raftctl.keys.blocking_connection import BlockingConnection  # noqa: PLC0415 (httpx loads slowly)
+
+        self._connect = BlockingConnection
+        self._idle = idle = PerProcess(IdleConnections[BlockingConnection])
+        weakref.finalize(self, lambda: idle.get().close())
+
+    def now(self) -> float:
+        return time.monotonic()
+
+    async def sleep(self, seconds: float) -> None:
+        if _current.task is None:
+            time.sleep(max(seconds, 0.0))
+        else:
+            await _Event().wait(seconds)
+
+    def event(self) -> Event:
+        return _Event()
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Task:
+        return _Task(work, name)
+
+    async def shielded(self, work: Coroutine[Any, Any, T]) -> T:
+        task, _current.task = _current.task, None
+        try:
+            return await work
+        finally:
+            _current.task = task
+
+    async def send(self, attempt: Attempt) -> Reply:
+        exchange = Exchange(attempt)
+        idle = self._idle.get()
+        connection = idle.take(exchange.route) or self._connect(exchange.route)
+        try:
+            with _interruptible(lambda: connection.interrupt(exchange)):
+                reply = connection.send(exchange)
+        except BaseException:
+            connection.close()
+            raise
+        idle.keep(exchange.route, connection)
+        return reply
+
+    def disconnect(self, endpoint: str | None = None) -> None:
+        self._idle.get().close(endpoint)

@@ -1,0 +1,57 @@
+"""The items that the client returns, and the operations of a batch."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Item:
+    """A key with its value.
+
+    Attributes:
+        key: The key. Bytes that are not UTF-8 appear as surrogates, as in file names, so you can pass it to any call.
+        value: The value.
+        revision: The revision of the key's last write.
+    """
+
+    key: str
+    value: bytes
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class Put:
+    """An operation of a batch that writes a permanent key."""
+
+    key: str | bytes
+    value: str | bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """An operation of a batch that deletes a key."""
+
+    key: str | bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """A condition of a batch: the key must have this revision. With None, the key must be absent."""
+
+    key: str | bytes
+    revision: int | None
+
+
+def as_bytes(given: str | bytes) -> bytes:
+    """Return a key or a value as it is stored."""
+    if isinstance(given, str):
+        return given.encode("utf-8", "surrogateescape")
+    if isinstance(given, bytes | bytearray | memoryview):
+        return bytes(given)
+    raise TypeError(f"keys and values must be str or bytes, not {type(given).__name__}")
+
+
+def as_text(key: bytes) -> str:
+    """Return a key as the text from which `as_bytes` restores it."""
+    return key.decode("utf-8", "surrogateescape")
