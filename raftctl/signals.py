@@ -137,7 +137,8 @@ def deferred() -> Iterator[None]:
     def remember(number: int, _frame: FrameType | None) -> None:
         came.append(number)
 
-    handlers = {number: signal.getsignal(number) for number in _ASKED_TO_END}
+    # None is the handler of a program that embeds Python, such as uWSGI. It could not be restored.
+    handlers = {number: handler for number in _ASKED_TO_END if (handler := signal.getsignal(number)) is not None}
     for number in handlers:
         _handle(number, remember)
     try:

@@ -30,7 +30,12 @@ class AsyncKeys(BaseKeys):
         self._store.driver.disconnect()
 
     async def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
-        """Return a key with its value and revision, or None if there is no such key. The read is linearizable."""
+        """Return a key with its value and revision, or None if there is no such key. The read is linearizable.
+
+        Args:
+            key: The key.
+            timeout_s: Replaces the client's timeout.
+        """
         stored_key = as_bytes(key)
         with public_errors(is_read=True):
             found = await self._store.get(stored_key, self._call(timeout_s))
@@ -46,7 +51,23 @@ class AsyncKeys(BaseKeys):
         ttl_s: float | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Write a key, and return its new revision."""
+        """Write a key.
+
+        Args:
+            key: The key, of up to 1,024 bytes.
+            value: The value, of up to 1 MiB.
+            if_revision: Write only if the key has this revision.
+            if_absent: Write only if the key does not exist.
+            ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
+            timeout_s: Replaces the client's timeout.
+
+        Returns:
+            The key's new revision.
+
+        Raises:
+            PreconditionFailed: The condition does not hold, and nothing was written.
+            OutcomeUnknown: The write may have taken effect.
+        """
         call = self._call(timeout_s)
         with public_errors():
             return await self._store.put(
@@ -54,17 +75,46 @@ class AsyncKeys(BaseKeys):
             )
 
     async def delete(self, key: str | bytes, *, if_revision: int | None = None, timeout_s: float | None = None) -> None:
-        """Delete a key. Without a condition, a key that does not exist is no error."""
+        """Delete a key. Without a condition, a key that does not exist is no error.
+
+        Args:
+            key: The key.
+            if_revision: Delete only if the key has this revision.
+            timeout_s: Replaces the client's timeout.
+
+        Raises:
+            PreconditionFailed: The condition does not hold, and nothing was deleted.
+            OutcomeUnknown: The deletion may have taken effect.
+        """
         with public_errors():
             await self._store.delete(as_bytes(key), self._call(timeout_s), revision=if_revision)
 
     async def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
-        """Carry out all operations or none, and return the revision that they share."""
+        """Carry out all operations or none.
+
+        Args:
+            operations: From 1 to 4,096 operations.
+            timeout_s: Replaces the client's timeout.
+
+        Returns:
+            The revision that the operations share.
+
+        Raises:
+            PreconditionFailed: A `Check` does not hold, and nothing was changed.
+            OutcomeUnknown: The batch may have taken effect.
+        """
         with public_errors():
             return await self._store.batch(operations, self._call(timeout_s))
 
     async def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncIterator[Item]:
-        """Yield the keys that begin with a prefix, in the order of their bytes."""
+        """Yield the keys that begin with a prefix, in the order of their bytes.
+
+        A long list is read in pages, so it is not of one moment.
+
+        Args:
+            prefix: The beginning of the keys.
+            timeout_s: Replaces the client's timeout, which applies to each page.
+        """
         with public_errors(is_read=True):
             async for page in self._store.pages(as_bytes(prefix), self._call(timeout_s)):
                 for key, value, revision in page.rows:

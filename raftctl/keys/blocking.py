@@ -45,7 +45,12 @@ class Keys(BaseKeys):
         self._store.driver.disconnect()
 
     def get(self, key: str | bytes, *, timeout_s: float | None = None) -> Item | None:
-        """Return a key with its value and revision, or None if there is no such key. The read is linearizable."""
+        """Return a key with its value and revision, or None if there is no such key. The read is linearizable.
+
+        Args:
+            key: The key.
+            timeout_s: Replaces the client's timeout.
+        """
         stored_key = as_bytes(key)
         with public_errors(is_read=True):
             found = run(self._store.get(stored_key, self._call(timeout_s)))
@@ -61,7 +66,7 @@ class Keys(BaseKeys):
         ttl_s: float | None = None,
         timeout_s: float | None = None,
     ) -> int:
-        """Write a key, and return its new revision.
+        """Write a key.
 
         Args:
             key: The key, of up to 1,024 bytes.
@@ -70,6 +75,9 @@ class Keys(BaseKeys):
             if_absent: Write only if the key does not exist.
             ttl_s: Delete the key after this time, from 1 s to 24 h. Without it, the key is permanent.
             timeout_s: Replaces the client's timeout.
+
+        Returns:
+            The key's new revision.
 
         Raises:
             PreconditionFailed: The condition does not hold, and nothing was written.
@@ -97,11 +105,14 @@ class Keys(BaseKeys):
             run(self._store.delete(as_bytes(key), self._call(timeout_s), revision=if_revision))
 
     def batch(self, operations: Iterable[Put | Delete | Check], *, timeout_s: float | None = None) -> int:
-        """Carry out all operations or none, and return the revision that they share.
+        """Carry out all operations or none.
 
         Args:
             operations: From 1 to 4,096 operations.
             timeout_s: Replaces the client's timeout.
+
+        Returns:
+            The revision that the operations share.
 
         Raises:
             PreconditionFailed: A `Check` does not hold, and nothing was changed.
@@ -113,7 +124,11 @@ class Keys(BaseKeys):
     def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Iterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.
 
-        A long list is read in pages, so it is not of one moment. The timeout applies to each page.
+        A long list is read in pages, so it is not of one moment.
+
+        Args:
+            prefix: The beginning of the keys.
+            timeout_s: Replaces the client's timeout, which applies to each page.
         """
         with public_errors(is_read=True):
             for page in iterate(self._store.pages(as_bytes(prefix), self._call(timeout_s))):

@@ -11,7 +11,9 @@ Source: docs/clients.md.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
+import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from http import HTTPStatus
@@ -26,18 +28,21 @@ from raftctl.client.http_types import NO_TLS_FILES, Reply
 from raftctl.client.key_protocol import duration
 from raftctl.client.replies import code_of, failure, require_endpoint, require_explanation
 from raftctl.client.tls import explained
-from raftctl.client.transport import NoReplyError, NotSentError
+from raftctl.client.transport import NoReplyError, NotSentError, cause_of
 from raftctl.errors import CtlError, ExitCode
 from raftctl.keys.driver import Attempt, Driver
 from raftctl.keys.endpoints import Endpoints
 from raftctl.keys.retries import Call as Call  # noqa: PLC0414 (callers find it here)
-from raftctl.keys.retries import Position, Retries, is_worth_repeating
+from raftctl.keys.retries import DistrustError, Position, Retries, is_worth_repeating
 
 T = TypeVar("T")
 
 POSITION_AGE_MAX_S: Final = 10.0
 """After this time without a reply, a write first asks for the present revision. An old one would make retries look late."""
 _SPARE_CONNECT_S: Final = 1.0
+_LAST_ATTEMPT_S: Final = 0.25
+"""The time that is kept for the last attempt. A write with less would turn a clear refusal into an unknown outcome."""
+_PAUSE_MIN_S: Final = 0.001
 
 
 @dataclass(slots=True, repr=False)
@@ -129,12 +134,16 @@ class Caller:
             self.endpoints.move_to_end(url)
             driver.disconnect(url)
         retries.note(url, error, driver.now())
+        has_ever_worked = self._position != Position()
+        if not has_ever_worked and not call.undecided and retries.distrusts_all(self.endpoints.urls):
+            raise error  # this is a mistake in the settings, and not a renewal in progress
         pause_s = retries.pause_s(error, self.endpoints.urls)
-        if driver.now() + pause_s >= retries.ends_at:
+        slack_s = retries.ends_at - driver.now() - min(_LAST_ATTEMPT_S, call.timeout_s / 10)
+        if slack_s < _PAUSE_MIN_S or pause_s == math.inf:
             raise retries.at_deadline(self.timeout_option) from error
         if call.on_retry is not None:
             call.on_retry(error)
-        await driver.sleep(pause_s)
+        await driver.sleep(min(pause_s, slack_s))
 
     async def _attempt(self, url: str, request: Request[T], call: Call, retries: Retries) -> T:
         call.attempts += 1
@@ -193,6 +202,8 @@ class Caller:
             if isinstance(error, NotSentError):
                 self.endpoints.note_unreachable(url)
             of_tls = explained(error, url, NO_TLS_FILES, tls.credentials) if tls else None
+            if of_tls and isinstance(cause_of(error), ssl.SSLCertVerificationError):
+                of_tls = DistrustError(of_tls.code, of_tls.message, hint=of_tls.hint)
             was_change_sent = method != "GET" and isinstance(error, NoReplyError)
             raise of_tls or missing_reply(error, method, url + path if was_change_sent else url) from error
         self._note_reply(url, reply, call)

@@ -19,7 +19,7 @@ from raft_engine.errors import (
 )
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raftctl.errors import CtlError, ExitCode
-from raftctl.keys.retries import is_other_server, is_worth_repeating
+from raftctl.keys.retries import DistrustError, is_other_server, is_worth_repeating
 
 _REFUSALS: Final[dict[str, type[Refused]]] = {
     "precondition_failed": PreconditionFailed,
@@ -31,7 +31,7 @@ _OF_OLDER_NODES: Final = frozenset({"unknown_parameter", "method_not_allowed", "
 
 def public(error: CtlError, *, is_read: bool = False) -> RaftError:
     """Return the exception for an error. A read has no effect, so its outcome is never unknown."""
-    hint = str(error.hint)
+    hint = str(error.hint).replace("--cacert FILE", "ca_file").replace("--cert FILE --key FILE", "cert_file and key_file")
     meaning = error.meaning
     if error.code in _REFUSALS:
         return _REFUSALS[error.code](Refusal(RefusalCode(error.code), error.message, hint=hint))
@@ -41,7 +41,8 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
         return ConfigError(f"{error.message}; the URL is not that of a management endpoint, or the node is older than 0.7.0")
     if is_other_server(error):
         return ConfigError(f"{error.message}; check the endpoints")
-    if not meaning.is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
+    is_lasting = meaning.is_lasting or isinstance(error, DistrustError)
+    if not is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
     kind = {ExitCode.AUTH: AccessDenied, ExitCode.USAGE: Rejected}.get(error.exit_code, ConfigError)
     return kind(f"{error.message}; {hint}" if hint else error.message)

@@ -73,6 +73,10 @@ class Call:
         return self.undecided > 0
 
 
+class DistrustError(CtlError):
+    """An endpoint is unreachable because the client does not accept its certificate."""
+
+
 def is_worth_repeating(error: CtlError) -> bool:
     return error.meaning.try_again or error.meaning.try_elsewhere
 
@@ -112,6 +116,9 @@ class Retries:
         if self.wait_s:  # the search for another node gets the whole time, and no node that may hang gets to wait
             self.wait_s = 0.0
             self.ends_at = now + (call.timeout_s or math.inf)
+
+    def distrusts_all(self, urls: Sequence[str]) -> bool:
+        return all(isinstance(self._call.errors.get(url), DistrustError) for url in urls)
 
     def pause_s(self, error: CtlError, urls: Sequence[str]) -> float:
         """Return how long to wait before the next attempt, which is infinite if there is no time for one.

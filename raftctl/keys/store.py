@@ -25,6 +25,8 @@ from raftctl.keys.values import Check, Delete, Put, as_bytes
 PAGE_KEYS = 5000
 """Few enough that decoding a page does not hold up an event loop."""
 _KEY_BYTES_MAX: Final = 1024
+_VALUE_BYTES_MAX: Final = 1024 * 1024
+_BATCH_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 class Store:
@@ -72,6 +74,7 @@ class Store:
         """Write a key, and return its revision."""
         if create and revision is not None:
             raise usage("a key cannot both be absent and have a revision", "pass either if_absent or if_revision")
+        _check_size("value", value, _VALUE_BYTES_MAX)
         headers = _condition(revision, create=create)
         return await self._caller.ask(
             Request("PUT", _write_path(key, ttl_s), _revision, headers, value, is_write=True), call
@@ -83,6 +86,7 @@ class Store:
     async def batch(self, operations: Iterable[Put | Delete | Check], call: Call) -> int:
         """Carry out all operations or none, and return their revision."""
         body = msgspec.json.encode({"ops": [_encoded(operation) for operation in operations]})
+        _check_size("encoded batch", body, _BATCH_BYTES_MAX)
         headers = {"content-type": "application/json"}
         return await self._caller.ask(Request("POST", "/v1/kv?forward=proxy", _revision, headers, body, is_write=True), call)
 
@@ -120,6 +124,12 @@ class Store:
             call.cluster = call.cluster or call.answered_by
             after = page.next
             yield page
+
+
+def _check_size(what: str, body: bytes, bytes_max: int) -> None:
+    """Refuse a body here, because a node may close the connection on it, which would look like an unknown outcome."""
+    if len(body) > bytes_max:
+        raise CtlError("too_large", f"the {what} has {len(body)} bytes; at most {bytes_max} are allowed", hint="split it")
 
 
 def _path(key: bytes) -> str:

@@ -159,7 +159,7 @@ class ThreadDriver:
 
     async def sleep(self, seconds: float) -> None:
         if _current.task is None:
-            time.sleep(max(seconds, 0.0))
+            time.sleep(max(seconds, 0.0))  # noqa: ASYNC251 (this driver blocks)
         else:
             await _Event().wait(seconds)
 

@@ -22,7 +22,12 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """An operation of a batch that writes a permanent key."""
+    """An operation of a batch that writes a permanent key.
+
+    Attributes:
+        key: The key.
+        value: The value.
+    """
 
     key: str | bytes
     value: str | bytes
@@ -30,14 +35,23 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """An operation of a batch that deletes a key."""
+    """An operation of a batch that deletes a key.
+
+    Attributes:
+        key: The key.
+    """
 
     key: str | bytes
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A condition of a batch: the key must have this revision. With None, the key must be absent."""
+    """A condition of a batch.
+
+    Attributes:
+        key: The key.
+        revision: The revision that the key must have. With None, the key must be absent.
+    """
 
     key: str | bytes
     revision: int | None

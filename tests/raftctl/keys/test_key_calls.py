@@ -1,0 +1,259 @@
+"""Retries and failover of the client for keys, against scripted replies and a clock that only they advance."""
+
+import json
+import math
+
+import pytest
+
+from raft_engine.management.routes import kv
+from raftctl.client.access import Access
+from raftctl.client.http_types import NO_TLS_FILES, Reply
+from raftctl.client.transport import NoReplyError, NotSentError
+from raftctl.errors import CtlError
+from raftctl.keys import (
+    AccessDenied,
+    ConfigError,
+    ForwardToLeader,
+    OutcomeUnknown,
+    Overloaded,
+    PreconditionFailed,
+    Refused,
+    Rejected,
+)
+from raftctl.keys import store as limits
+from raftctl.keys.calls import Caller
+from raftctl.keys.endpoints import Endpoints
+from raftctl.keys.errors import public_errors
+from raftctl.keys.store import Store
+from raftctl.keys.threads import run
+
+START = 1_000_000
+LATE = START + 65_537
+DOWN = NotSentError("connection refused")
+HANGS = NoReplyError("no answer")
+
+
+def reply(status=200, applied=START, **body):
+    headers = {"x-raft-node": "1", "x-raft-cluster": "c1", "x-raft-applied": str(applied), "etag": '"7"'}
+    return Reply(status, headers, json.dumps(body).encode())
+
+
+def written(revision=START + 1, **more):
+    return reply(applied=revision, revision=revision, **more)
+
+
+class Script:
+    """A driver that gives its answers in turn, and repeats the last one. Each letter of `hosts` is an endpoint."""
+
+    def __init__(self, *answers, hosts="abc", spares="", token_file=None, **options):
+        self.answers = list(answers)
+        self.time = 0.0
+        self.applied = START
+        self.sent = []
+        self.disconnected = []
+        endpoints = Endpoints([f"http://{host}" for host in hosts], [f"http://{host}" for host in spares])
+        self.store = Store(Caller(self, endpoints, Access.of(NO_TLS_FILES, None, token_file), **options), 10.0)
+
+    def now(self):
+        return self.time
+
+    async def sleep(self, seconds):
+        self.time += seconds
+
+    def disconnect(self, endpoint):
+        self.disconnected.append(endpoint)
+
+    async def send(self, attempt):
+        if attempt.path == "/livez":
+            return reply(applied=self.applied)
+        self.sent.append(attempt)
+        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        answer = answer(attempt) if callable(answer) else answer
+        if answer is HANGS:
+            self.time += min(attempt.timeout_s, attempt.most_s)
+        if isinstance(answer, Exception):
+            raise type(answer)(*answer.args)
+        return answer
+
+    @property
+    def hosts(self):
+        return "".join(attempt.endpoint[-1] for attempt in self.sent)
+
+    def headers(self, name):
+        return [attempt.headers.get(name) for attempt in self.sent]
+
+    def put(self, call=None, **options):
+        with public_errors():
+            return run(self.store.put(b"k", b"v", call or self.store.call(**options)))
+
+    def changes(self, **options):
+        return run(self.store.changes(b"k", self.store.call(**options), is_prefix=True, after=3, wait_s=30))
+
+
+@pytest.mark.parametrize(
+    "failure",
+    [
+        DOWN,
+        HANGS,
+        reply(503, code="no_leader"),
+        reply(500, code="fatal"),
+        reply(504, code="outcome_unknown"),
+        *(Reply(status, {}, b"<html>") for status in (200, 408, 429, 502, 503, 504)),
+    ],
+)
+@pytest.mark.parametrize(("hosts", "asked"), [("a", "aaa"), ("abc", "abb")])
+def test_a_write_is_repeated_on_a_new_connection_with_its_key(failure, hosts, asked):
+    script = Script(failure, written(), hosts=hosts)
+    assert script.put() == script.put() == START + 1
+    first, retry, following = script.headers("idempotency-key")
+    assert first == retry != following
+    assert (script.hosts, script.disconnected) == (asked, ["http://a"])
+
+
+@pytest.mark.parametrize(
+    ("answer", "error", "hosts"),
+    [
+        (reply(412, code="precondition_failed"), PreconditionFailed, "a"),
+        (reply(401, code="unauthorized"), AccessDenied, "a"),
+        (reply(413, code="too_large"), Rejected, "a"),
+        (reply(507, code="no_space"), Refused, "a"),
+        (reply(400, code="unknown_parameter"), ConfigError, "a"),
+        (reply(409, code="other_cluster"), ConfigError, "abc"),
+        (Reply(404, {}, b"page not found"), ConfigError, "abc"),
+    ],
+)
+def test_a_final_error_comes_at_once(answer, error, hosts):
+    script = Script(answer)
+    with pytest.raises(error) as raised:
+        script.put()
+    assert (raised.type, script.hosts, script.time) == (error, hosts, 0)
+
+
+@pytest.mark.parametrize(
+    ("answers", "error"),
+    [
+        ([DOWN], ForwardToLeader),
+        ([reply(503, code="overloaded")], Overloaded),
+        ([HANGS], OutcomeUnknown),
+        ([HANGS, DOWN], OutcomeUnknown),
+        ([HANGS, reply(507, code="no_space")], OutcomeUnknown),
+    ],
+)
+def test_a_call_uses_its_time_and_no_more(answers, error):
+    script = Script(*answers)
+    with pytest.raises(error):
+        script.put(timeout_s=5)
+    assert 4.7 < script.time <= 5
+
+
+def test_a_refused_retry_does_not_deny_the_first_attempt():
+    with pytest.raises(OutcomeUnknown):
+        Script(HANGS, reply(401, code="unauthorized")).put()
+
+
+def test_the_outcome_of_a_read_is_never_unknown():
+    store = Script(reply(504, code="timed_out")).store
+    with pytest.raises(ForwardToLeader), public_errors(is_read=True):
+        run(store.get(b"k", store.call()))
+
+
+@pytest.mark.parametrize(
+    "answers",
+    [
+        [HANGS, written(LATE)],
+        [HANGS, reply(503, LATE, code="no_leader"), written(LATE)],
+        [HANGS, HANGS, written(LATE, duplicate=True)],
+        [HANGS, reply(412, LATE, code="precondition_failed")],
+    ],
+)
+def test_a_retry_after_the_key_may_be_forgotten_is_an_unknown_outcome(answers):
+    with pytest.raises(OutcomeUnknown, match="65,536"):
+        Script(*answers).put()
+
+
+@pytest.mark.parametrize(
+    "answers", [[HANGS, written(LATE - 1)], [HANGS, written(LATE, duplicate=True)], [DOWN, written(LATE)]]
+)
+def test_a_retry_that_cannot_have_written_twice_succeeds(answers):
+    assert Script(*answers).put() >= LATE - 1
+
+
+def test_what_others_wrote_while_the_client_was_idle_does_not_count():
+    script = Script(written(), HANGS, written(2 * START + 1))
+    script.put()
+    script.time += 60
+    script.applied = 2 * START
+    assert script.put() == 2 * START + 1
+
+
+def test_a_call_that_is_passed_again_repeats_its_write():
+    script = Script(HANGS, written(duplicate=True))
+    call = script.store.call(once=True)
+    with pytest.raises(OutcomeUnknown):
+        script.put(call)
+    assert call.may_be_written
+    script.put(call)
+    assert (script.hosts, call.is_duplicate, len({*script.headers("idempotency-key")})) == ("ab", True, 1)
+
+
+def test_a_slow_link_gets_longer_attempts():
+    assert Script(lambda attempt: written() if attempt.timeout_s > 3 else HANGS).put()
+
+
+def test_without_time_each_endpoint_is_tried_once():
+    script = Script(DOWN)
+    with pytest.raises(ForwardToLeader):
+        script.put(timeout_s=0)
+    assert script.hosts == "abc"
+
+
+@pytest.mark.parametrize(("failure", "hosts"), [(Reply(503, {}, b""), "aaaa"), (DOWN, "axay")])
+def test_silent_members_are_tried_only_while_the_balancer_is_down(failure, hosts):
+    script = Script(failure, failure, failure, written(), hosts="a", spares="xy")
+    script.put()
+    assert script.hosts == hosts
+
+
+def test_a_poll_that_hangs_is_repeated_without_its_wait():
+    script = Script(HANGS, reply(changes=[], upto_revision=9))
+    assert script.changes(timeout_s=1).upto_revision == 9
+    assert ["wait=0ms" in attempt.path for attempt in script.sent] == [False, True]
+
+
+def test_a_balancer_is_asked_several_times_for_old_changes():
+    script = Script(reply(410, code="changes_unavailable"), hosts="a")
+    with pytest.raises(CtlError) as raised:
+        script.changes(timeout_s=math.inf)
+    assert (raised.value.code, script.hosts) == ("changes_unavailable", "aaaaa")
+
+
+def test_only_a_call_that_names_no_cluster_goes_to_the_successor():
+    def node(attempt):
+        return written() if attempt.headers["x-raft-cluster"] == "c1" else reply(409, code="other_cluster")
+
+    script = Script(node, cluster="old", find_cluster=lambda: "c1")
+    assert script.put()
+    with pytest.raises(ConfigError):
+        script.put(cluster="old")
+
+
+def test_a_changed_token_is_used_once_its_file_is_whole(tmp_path):
+    script = Script(written(), token_file=tmp_path / "token")
+    for text in ("first", "", "second\n"):
+        (tmp_path / "token").write_text(text)
+        script.put()
+    assert script.headers("authorization") == ["Bearer first", "Bearer first", "Bearer second"]
+
+
+def test_a_token_that_is_replaced_during_a_request_is_no_error(tmp_path):
+    def revoke(_attempt):
+        (tmp_path / "token").write_text("second")
+        return reply(401, code="unauthorized")
+
+    (tmp_path / "token").write_text("first")
+    assert Script(revoke, written(), token_file=tmp_path / "token").put()
+
+
+def test_the_limits_are_those_of_a_node():
+    ours = limits._KEY_BYTES_MAX, limits._VALUE_BYTES_MAX, limits._BATCH_BYTES_MAX
+    assert ours == (kv.KEY_BYTES_MAX, kv.VALUE_BYTES_MAX, kv.OPERATIONS_BODY_BYTES_MAX)

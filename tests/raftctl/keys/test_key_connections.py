@@ -1,0 +1,323 @@
+"""Both clients for keys on real sockets: against scripted servers, and against the endpoint of a node."""
+
+import asyncio
+import contextlib
+import inspect
+import ssl
+import subprocess
+import sys
+from functools import partial
+
+import pytest
+
+from raft_engine.common.tls import read_credentials, server_context
+from raft_engine.management.http.server import ManagementServer
+from raftctl.client.http import Http
+from raftctl.config.access_file import AccessFile
+from raftctl.keys import (
+    AsyncKeys,
+    Check,
+    ConfigError,
+    Delete,
+    ForwardToLeader,
+    Item,
+    Keys,
+    PreconditionFailed,
+    Put,
+    Rejected,
+)
+from tests.certificates import Authority
+from tests.management.fakes import FakeNode
+from tests.polling import DEADLINE_S
+
+HEAD = b'HTTP/1.1 200 OK\r\nx-raft-node: 1\r\netag: "7"\r\nset-cookie: a=b\r\n'
+FOUND = HEAD + b"content-length: 1\r\n\r\nv"
+
+
+@pytest.fixture(autouse=True)
+def _patient(monkeypatch):
+    """A pause of the process must end neither an attempt nor a kept connection."""
+    for module in ("connections", "blocking_connection", "awaited_connection"):
+        monkeypatch.setattr(f"raftctl.keys.{module}.KEEP_S", 3600)
+    monkeypatch.setattr("raftctl.keys.retries._GROWTH", (100,))
+    monkeypatch.setenv("no_proxy", "*")
+
+
+@pytest.fixture(params=[Keys, AsyncKeys])
+def kind(request):
+    return request.param
+
+
+async def do(method, *arguments, **options):
+    """Call a method of either client."""
+    call = partial(method, *arguments, **{"timeout_s": DEADLINE_S, **options})
+    if inspect.isasyncgenfunction(method):
+        return [item async for item in call()]
+    if inspect.isgeneratorfunction(method):
+        return await asyncio.to_thread(list, call())
+    return await (call() if inspect.iscoroutinefunction(method) else asyncio.to_thread(call))
+
+
+@pytest.fixture
+async def node_url():
+    server = ManagementServer(FakeNode())
+    yield f"http://127.0.0.1:{await server.start('127.0.0.1', 0)}"
+    await server.stop()
+
+
+class Server:
+    """Answers each request with `answer`, and records the request's head and connection."""
+
+    def __init__(self):
+        self.heads = []
+        self.writers = []
+        self.tasks = []
+
+    async def answer(self, writer):
+        writer.write(FOUND)
+
+    async def start(self, tls=None):
+        self.listener = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=tls)
+        return f"{'https' if tls else 'http'}://127.0.0.1:{self.listener.sockets[0].getsockname()[1]}"
+
+    async def _serve(self, reader, writer):
+        self.tasks.append(asyncio.current_task())
+        with contextlib.suppress(OSError, EOFError, asyncio.CancelledError):
+            while True:
+                self.heads.append((await reader.readuntil(b"\r\n\r\n")).decode().lower())
+                self.writers.append(writer)
+                await self.answer(writer)
+        writer.transport.abort()
+
+
+@pytest.fixture
+async def server():
+    server = Server()
+    yield server
+    server.listener.close()
+    for task in server.tasks:
+        task.cancel()
+    await asyncio.gather(*server.tasks)
+
+
+@pytest.fixture
+def authority(tmp_path):
+    return Authority(tmp_path)
+
+
+def tls_of(authority, clients=ssl.CERT_OPTIONAL):
+    return server_context(read_credentials(*authority.node(1), authority.file), clients=clients)
+
+
+async def test_conditions(kind, node_url):
+    keys = kind(node_url)
+    first = await do(keys.put, "k", "é", if_absent=True)
+    assert await do(keys.get, "k") == Item("k", "é".encode(), first)
+    second = await do(keys.put, "k", b"", if_revision=first)
+    for method, arguments, options in [
+        (keys.put, ("k", "v"), {"if_absent": True}),
+        (keys.put, ("k", "v"), {"if_revision": first}),
+        (keys.delete, ("k",), {"if_revision": first}),
+        (keys.batch, ([Check("k", None), Delete("k")],), {}),
+    ]:
+        with pytest.raises(PreconditionFailed):
+            await do(method, *arguments, **options)
+    third = await do(keys.batch, [Check("k", second), Delete("k"), Put(b"\xff", "v")])
+    assert await do(keys.list) == [Item("\udcff", b"v", third)]
+    await do(keys.delete, "\udcff", if_revision=third)
+    assert await do(keys.get, b"\xff") is None
+
+
+async def test_odd_keys_stay_intact_across_pages(kind, node_url, monkeypatch):
+    monkeypatch.setattr("raftctl.keys.store.PAGE_KEYS", 2)
+    keys = kind(node_url)
+    odd = sorted([b".", b"..", b"/", b"a/../b//", b"%", b"%2F", b"a+b c", b"?a&b#", b"\0\n", b"\xfe\xff"])
+    for key in odd:
+        await do(keys.put, key, key)
+    items = await do(keys.list)
+    assert [item.value for item in items] == odd
+    assert [await do(keys.get, item.key) for item in items] == items
+
+
+@pytest.mark.slow
+async def test_concurrent_calls_with_large_values(kind, node_url):
+    keys = kind(node_url)
+    values = [bytes([number]) * 2**20 for number in range(6)]
+    await asyncio.gather(*(do(keys.put, value[:1], value) for value in values))
+    assert [item.value for item in await do(keys.list)] == values
+    with pytest.raises(Rejected):
+        await do(keys.put, "k", bytes(2**25))
+
+
+async def test_a_connection_is_kept_and_no_cookie(kind, server):
+    keys = kind(await server.start())
+    await do(keys.get, "k")
+    await do(keys.get, "k")
+    assert server.writers[0] is server.writers[1]
+    assert server.heads[0] == server.heads[1]
+
+
+@pytest.mark.slow
+async def test_a_connection_that_leads_to_a_failed_node_is_left(kind, server):
+    async def balance(writer):
+        writer.write(b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n" if writer is server.writers[0] else FOUND)
+
+    server.answer = balance
+    assert await do(kind(await server.start()).get, "k")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", [HEAD, HEAD + b"content-length: 999999\r\n\r\n"])
+async def test_a_trickle_does_not_extend_the_deadline(kind, server, start):
+    async def trickle(writer):
+        writer.write(start)
+        while not writer.is_closing():
+            writer.write(b"x")
+            await asyncio.sleep(0.01)
+
+    server.answer = trickle
+    async with asyncio.timeout(DEADLINE_S):
+        with pytest.raises(ForwardToLeader):
+            await do(kind(await server.start()).get, "k", timeout_s=0.2)
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+async def test_cancelling_ends_a_long_poll(kind, server, authority, is_secure):
+    asked = asyncio.Event()
+
+    async def hold(_writer):
+        asked.set()
+
+    server.answer = hold
+    store = kind(await server.start(tls_of(authority) if is_secure else None), ca_file=authority.file)._store
+    task = store.driver.spawn(store.wait_for_change(b"k", store.call(), revision=7, wait_s=600), "poll")
+    async with asyncio.timeout(DEADLINE_S):
+        await asked.wait()
+        await task.stop()
+        await server.tasks[0]
+    assert len(server.heads) == 1
+
+
+@pytest.mark.parametrize("source", ["files", "access file"])
+async def test_a_renewed_certificate_replaces_the_kept_connection(kind, server, authority, source):
+    url = await server.start(tls_of(authority))
+    access = authority.folder / "access.toml"
+
+    def renew():
+        cert, key = authority.client("shop")
+        new = authority.folder / "new"
+        new.write_bytes(
+            AccessFile(1, "shop", (url,), None, authority.pem.decode(), cert.read_text(), key.read_text()).encoded()
+        )
+        new.replace(access)
+        new.write_text(cert.read_text() + key.read_text())
+        return new.replace(authority.folder / "both.pem")
+
+    both = renew()
+    keys = kind(url, ca_file=authority.file, cert_file=both) if source == "files" else kind.from_access_file(access)
+    serials = set()
+    for _ in range(2):
+        await do(keys.get, "k")
+        serials.add(server.writers[-1].get_extra_info("peercert")["serialNumber"])
+        renew()
+    assert len(serials) == 2
+
+
+@pytest.mark.slow
+async def test_a_node_of_another_ca_gets_no_token(kind, server, authority, tmp_path):
+    keys = kind(await server.start(tls_of(authority)), token="s3cret", ca_file=Authority(tmp_path / "other", "other").file)
+    with pytest.raises(ConfigError, match="CA") as raised:
+        await do(keys.put, "k", "v")
+    assert server.heads == []
+    assert "s3cret" not in f"{raised.value!r} {keys!r} {vars(keys._store._caller)}"
+
+
+@pytest.mark.slow
+async def test_a_reply_over_tls_that_is_cut_off_is_not_believed(kind, server, authority):
+    async def cut_first(writer):
+        writer.write(FOUND if server.heads[1:] else HEAD + b"\r\ncut")
+        if not server.heads[1:]:
+            writer.transport.abort()
+
+    server.answer = cut_first
+    assert (await do(kind(await server.start(tls_of(authority)), ca_file=authority.file).get, "k")).value == b"v"
+
+
+async def test_a_proxy_does_not_see_the_token(kind, server, authority, monkeypatch):
+    async def tunnel(writer):
+        writer.write(FOUND if server.heads[1:] else b"HTTP/1.1 200 OK\r\n\r\n")
+        if not server.heads[1:]:
+            await writer.start_tls(tls_of(authority))
+
+    server.answer = tunnel
+    proxy = await server.start()
+    monkeypatch.setenv("https_proxy", proxy)
+    monkeypatch.setenv("no_proxy", "")
+    assert await do(kind(proxy.replace("http", "https"), token="s3cret", ca_file=authority.file).get, "k")
+    assert ["s3cret" in head for head in server.heads] == [False, True]
+
+
+async def test_a_context_gives_its_token_and_cluster(kind, server, raftctl):
+    (raftctl.config.parent / "token").write_text("s3cret\n")
+    raftctl.config.write_text(
+        f'[contexts.shop]\nendpoints = ["{await server.start()}"]\ntoken-file = "token"\ncluster-id = "{"a" * 32}"\n'
+    )
+    await do(kind.from_context("shop").get, "k")
+    assert {"authorization: bearer s3cret", f"x-raft-cluster: {'a' * 32}"} <= {*server.heads[0].splitlines()}
+    with pytest.raises(ConfigError):
+        kind.from_context("other")
+
+
+async def test_other_commands_read_the_token_again_after_a_refusal(server, tmp_path):
+    async def check(writer):
+        writer.write(FOUND if "bearer new" in server.heads[-1] else b"HTTP/1.1 401 No\r\ncontent-length: 0\r\n\r\n")
+
+    server.answer = check
+    url = await server.start()
+    with contextlib.closing(Http(request_timeout_s=DEADLINE_S, token="old", token_file=tmp_path / "token")) as http:
+        for token, status in (("old\n", 401), ("new", 200)):
+            (tmp_path / "token").write_text(token)
+            assert (await asyncio.to_thread(http.send, "GET", url)).status == status
+    assert len(server.heads) == 3
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"endpoints": ""},
+        {"endpoints": "http://me:s3cret@localhost"},
+        {"endpoints": "http://node.test", "token": "s3cret"},
+        {"token": "s3cret s3cret"},
+        {"token": "s3cret", "token_file": "token"},
+        {"timeout_s": 0},
+    ],
+)
+def test_wrong_arguments(options):
+    with pytest.raises(ConfigError) as raised:
+        Keys(**{"endpoints": "http://localhost", **options})
+    assert "s3cret" not in str(raised.value)
+
+
+PROGRAM = """
+import asyncio, os, sys
+from raftctl.keys import AsyncKeys, Keys
+
+keys = Keys(sys.argv[1], timeout_s=60)
+keys.get("parent")
+if os.fork() == 0:
+    keys.get("child")
+    sys.exit()
+assert os.wait()[1] == 0
+awaited = AsyncKeys(sys.argv[1], timeout_s=60)
+for _ in range(2):
+    asyncio.run(awaited.get("loop"))
+print(*{"typer", "starlette", "uvicorn", "aiohttp", "apsw", "raftctl.session", "raft_engine.api"} & {*sys.modules}, end="")
+"""
+
+
+@pytest.mark.slow
+async def test_a_program_forks_and_changes_loops_without_loading_the_server(server):
+    command = [sys.executable, "-W", "error", "-c", PROGRAM, await server.start()]
+    ran = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stdout, ran.stderr) == (0, "", "")
+    assert len({*server.writers}) == len(server.heads) >= 4
