@@ -45,7 +45,7 @@ async def _blocking(node: Ours, puts: int) -> list[float]:
         keys.put("key", VALUE)
 
     async def bare() -> None:
-        client.put(_target(node), content=VALUE, headers=_headers()).raise_for_status()
+        client.put(_target(node), content=VALUE, headers=_headers()).raise_for_status()  # noqa: ASYNC212 (alone on its loop)
 
     with (
         Keys(node.urls, ca_file=node.ca_file if node.context else None) as keys,

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
         RaftError,
         Refused,
         Rejected,
+        TransportError,
     )
     from raftctl.keys.awaited import AsyncKeys
     from raftctl.keys.blocking import Keys
@@ -38,6 +39,7 @@ __all__ = [
     "RaftError",
     "Refused",
     "Rejected",
+    "TransportError",
 ]
 _MODULES = (
     "raftctl.keys.values",

@@ -16,6 +16,7 @@ from raft_engine.errors import (
     RaftError,
     Refused,
     Rejected,
+    TransportError,
 )
 from raft_engine.types.outcomes import Refusal, RefusalCode
 from raftctl.errors import CtlError, ExitCode
@@ -41,11 +42,13 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
         return ConfigError(f"{error.message}; the URL is not that of a management endpoint, or the node is older than 0.7.0")
     if is_other_server(error):
         return ConfigError(f"{error.message}; check the endpoints")
-    is_lasting = meaning.is_lasting or isinstance(error, DistrustError)
-    if not is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
+    advised = f"{error.message}; {hint}" if hint else error.message
+    if isinstance(error, DistrustError) or error.code == "certificate_refused":
+        return TransportError(advised)
+    if not meaning.is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
     kind = {ExitCode.AUTH: AccessDenied, ExitCode.USAGE: Rejected}.get(error.exit_code, ConfigError)
-    return kind(f"{error.message}; {hint}" if hint else error.message)
+    return kind(advised)
 
 
 @contextmanager

@@ -25,6 +25,7 @@ from raftctl.keys import (
     PreconditionFailed,
     Put,
     Rejected,
+    TransportError,
 )
 from tests.certificates import Authority
 from tests.management.fakes import FakeNode
@@ -226,7 +227,7 @@ async def test_a_renewed_certificate_replaces_the_kept_connection(kind, server, 
 @pytest.mark.slow
 async def test_a_node_of_another_ca_gets_no_token(kind, server, authority, tmp_path):
     keys = kind(await server.start(tls_of(authority)), token="s3cret", ca_file=Authority(tmp_path / "other", "other").file)
-    with pytest.raises(ConfigError, match="CA") as raised:
+    with pytest.raises(TransportError, match="CA") as raised:
         await do(keys.put, "k", "v")
     assert server.heads == []
     assert "s3cret" not in f"{raised.value!r} {keys!r} {vars(keys._store._caller)}"
@@ -306,7 +307,7 @@ keys = Keys(sys.argv[1], timeout_s=60)
 keys.get("parent")
 if os.fork() == 0:
     keys.get("child")
-    sys.exit()
+    os._exit(0)
 assert os.wait()[1] == 0
 awaited = AsyncKeys(sys.argv[1], timeout_s=60)
 for _ in range(2):
