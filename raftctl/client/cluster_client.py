@@ -517,19 +517,6 @@ class HttpClusterClient:
         self._asks_leader_for_ttls = False
         return None
 
-    def kv_changes(self, url: str, start: bytes, *, is_prefix: bool, after: int | None, wait_s: float) -> models.ChangeList:
-        """Return the changes of a key or a prefix from the node at `url`. Without `after`, return only the revision."""
-        query: dict[str, object] = {"prefix" if is_prefix else "key": start}
-        if after is not None:
-            query |= {"after_revision": after, "wait": duration(wait_s)}
-        query["timeout"] = duration(min(self._http.request_timeout_s / 2, 60.0))  # a refusal must arrive in time
-        return decoded(self._http.send("GET", f"{url}/v1/changes?{urlencode(query)}", wait_s=wait_s), models.ChangeList, url)
-
-    def urls_for_keys(self) -> list[str]:
-        """Return the endpoints and the members, with those last that did not answer the latest poll."""
-        unanswered = self._nodes.history.unanswered
-        return sorted(self._candidates(needs_leader=False), key=lambda url: url in unanswered) or [*self._nodes.endpoints]
-
     @property
     def http(self) -> Http:
         return self._http

@@ -21,11 +21,13 @@ if TYPE_CHECKING:
     )
     from raftctl.keys.awaited import AsyncKeys
     from raftctl.keys.blocking import Keys
+    from raftctl.keys.following import Change, Update, Updates
     from raftctl.keys.values import Check, Delete, Item, Put
 
 __all__ = [
     "AccessDenied",
     "AsyncKeys",
+    "Change",
     "Check",
     "ConfigError",
     "Delete",
@@ -40,10 +42,13 @@ __all__ = [
     "Refused",
     "Rejected",
     "TransportError",
+    "Update",
+    "Updates",
 ]
 _MODULES = (
     "raftctl.keys.values",
     "raft_engine.errors",
+    "raftctl.keys.following",
     "raftctl.keys.blocking",
     "raftctl.keys.awaited",
 )

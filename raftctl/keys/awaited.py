@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncIterator, Iterable
 from typing import Self
 
 from raftctl.keys.base import BaseKeys
 from raftctl.keys.errors import public_errors
+from raftctl.keys.following import Follower, Update
 from raftctl.keys.tasks import AsyncioDriver
 from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
 
@@ -105,6 +107,15 @@ class AsyncKeys(BaseKeys):
         """
         with public_errors():
             return await self._store.batch(operations, self._call(timeout_s))
+
+    def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> AsyncIterator[Update]:
+        """Return an iterator over the keys that begin with a prefix. It can go on after an error or a cancellation.
+
+        Args:
+            prefix: The beginning of the keys.
+            outage_s: How long to look for a working node after the first update.
+        """
+        return Follower(self._store, as_bytes(prefix), outage_s)
 
     async def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncIterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.

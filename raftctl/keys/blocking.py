@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator
 from typing import Self
 
 from raftctl.keys.base import BaseKeys
 from raftctl.keys.errors import public_errors
+from raftctl.keys.following import Follower, Updates
 from raftctl.keys.threads import ThreadDriver, iterate, run
 from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
 
@@ -120,6 +122,21 @@ class Keys(BaseKeys):
         """
         with public_errors():
             return run(self._store.batch(operations, self._call(timeout_s)))
+
+    def follow(self, prefix: str | bytes, *, outage_s: float = math.inf) -> Updates:
+        """Return an iterator over the keys that begin with a prefix: at first as they are, and then after each change.
+
+        Every change is in exactly one update, unless an update has `started_over`. No batch is split.
+
+        Args:
+            prefix: The beginning of the keys. The iterator keeps all their values in memory.
+            outage_s: How long to look for a working node after the first update. Before it, the client's timeout applies.
+
+        Raises:
+            ForwardToLeader: A step has found no working node in that time.
+            AccessDenied: The credential of a step was refused.
+        """
+        return Updates(Follower(self._store, as_bytes(prefix), outage_s))
 
     def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Iterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.

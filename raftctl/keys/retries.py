@@ -44,6 +44,7 @@ class Call:
         cluster: The id of the only cluster that may serve the call.
         once: Make one attempt. If it fails, the next call goes to the next endpoint.
         on_retry: Gets each error after which the call goes on.
+        persists: Also wait out an internal error, or a server that is no node, because these endpoints have worked before.
 
     Attributes:
         sent_at: When the last attempt began, on the driver's clock.
@@ -59,6 +60,7 @@ class Call:
     cluster: str = ""
     once: bool = False
     on_retry: Callable[[CtlError], None] | None = None
+    persists: bool = False
     request_id: str = ""
     sent_at: float = 0.0
     attempts: int = 0
@@ -126,8 +128,8 @@ class Retries:
         Raises:
             CtlError: No further attempt can help.
         """
-        may_learn_outcome = self.unknown_outcome is not None and not error.meaning.is_lasting
-        if self._call.once or not (is_worth_repeating(error) or may_learn_outcome):
+        insists = (self._call.persists or self.unknown_outcome is not None) and not error.meaning.is_lasting
+        if self._call.once or not (is_worth_repeating(error) or insists):
             raise self._final(error)
         if not self.tried.issuperset(urls):
             return 0.0
@@ -141,12 +143,15 @@ class Retries:
         """Return the error that ends the call after a round with these errors, if there is one."""
         gaps = [error for error in errors if error.meaning.has(Trait.GAP)]
         if not gaps:
-            return errors[0] if all(error.meaning.is_lasting or is_other_server(error) for error in errors) else None
+            return errors[0] if all(map(self._is_hopeless, errors)) else None
         gap = min(gaps, key=lambda error: error.meaning.is_lasting)
         if gap.meaning.is_lasting and any(error.meaning.has(Trait.ELECTION) for error in errors):
             return None  # one endpoint leads to another cluster, but ours is still there
         self._rounds_with_gap += 1
         return gap if len(gaps) == len(errors) > 1 or self._rounds_with_gap >= ROUNDS_WITH_GAP else None
+
+    def _is_hopeless(self, error: CtlError) -> bool:
+        return error.meaning.is_lasting or (is_other_server(error) and not self._call.persists)
 
     def _final(self, error: CtlError) -> CtlError:
         return error if self.unknown_outcome in {None, error} else deadline_error(error, self.unknown_outcome, 0.0, "")

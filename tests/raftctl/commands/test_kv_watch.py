@@ -85,12 +85,11 @@ def test_a_script_learns_of_a_cut_in_every_format(cluster, raftctl, options):
     assert ("json" in options, "json" not in options) == ("leaves out" in ended.out, "leaves out" in ended.err)
 
 
-def test_the_end_of_the_time_cuts_no_revision(cluster, raftctl, clock, monkeypatch):
+def test_the_end_of_the_time_cuts_no_revision(cluster, raftctl, clock):
     def late(_request):
         clock.sleep(2)
         return reply(12, *BATCH)
 
-    monkeypatch.setattr("raftctl.actions.key_watch.time", clock)
     cluster.answers(CHANGES, late, method="GET")
     assert ["a/1", "a/2", "a/3"] == raftctl("kv watch --prefix a/ --after 11 --for 1s -o name").out.split()
 
@@ -103,8 +102,14 @@ def test_the_notes_about_expiring_keys_are_not_listed(cluster, raftctl):
 
 @pytest.mark.parametrize(
     "failure",
-    [httpx.ReadError("reset"), problem(503, "no_quorum"), problem(410, "changes_unavailable"), httpx.Response(502)],
-    ids=["killed", "cut off", "restarted", "behind a balancer"],
+    [
+        httpx.ReadError("reset"),
+        problem(503, "no_quorum"),
+        problem(410, "changes_unavailable"),
+        httpx.Response(502),
+        problem(500, "internal"),
+    ],
+    ids=["killed", "cut off", "restarted", "behind a balancer", "faulty"],
 )
 def test_the_watch_continues_at_another_node_and_stays_there(cluster, raftctl, polls, failure):
     cluster.keys = {b"k": (b"not listed", 1)}
@@ -142,18 +147,22 @@ def test_a_balancer_without_nodes_is_waited_out_at_the_start(cluster, raftctl):
     raftctl("kv watch k --after 5 --count 1")
 
 
+def test_a_proxy_that_loses_its_route_later_is_waited_out(cluster, raftctl):
+    cluster.answers(CHANGES, reply(5), *[lambda _: httpx.Response(404)] * 9, reply(6, ("put", "k", 6)), method="GET")
+    raftctl("kv watch k --after 5 --count 1")
+
+
 def test_a_revoked_token_ends_the_watch(cluster, raftctl, polls):
     cluster.answers(CHANGES, problem(401, "unauthorized"), method="GET")
     raftctl("kv watch k --after 5", code=12)
     assert 1 == len(polls)
 
 
-def test_the_watch_ends_after_its_time(cluster, raftctl, clock, monkeypatch):
+def test_the_watch_ends_after_its_time(cluster, raftctl, clock):
     def quiet(request):
         clock.sleep(int(request.url.params["wait"].removesuffix("ms")) / 1000)
         return reply(5)
 
-    monkeypatch.setattr("raftctl.actions.key_watch.time", clock)
     begun = clock.now
     cluster.answers(CHANGES, *[quiet] * 9, method="GET")
     raftctl("kv watch k --after 5 --for 7s")
