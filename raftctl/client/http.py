@@ -275,6 +275,7 @@ class Http:
                 access.
         """
         url = self.with_scheme_in_use(url)
+        self.access.refresh()  # a node ends a stream whose credential has expired, and a refusal would end the command
         tls = None if is_plain(url) else self._context
         with self._translated_errors("GET", url), traced("GET", url, verbose=self.verbose) as line:
             yield from self._transport.stream(
@@ -315,8 +316,6 @@ class Http:
             if not is_plain(url) and (why := explained(error, url, self.tls)) is not None:
                 self.access.refresh()
                 raise why from error
-            if isinstance(error, StatusError) and error.status in _DENIED:
-                self.access.refresh()
             raise _translated(error, method, url, self.deadline, is_cut_short=is_cut_short) from error
 
 

@@ -63,3 +63,10 @@ def test_a_revoked_token_ends_the_watch_when_no_node_is_left(monkeypatch, status
     finally:
         following.close()
     assert raised.value.code == code
+
+
+def test_a_new_stream_uses_the_renewed_token_before_the_old_one_is_refused(monkeypatch, tmp_path):
+    monkeypatch.setattr(Transport, "stream", lambda _self, _url, headers, **_: [headers["authorization"]])
+    http = Http(request_timeout_s=1, token="old", token_file=tmp_path / "token")
+    (tmp_path / "token").write_text("renewed")
+    assert ["Bearer renewed"] == list(http.pieces("http://127.0.0.1:1/v1/events", headers={}, silent_s=1))
