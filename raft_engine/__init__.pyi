@@ -17,6 +17,8 @@ from raft_engine.errors import Damaged as Damaged
 from raft_engine.errors import Fatal as Fatal
 from raft_engine.errors import ForwardToLeader as ForwardToLeader
 from raft_engine.errors import InitializeError as InitializeError
+from raft_engine.errors import LockBusy as LockBusy
+from raft_engine.errors import LockLost as LockLost
 from raft_engine.errors import NodeNotFound as NodeNotFound
 from raft_engine.errors import NotAdmitted as NotAdmitted
 from raft_engine.errors import NotAllowed as NotAllowed
@@ -43,8 +45,6 @@ from raft_engine.recipes.definition.calls import query as query
 from raft_engine.recipes.definition.styles import Awaited as Awaited
 from raft_engine.recipes.deploying import prepare_deploy as prepare_deploy
 from raft_engine.recipes.leading import while_leading as while_leading
-from raft_engine.recipes.locks import LockBusy as LockBusy
-from raft_engine.recipes.locks import LockLost as LockLost
 from raft_engine.recipes.replicated import Replicated as Replicated
 from raft_engine.recipes.shared import AsyncShared as AsyncShared
 from raft_engine.recipes.shared import Shared as Shared

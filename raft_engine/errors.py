@@ -32,6 +32,8 @@
     ├── AccessDenied                 the members refuse a client's token
     ├── ConfigError                  a setting is unknown, of the wrong type or contradicts another
     ├── WaitTimeout                  a predicate did not become true in time
+    ├── LockLost                     a lock was not renewed in time, or was taken away
+    ├── LockBusy                     a lock did not become free in time
     ├── Fatal                        the engine has stopped
     │   ├── StorageFailed            the disk failed; nothing later was acknowledged
     │   ├── Panicked                 a bug in the engine or in a state machine
@@ -350,6 +352,14 @@ class SnapshotDeferred(RaftError):
 
 class WaitTimeout(RaftError):
     """The expected state was not reached in time; the message has the last metrics."""
+
+
+class LockLost(RaftError):
+    """The lock could not be renewed in time, or was revoked. Another process may hold it."""
+
+
+class LockBusy(RaftError):
+    """The lock did not become free within `wait_s`."""
 
 
 class Fatal(RaftError):

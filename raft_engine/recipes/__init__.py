@@ -3,12 +3,12 @@ machines written as classes.
 """
 
 from raft_engine.common.moved_modules import keep_released_paths
+from raft_engine.errors import LockBusy, LockLost
 from raft_engine.recipes import released_paths
 from raft_engine.recipes.calling.clock import reset_time
 from raft_engine.recipes.definition.styles import Awaited
 from raft_engine.recipes.deploying import prepare_deploy
 from raft_engine.recipes.leading import while_leading
-from raft_engine.recipes.locks import LockBusy, LockLost
 from raft_engine.recipes.replicated import NotYetSupported, Replicated, command, query
 from raft_engine.recipes.shared import AsyncShared, Shared
 from raft_engine.recipes.shared_state import Claim, LockInfo

@@ -60,6 +60,8 @@ from typing import Any, Final, NamedTuple, Self, cast
 
 from raft_engine.api.call_style import AWAITED, BLOCKING, Signal, Style
 from raft_engine.common.forks import PerProcess
+from raft_engine.errors import LockBusy as LockBusy  # noqa: PLC0414 (a released import path)
+from raft_engine.errors import LockLost as LockLost  # noqa: PLC0414
 from raft_engine.errors import OutcomeUnknown, RaftError, Refused
 from raft_engine.recipes.calling.leaving import ENDING, UNRELEASED, withdraw
 from raft_engine.recipes.calling.waiting import RETRY_S, Place, Watch, Watcher, deadline_after, ttl_in_ms
@@ -89,14 +91,6 @@ _INTERRUPTS: Final = (KeyboardInterrupt, SystemExit, asyncio.CancelledError)
 _PROCESS: Final = PerProcess(lambda: f"{socket.gethostname().partition('.')[0]}-{os.getpid()}-{secrets.token_hex(4)}")
 
 logger = logging.getLogger("raft_engine.recipes")
-
-
-class LockLost(RaftError):
-    """The lock could not be renewed in time, or was revoked. Another process may hold it."""
-
-
-class LockBusy(RaftError):
-    """The lock did not become free within `wait_s`."""
 
 
 class _FreshGrant(NamedTuple):

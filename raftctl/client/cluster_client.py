@@ -41,7 +41,6 @@ from raftctl.client.replies import (
     cannot_serve,
     code_of,
     decoded,
-    failure,
     key_page,
     not_an_endpoint,
     problem_of,
@@ -105,11 +104,6 @@ class HttpClusterClient:
     def stay_with_cluster(self) -> None:
         """Do not follow the nodes into a new cluster, as after a recovery, because a plan relies on this one's revisions."""
         self._nodes.identity.is_final = True
-
-    def use_all_members(self) -> None:
-        """Choose among the members of the last poll as among endpoints, so that a long command outlives its endpoints."""
-        order = self._nodes.history.order
-        order += [url for url in dict.fromkeys(self._nodes.urls.values()) if url not in order]
 
     # -- reads -------------------------------------------------------------------------------------
 
@@ -448,26 +442,6 @@ class HttpClusterClient:
         reply = self._send_with_one_retry("GET", f"/v1/kv/{escaped(key)}?consistency={consistency}")
         return value_in(reply)
 
-    def kv_renew(self, key: bytes, *, revision: int, ttl_s: float) -> None:
-        """Give a key a full ttl again.
-
-        Raises:
-            CtlError: `precondition_failed` if the key no longer has this revision.
-        """
-        path = f"/v1/kv/{escaped(key)}?ttl={duration(ttl_s)}"
-        reply = self._send_with_one_retry("PATCH", path, None, condition(revision, create=False))
-        decoded(reply, models.WriteReply, "the leader")
-
-    def kv_wait_for_deletion(self, key: bytes, *, wait_s: float) -> bool:
-        """Return True as soon as a key is absent, or False if it still exists after `wait_s`."""
-        path = f"/v1/kv/{escaped(key)}?wait={duration(wait_s)}"
-        reply = self._send_with_one_retry("GET", path, None, {"if-none-match": "*"}, wait_s)
-        if reply.status == 404 and code_of(reply) == "key_not_found":
-            return True
-        if reply.status != 304:
-            raise failure(reply, "the node")
-        return False
-
     def kv_list(self, prefix: bytes, *, after: bytes | None, limit: int, consistency: str, content: str) -> models.KeyPage:
         """Return a page of keys. `content` is `rows`, `revisions` (rows without values), `keys`, `count` or `usage`.
 
@@ -539,7 +513,6 @@ class HttpClusterClient:
         path: str,
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
-        wait_s: float = 0.0,
     ) -> Reply:
         """Send a request to a node that can serve it, and try a second time if the first try may have missed that node.
 
@@ -550,16 +523,16 @@ class HttpClusterClient:
         silent_before = set(self._nodes.history.unanswered)
         cluster_id_before = self._nodes.identity.id
 
-        first = or_error(self._send_to_first_able_node, method, path, body, headers, wait_s)
+        first = or_error(self._send_to_first_able_node, method, path, body, headers)
         if isinstance(first, CtlError):
             if self._poll_for_better_route(first, silent_before, cluster_id_before):
-                return self._send_to_first_able_node(method, path, body, headers, wait_s)
+                return self._send_to_first_able_node(method, path, body, headers)
             raise first
 
         is_refused = first.status == 421 or cannot_serve(first)
         if is_refused and self._nodes.poll_for_balancer():
             # A balancer may have chosen the node that refused. The second try names the leader that the poll has found.
-            return self._send_to_first_able_node(method, path, body, headers, wait_s)
+            return self._send_to_first_able_node(method, path, body, headers)
         return first
 
     def _poll_for_better_route(self, error: CtlError, silent_before: set[str], cluster_id_before: str) -> bool:
@@ -590,7 +563,7 @@ class HttpClusterClient:
         return may_be_slow or may_be_behind_balancer
 
     def _send_to_first_able_node(
-        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None, wait_s: float
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
     ) -> Reply:
         """Send a request to the first endpoint or member that can serve it, and follow one redirect to the leader.
 
@@ -612,7 +585,7 @@ class HttpClusterClient:
             if is_unprobed_change:
                 self._require_expected_cluster(url)
             try:
-                reply = self._send_and_record(method, url, path, body, headers, wait_s)
+                reply = self._send_and_record(method, url, path, body, headers)
             except CtlError as error:
                 if error.code != "unreachable":
                     raise
@@ -621,7 +594,7 @@ class HttpClusterClient:
             if reply.status == 421 or _names_unreached_leader(method, reply):
                 leader_url = self._nodes.leader_of(reply, url)
                 selector.reach(leader_url)  # raises if the leader is known to be silent, or fails its probe
-                return self._send_and_record(method, leader_url, path, body, headers, wait_s)
+                return self._send_and_record(method, leader_url, path, body, headers)
             if _is_unconfirmed_read(method, reply):
                 self._nodes.history.move_to_end(url)
                 refusals.append(reply)
@@ -659,14 +632,14 @@ class HttpClusterClient:
             raise error
 
     def _send_and_record(
-        self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None, wait_s: float
+        self, method: str, url: str, path: str, body: bytes | None, headers: Mapping[str, str] | None
     ) -> Reply:
         """Send a request, and record whether the URL was silent and whether it leads, for the choice of the next URL."""
         # At a balancer, the request names the leader, and is repeated until it reaches that node.
         leader = self._nodes.leader_behind(url)
         send = self._http.send if leader is None else partial(send_to_node, self._http, leader)
         try:
-            reply = send(method, url + path, body=body, headers=headers, wait_s=wait_s)
+            reply = send(method, url + path, body=body, headers=headers)
         except CtlError:
             self._nodes.history.note(url, is_silent=True)
             raise

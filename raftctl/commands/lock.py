@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import sys
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Annotated, Final
 
 from raft_engine.common.ttl_keys import TTL_MAX_S
@@ -13,20 +13,24 @@ from raftctl import signals
 from raftctl.actions.coordination_support import requiring_coordination
 from raftctl.actions.guarded_command import GuardedCommand, Stopped, check_can_start
 from raftctl.actions.job_control import signals_of_holder
-from raftctl.actions.key_lock import RETRY_AFTER_S, KeyLock
+from raftctl.actions.key_client import store_of
 from raftctl.actions.key_requests import read_key
-from raftctl.actions.lock_guard import TERMINATE_AT, now
+from raftctl.actions.lock_guard import TERMINATE_AT
 from raftctl.actions.roles import check_role
 from raftctl.advice import Advice, Command
 from raftctl.commands.options import argument, option
 from raftctl.config.durations import parse_duration
 from raftctl.deadline import timeout_means
 from raftctl.errors import CtlError, or_error, usage
+from raftctl.keys.locking import LOCK_TTL_MIN_S, KeyLock, check_lock_key
+from raftctl.keys.threads import run
 from raftctl.session import Session
 from raftctl.text import printable, typed_bytes
 
-_TTL_MIN_S: Final = 5.0
-"""A shorter ttl would not leave time to renew the lock after an election."""
+_FIRST_ANSWER_WITHIN_S: Final = 10.0
+"""Without `--timeout`, the cluster gets this long to answer, so that a wrong endpoint does not pile up cron jobs."""
+_LAST_ANSWER_S: Final = 2.0
+"""The time for an answer that is due when `--timeout` expires."""
 _DRY_RUN_S: Final = 10.0
 _UNFINISHED: Final = "check what the command has left unfinished"
 
@@ -48,29 +52,29 @@ def lock(
     _check_arguments(key, ttl_s)
     if sys.platform != "linux":
         raise CtlError("not_supported", "lock works only on Linux")
-    key_lock = KeyLock(session, key, ttl_s)
-    session.changes.check_with = Command("kv get", key)
     signals.interrupt_on_sigterm(survives_hangup=False)
-    with requiring_coordination(session, "lock"):
-        check_can_start(command[0])
-        if session.flags.confirm is not None:
-            session.check_name(session.observe().cluster)
-        if session.flags.dry_run:
-            _show_plan(session, key_lock, key, command[0], ttl_s)
-            return
-        _acquire(key_lock)
-    session.engine.stay_with_cluster()  # the revision means nothing in a restored cluster
-    session.output.event("lock", {"key": key, "revision": key_lock.revision})
-    _run_and_release(session, key_lock, key, command, ttl_s)
+    with ExitStack() as at_end:
+        with requiring_coordination(session, "lock"):
+            check_can_start(command[0])
+            if session.flags.confirm is not None:
+                session.check_name(session.observe().cluster)
+            store = store_of(session)
+            with signals.deferred():
+                key_lock = KeyLock(store, typed_bytes(key), ttl_s, answer_s=_LAST_ANSWER_S)
+            if session.flags.dry_run:
+                _show_plan(session, key_lock, key, command[0], ttl_s)
+                return
+            at_end.callback(_release, session, key_lock, key)  # for an error or Ctrl-C before the command starts
+            if not run(key_lock.acquire(session.timeout_s, _FIRST_ANSWER_WITHIN_S, session.output.note)):
+                raise _busy(key_lock, key)
+        session.output.event("lock", {"key": key, "revision": key_lock.token})
+        _run_and_release(session, key_lock, key, command, ttl_s)
 
 
 def _check_arguments(key: str, ttl_s: float) -> None:
-    if not _TTL_MIN_S <= ttl_s <= TTL_MAX_S:
+    if not LOCK_TTL_MIN_S <= ttl_s <= TTL_MAX_S:
         raise usage("--ttl must be from 5s to 24h", "the lock is renewed, so the command may run longer than the ttl")
-    if not key:
-        raise usage("the key is empty")
-    if key.startswith("raftctl/"):
-        raise usage("the keys below raftctl/ are raftctl's own, and cannot be locks", "choose another key")
+    check_lock_key(typed_bytes(key))
 
 
 def _show_plan(session: Session, key_lock: KeyLock, key: str, program: str, ttl_s: float) -> None:
@@ -82,30 +86,44 @@ def _show_plan(session: Session, key_lock: KeyLock, key: str, program: str, ttl_
     leader = session.observe().leader_id
     check_role(session, "write", [leader] if leader else [], f"take the lock {printable(key)}")
     if is_held and session.timeout_s == 0:
-        raise key_lock.busy()
+        raise _busy(key_lock, key)
     lines = [f"would hold the lock {printable(key)} with a ttl of {ttl_s:g} s, and run {printable(program)}"]
     if is_held:
-        lines.append(f"would wait first: {key_lock.describe_holder()}")
+        lines.append(f"would wait first: {run(key_lock.find_holder()).sentence}")
     data = {"key": key, "ttl_ms": round(ttl_s * 1000), "program": program, "held": is_held}
     session.output.show("plan", data, lines, names=[key])
 
 
-def _acquire(key_lock: KeyLock) -> None:
+def _busy(key_lock: KeyLock, key: str) -> CtlError:
+    """Return the error for a lock that is held."""
+    holder = run(key_lock.find_holder())
+    hint = Advice("to wait for the lock, use a longer --timeout or none")
+    if holder.is_foreign:
+        hint = Advice("choose another key", "to see whether this one expires", Command("kv list", key, expiring=True))
+    return CtlError("locked", f"{holder.sentence}; the command was not started", hint=hint)
+
+
+def _release(session: Session, key_lock: KeyLock, key: str) -> None:
+    """Release the lock, unless that was tried before. A failure is only a warning, because the key expires anyway."""
+    remains = f"the lock {key_lock.name} was not released, and expires by itself"
     try:
-        key_lock.acquire()
-    except (CtlError, KeyboardInterrupt):
-        key_lock.release()
+        if not run(key_lock.release()) and not key_lock.was_broken:
+            session.output.warn(f"the lock {key_lock.name} was already gone when it was released")
+    except CtlError as error:
+        session.output.warn(f"{remains}: {error.message}", "check with", Command("kv get", key))
+    except KeyboardInterrupt:
+        session.output.warn(remains, "check with", Command("kv get", key))
         raise
 
 
 def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Sequence[str], ttl_s: float) -> None:
     """Run the command, and release the lock once none of its processes is left."""
-    variables = {"RAFTCTL_LOCK_KEY": key, "RAFTCTL_LOCK_REVISION": str(key_lock.revision)}
+    variables = {"RAFTCTL_LOCK_KEY": key, "RAFTCTL_LOCK_REVISION": str(key_lock.token)}
     guarded = GuardedCommand(command, ttl_s)
     with signals_of_holder(guarded.pass_on, session.output):
         with closing(guarded):
-            outcome = or_error(_run, key_lock, guarded, key, variables, ttl_s)
-        key_lock.release()
+            outcome = or_error(_run, key_lock, guarded, key, variables)
+        _release(session, key_lock, key)
     if isinstance(outcome, int) and key_lock.was_broken:
         outcome = _broken(key, outcome)
     if isinstance(outcome, int) or session.output.for_people:  # an error document stands alone
@@ -116,36 +134,23 @@ def _run_and_release(session: Session, key_lock: KeyLock, key: str, command: Seq
     session.exit_code = outcome
 
 
-def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[str, str], ttl_s: float) -> int:
-    """Start the command, renew the lock until the command has ended, and return its exit code.
+def _run(key_lock: KeyLock, guarded: GuardedCommand, key: str, variables: dict[str, str]) -> int:
+    """Start the command, keep the lock until the command has ended, and return its exit code.
 
-    No error of a renewal ends the attempts, because another node may answer differently. The guard decides when
-    time is up.
+    The requests run on other threads, so this one is free to stand in for a frozen guard.
 
     Raises:
         CtlError: The command could not start, or was stopped.
     """
     guarded.start(variables, key_lock.renewed_at)
-    renew_at = key_lock.renewed_at + key_lock.renew_every_s
-    failure: CtlError | None = None
-    while (outcome := guarded.wait(until=renew_at)) is None:
-        if now() >= key_lock.renewed_at + TERMINATE_AT * ttl_s:
-            # No renewal saves the command any more. One that hangs would keep raftctl from standing in for a frozen guard.
-            renew_at = math.inf
-            continue
-        is_renewed = or_error(key_lock.renew)
-        if isinstance(is_renewed, CtlError):
-            failure = is_renewed
-            renew_at = now() + RETRY_AFTER_S
-        elif is_renewed:
-            failure = None
-            guarded.extend(key_lock.renewed_at)
-            renew_at = key_lock.renewed_at + key_lock.renew_every_s
-        else:
-            guarded.stop()
-            renew_at = math.inf
+    try:
+        key_lock.keep(on_renewed=guarded.extend, on_gone=guarded.stop)
+        outcome = guarded.wait(until=math.inf)
+    finally:
+        key_lock.stop()  # before the guard's pipes are closed
+    assert outcome is not None
     if isinstance(outcome, Stopped):
-        raise _lost(key, outcome, failure, is_key_gone=key_lock.revision is None)
+        raise _lost(key, outcome, key_lock.failure, is_key_gone=key_lock.revision is None)
     return outcome
 
 

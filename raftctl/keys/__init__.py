@@ -11,6 +11,8 @@ if TYPE_CHECKING:
         AccessDenied,
         ConfigError,
         ForwardToLeader,
+        LockBusy,
+        LockLost,
         OutcomeUnknown,
         Overloaded,
         PreconditionFailed,
@@ -20,13 +22,16 @@ if TYPE_CHECKING:
         TransportError,
     )
     from raftctl.keys.awaited import AsyncKeys
+    from raftctl.keys.awaited_blocks import AsyncLock
     from raftctl.keys.blocking import Keys
+    from raftctl.keys.blocks import Lock
     from raftctl.keys.following import Change, Update, Updates
     from raftctl.keys.values import Check, Delete, Item, Put
 
 __all__ = [
     "AccessDenied",
     "AsyncKeys",
+    "AsyncLock",
     "Change",
     "Check",
     "ConfigError",
@@ -34,6 +39,9 @@ __all__ = [
     "ForwardToLeader",
     "Item",
     "Keys",
+    "Lock",
+    "LockBusy",
+    "LockLost",
     "OutcomeUnknown",
     "Overloaded",
     "PreconditionFailed",

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Iterable
+from contextlib import AbstractAsyncContextManager
 from typing import Self
 
+from raftctl.keys.awaited_blocks import AsyncLock, locked
 from raftctl.keys.base import BaseKeys
+from raftctl.keys.blocks import registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Update
 from raftctl.keys.tasks import AsyncioDriver
@@ -116,6 +119,30 @@ class AsyncKeys(BaseKeys):
             outage_s: How long to look for a working node after the first update.
         """
         return Follower(self._store, as_bytes(prefix), outage_s)
+
+    def register(self, key: str | bytes, value: str | bytes, *, ttl_s: float = 15.0) -> AbstractAsyncContextManager[None]:
+        """Return an `async with` block that writes a key, keeps it from expiring, and deletes it at the end.
+
+        Args:
+            key: The key, which is overwritten if it exists.
+            value: The value, such as the address of this process.
+            ttl_s: How long the key outlives a process that dies or is cut off, from 1 s to 24 h.
+        """
+        return registered(self._store, as_bytes(key), as_bytes(value), ttl_s)
+
+    def lock(
+        self, key: str | bytes, *, ttl_s: float = 15.0, wait_s: float | None = None
+    ) -> AbstractAsyncContextManager[AsyncLock]:
+        """Return an `async with` block that holds a lock. A loss cancels the block, which then raises `LockLost`.
+
+        The event loop renews the lock, so the block must not hold up the loop.
+
+        Args:
+            key: The key that exists while the lock is held.
+            ttl_s: How long the lock outlives its holder, from 5 s to 24 h.
+            wait_s: How long to wait for other holders before `LockBusy` is raised. None waits without limit.
+        """
+        return locked(self._store, as_bytes(key), ttl_s, wait_s)
 
     async def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> AsyncIterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.

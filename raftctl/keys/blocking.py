@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager
 from typing import Self
 
 from raftctl.keys.base import BaseKeys
+from raftctl.keys.blocks import Lock, locked, registered
 from raftctl.keys.errors import public_errors
 from raftctl.keys.following import Follower, Updates
-from raftctl.keys.threads import ThreadDriver, iterate, run
+from raftctl.keys.threads import ThreadDriver, entered, iterate, run
 from raftctl.keys.values import Check, Delete, Item, Put, as_bytes, as_text
 
 
@@ -137,6 +139,36 @@ class Keys(BaseKeys):
             AccessDenied: The credential of a step was refused.
         """
         return Updates(Follower(self._store, as_bytes(prefix), outage_s))
+
+    def register(self, key: str | bytes, value: str | bytes, *, ttl_s: float = 15.0) -> AbstractContextManager[None]:
+        """Return a `with` block that writes a key, keeps it from expiring, and deletes it at the end.
+
+        Only the first write can raise. Later failures are logged and retried, and a key that is gone or was changed is
+        written again. So give each process a key of its own.
+
+        Args:
+            key: The key, which is overwritten if it exists.
+            value: The value, such as the address of this process.
+            ttl_s: How long the key outlives a process that dies or is cut off, from 1 s to 24 h.
+        """
+        return entered(registered(self._store, as_bytes(key), as_bytes(value), ttl_s))
+
+    def lock(self, key: str | bytes, *, ttl_s: float = 15.0, wait_s: float | None = None) -> AbstractContextManager[Lock]:
+        """Return a `with` block that holds a lock. It excludes other such blocks and `raftctl lock`, and is not reentrant.
+
+        Nothing interrupts the block, so it must check `Lock.is_held`.
+
+        Args:
+            key: The key that exists while the lock is held.
+            ttl_s: How long the lock outlives its holder, from 5 s to 24 h. A holder survives an outage of half this time.
+            wait_s: How long to wait for other holders. 0 does not wait. None waits without limit, also through outages,
+                once the cluster has answered.
+
+        Raises:
+            LockBusy: The lock did not become free within `wait_s`.
+            LockLost: The block has ended without another exception, but the lock was not held all the time.
+        """
+        return entered(locked(self._store, as_bytes(key), ttl_s, wait_s, Lock))
 
     def list(self, prefix: str | bytes = "", *, timeout_s: float | None = None) -> Iterator[Item]:
         """Yield the keys that begin with a prefix, in the order of their bytes.

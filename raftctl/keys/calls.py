@@ -107,7 +107,7 @@ class Caller:
             call.request_id = os.urandom(16).hex()
         retries = Retries(call, self.driver.now(), self.attempt_s, request.wait_s or 0.0)
         while True:
-            url = self.endpoints.choose(retries.tried)
+            url = call.endpoint = self.endpoints.choose(retries.tried)
             access_version = self.access.refresh()
             try:
                 return await self._attempt(url, request, call, retries)
@@ -166,6 +166,7 @@ class Caller:
             else:
                 call.undecided -= 1
             raise
+        call.has_succeeded = True
         call.undecided -= 1
         return result
 

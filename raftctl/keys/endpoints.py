@@ -24,6 +24,10 @@ class Endpoints:
         """The URLs without the spares, with those last that have failed last."""
         return [url for url in self._order if url not in self._spares]
 
+    def copy(self) -> Endpoints:
+        urls = self.urls
+        return Endpoints(urls, [url for url in self._order if url not in urls])
+
     def is_spare(self, url: str) -> bool:
         return url in self._spares
 

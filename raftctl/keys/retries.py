@@ -47,8 +47,10 @@ class Call:
         persists: Also wait out an internal error, or a server that is no node, because these endpoints have worked before.
 
     Attributes:
+        endpoint: Where the last attempt went.
         sent_at: When the last attempt began, on the driver's clock.
         answered_by: The cluster id in the last reply.
+        has_succeeded: Whether a change was confirmed. Ctrl-C may keep its result from reaching the caller.
         is_duplicate: Whether the answer is that of an earlier attempt.
         errors: The last error of each endpoint.
         undecided: The number of attempts that may have taken effect without saying so.
@@ -62,9 +64,11 @@ class Call:
     on_retry: Callable[[CtlError], None] | None = None
     persists: bool = False
     request_id: str = ""
+    endpoint: str = ""
     sent_at: float = 0.0
     attempts: int = 0
     answered_by: str = ""
+    has_succeeded: bool = False
     is_duplicate: bool = False
     errors: dict[str, CtlError] = field(default_factory=dict)
     undecided: int = 0

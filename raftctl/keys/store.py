@@ -6,6 +6,7 @@ Source: docs/clients.md.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterable
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlencode
@@ -45,6 +46,21 @@ class Store:
     def cluster(self) -> str:
         """The id of the cluster for calls that name none, or an empty string if any cluster may serve them."""
         return self._caller.cluster
+
+    @property
+    def attempt_s(self) -> float:
+        return self._caller.attempt_s
+
+    def apart(self) -> Store:
+        """Return a client with its own connections and its own choice of endpoint, whose failures do not affect this one."""
+        caller = replace(self._caller, driver=type(self.driver)(), endpoints=self._caller.endpoints.copy())
+        return Store(caller, self.timeout_s)
+
+    def avoid(self, url: str) -> None:
+        """Send the next call elsewhere, or at least on a new connection, because this endpoint is silent."""
+        if url:
+            self._caller.endpoints.move_to_end(url)
+            self.driver.disconnect(url)
 
     def call(
         self,

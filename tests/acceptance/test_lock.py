@@ -16,7 +16,9 @@ from unittest import mock
 import pytest
 
 from raftctl.cli import program
-from raftctl.client.transport import NoReplyError, Transport
+from raftctl.client.transport import NoReplyError
+from raftctl.keys import Keys, LockBusy
+from raftctl.keys.threads import ThreadDriver
 from tests.acceptance.cluster import DEADLINE_S, QUICK, Cluster, Running
 from tests.acceptance.gate import Gate
 from tests.polling import wait_until
@@ -141,16 +143,16 @@ def test_it_runs_as_cron_runs_it(shared, job):
 
 @pytest.mark.parametrize("method", ["PUT", "PATCH", "DELETE"])
 def test_a_lost_reply_costs_nothing(shared, job, capfd, method):
-    send, lost = Transport.send, []
+    send, lost = ThreadDriver.send, []
 
-    def losing(self, sent_method, *arguments, **options):
-        reply = send(self, sent_method, *arguments, **options)
-        if sent_method == method and not lost:
+    async def losing(self, attempt):
+        reply = await send(self, attempt)
+        if attempt.method == method and not lost:
             lost.append(reply.status)
             raise NoReplyError("lost")
         return reply
 
-    with mock.patch.dict(os.environ, shared.environment(), clear=True), mock.patch.object(Transport, "send", losing):
+    with mock.patch.dict(os.environ, shared.environment(), clear=True), mock.patch.object(ThreadDriver, "send", losing):
         assert program.run(["lock", job.key, "--ttl", "1h", "--", "echo", "ran"]) == 0
     out, err = capfd.readouterr()
     assert (lost, out) == ([200], "ran\n")
@@ -159,15 +161,15 @@ def test_a_lost_reply_costs_nothing(shared, job, capfd, method):
 
 
 def test_an_interrupt_during_the_creation_leaves_no_lock(shared, job):
-    send = Transport.send
+    send, interrupts = ThreadDriver.send, [KeyboardInterrupt]
 
-    def interrupted(self, method, *arguments, **options):
-        reply = send(self, method, *arguments, **options)
-        if method == "PUT":
-            raise KeyboardInterrupt
+    async def interrupted(self, attempt):
+        reply = await send(self, attempt)
+        if attempt.method == "PUT" and interrupts:
+            raise interrupts.pop()
         return reply
 
-    with mock.patch.dict(os.environ, shared.environment(), clear=True), mock.patch.object(Transport, "send", interrupted):
+    with mock.patch.dict(os.environ, shared.environment(), clear=True), mock.patch.object(ThreadDriver, "send", interrupted):
         assert program.run(["lock", job.key, "--ttl", "1h", "--", "true"]) == 130
     assert shared[1].read(job.key) is None
 
@@ -185,6 +187,23 @@ def test_a_key_that_is_deleted_between_two_renewals_gives_9(shared, job):
     shared.raftctl("kv", "delete", job.key)
     job.finish()
     assert code_of(holder) == 9
+
+
+def test_a_holder_learns_of_its_loss_without_a_renewal(shared, job):
+    holder = job.start(shared, UNTIL_TOLD, "--ttl", "1h")
+    assert job.pid
+    shared.put(job.key, b"another program's")
+    assert code_of(holder) == 9
+    assert shared[1].read(job.key) == b"another program's"
+
+
+def test_the_client_and_the_command_exclude_each_other(shared, job):
+    with Keys(shared.followers()[0].url) as keys:
+        with keys.lock(job.key):
+            waiter = job.start_waiter(shared, UNTIL_TOLD)
+        assert job.pid
+        with pytest.raises(LockBusy, match=f"pid {waiter.pid}"), keys.lock(job.key, wait_s=0):
+            pass
 
 
 def test_the_command_of_a_killed_raftctl_ends_first(shared, job):

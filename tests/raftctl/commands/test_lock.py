@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import threading
+from unittest import mock
+
 import httpx
 import pytest
 
 from raftctl.actions import lock_guard
 from raftctl.actions.guarded_command import GuardedCommand
-from tests.raftctl.fake_cluster import log_id, problem, timeout_of
+from raftctl.keys import locking
+from tests.raftctl.fake_cluster import log_id, problem
 
 pytestmark = pytest.mark.usefixtures("cluster")
 PATH = "/v1/kv/k"
@@ -109,10 +113,11 @@ def test_a_release_that_finds_the_key_gone_is_a_loss(raftctl, cluster, program):
 
 
 @pytest.mark.slow
-def test_a_renewal_that_finds_the_key_gone_as_the_command_ends_is_a_loss(raftctl, cluster, monkeypatch):
-    outcomes = iter([None, 0])
-    monkeypatch.setattr(GuardedCommand, "wait", lambda *_, **__: next(outcomes))
-    cluster.answers(PATH, httpx.Response(200, json=APPLIED), problem(412, "precondition_failed"), method="PATCH")
+def test_a_poll_that_finds_the_key_gone_as_the_command_ends_is_a_loss(raftctl, cluster, monkeypatch):
+    told = threading.Event()
+    monkeypatch.setattr(GuardedCommand, "stop", lambda _self: told.set())
+    monkeypatch.setattr(GuardedCommand, "wait", lambda *_, **__: 0 if told.wait(60) else 1)
+    cluster.answers(PATH, problem(404, "key_not_found"), method="GET")
     raftctl("lock k --ttl 1h -- true", code=9)
 
 
@@ -125,7 +130,7 @@ def test_a_repeated_release_proves_no_loss(raftctl, cluster):
 @pytest.mark.slow
 def test_a_late_release_proves_no_loss(raftctl, cluster, monkeypatch):
     def answer_late(_request):
-        monkeypatch.setattr("raftctl.actions.key_lock.now", lambda: lock_guard.now() + 3600)
+        monkeypatch.setattr("raftctl.keys.lease.now", lambda: lock_guard.now() + 3600)
         return problem(412, "precondition_failed")
 
     cluster.answers(PATH, answer_late, method="DELETE")
@@ -139,47 +144,41 @@ def test_a_renewal_leaves_a_failed_node(raftctl, cluster):
 
 
 @pytest.mark.slow
-def test_a_hanging_renewal_does_not_delay_the_work_of_a_frozen_guard(raftctl, cluster, clock, monkeypatch):
-    """raftctl's clock is far ahead, so the guard never acts."""
-    begun, ahead_s = clock.monotonic(), 2 * lock_guard.now() + 10_000
-    for module in ("actions.key_lock", "actions.guarded_command", "commands.lock"):
-        monkeypatch.setattr(f"raftctl.{module}.now", lambda: clock.monotonic() + ahead_s)
-    monkeypatch.setattr(lock_guard, "readable", lambda _pipes, within_s: clock.sleep(max(within_s, 0.001)))
+def test_a_hanging_renewal_does_not_delay_the_work_of_a_frozen_guard(raftctl, cluster, monkeypatch):
+    """raftctl's clock is far ahead, so the guard never acts. The renewal ends only after the command."""
+    times = [2 * lock_guard.now() + 10_000]
+    for module in ("keys.lease", "actions.guarded_command"):
+        monkeypatch.setattr(f"raftctl.{module}.now", lambda: times[-1])
+    ended = threading.Event()
 
-    def hang(request):
-        clock.sleep(timeout_of(request))
-        raise httpx.ReadTimeout("timed out")
-
-    cluster.answers(PATH, httpx.Response(200, json=APPLIED), *[hang] * 10, method="PATCH")
-    raftctl("lock k --ttl 15s -- sleep 1000", code=9)
-    assert clock.monotonic() - begun == pytest.approx(0.9 * 15, abs=0.1)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("method", ["PUT", "PATCH"])
-def test_a_key_that_a_restore_brings_back_gives_no_token(raftctl, cluster, clock, monkeypatch, tmp_path, method):
-    """The backup has the key and its request id, and the old cluster may have given higher tokens since."""
-
-    def lose_all_nodes(_request):
-        cluster.down = dict.fromkeys((1, 2, 3), httpx.ConnectError("refused"))
-        monkeypatch.setattr(clock, "sleep", restore)
-        raise httpx.ReadTimeout("timed out")
-
-    def restore(seconds):
-        clock.now += seconds
-        if cluster.down and clock.now > back_at:
-            cluster.down = {}
-            cluster.keys[b"k"] = (b"ours", 5)
-            for node in cluster.nodes.values():
-                node["cluster_id"] = "d" * 32
-
-    def apply(request):
-        assert request.headers["x-raft-cluster"] == cluster.nodes[1]["cluster_id"]
+    def confirm(_request):
+        times.append(times[0] + 0.21 * 15)
         return httpx.Response(200, json=APPLIED)
 
-    back_at = clock.now + 2
-    cluster.answers(PATH, lose_all_nodes, method=method)
-    for each in ("PUT", "PATCH"):
-        cluster.answers(PATH, apply, method=each)
-    raftctl("lock k -- sh -c", f"echo $RAFTCTL_LOCK_REVISION > {tmp_path}/token")
-    assert int((tmp_path / "token").read_text()) > 5
+    def hang(_request):
+        times.append(times[0] + 0.91 * 15)
+        ended.wait()
+        raise httpx.ReadTimeout("timed out")
+
+    cluster.answers(PATH, confirm, hang, method="PATCH")
+    try:
+        raftctl("lock k --ttl 15s -- sleep 1000", code=9)
+    finally:
+        ended.set()
+
+
+def test_a_key_of_another_program_draws_no_advice_to_wait(raftctl, cluster):
+    cluster.keys[b"k"] = (b"a setting", 5)
+    error = raftctl("lock k --timeout 0 -- true", code=6).err
+    assert "--expiring" in error
+    assert "longer" not in error
+
+
+def test_an_interrupt_between_the_acquisition_and_the_command_leaves_no_lock(raftctl, cluster, monkeypatch):
+    monkeypatch.setattr(GuardedCommand, "__init__", mock.Mock(side_effect=KeyboardInterrupt))
+    raftctl("lock k -- true", code=130)
+    assert writes(cluster) == ["PUT", "PATCH", "DELETE"]
+
+
+def test_the_lock_and_its_guard_agree_on_the_time_of_a_loss():
+    assert locking.LOST_AT == lock_guard.TERMINATE_AT

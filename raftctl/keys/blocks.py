@@ -1,0 +1,109 @@
+"""The `with` blocks of the public client, which hold a lock or keep a key registered."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import TypeVar
+
+from raft_engine.common.ttl_keys import TTL_MAX_S
+from raft_engine.errors import LockBusy, LockLost
+from raftctl.errors import CtlError, usage
+from raftctl.keys.errors import public_errors
+from raftctl.keys.lease import Lease
+from raftctl.keys.locking import LOCK_TTL_MIN_S, LOST_AT, KeyLock, check_lock_key
+from raftctl.keys.registration import Registration, logger
+from raftctl.keys.store import Store
+from raftctl.keys.threads import run
+
+T = TypeVar("T")
+
+
+class BaseLock:
+    """What the holder of a lock can ask, with or without asyncio."""
+
+    def __init__(self, lock: KeyLock) -> None:
+        self._lock = lock
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is higher for each new holder. It is the revision of the key, as `Check` takes it."""
+        return self._lock.token
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is still held. Once it is false, it stays false.
+
+        If no renewal is confirmed, it turns false while 30 % of the ttl is left, before the lock can pass on. It also
+        turns false as soon as the key is found deleted or changed.
+        """
+        return self._lock.is_held
+
+
+class Lock(BaseLock):
+    """The lock that a block of `Keys.lock` holds, with its `token` and `is_held`. Any thread may use it."""
+
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Return True as soon as the lock is lost or released, or False after `timeout_s`. Use it in place of a sleep."""
+        return run(self._lock.wait_lost(math.inf if timeout_s is None else timeout_s))
+
+
+@asynccontextmanager
+async def registered(store: Store, key: bytes, value: bytes, ttl_s: float) -> AsyncIterator[None]:
+    """Keep a key registered inside the block."""
+    registration = Registration(store, key, value, ttl_s)
+    try:
+        with public_errors():
+            await registration.begin()
+        yield
+    finally:
+        await _release(registration)
+
+
+@asynccontextmanager
+async def locked(
+    store: Store, key: bytes, ttl_s: float, wait_s: float | None, view: Callable[[KeyLock], T]
+) -> AsyncIterator[T]:
+    """Hold a lock inside the block, which gets a `view` of it."""
+    with public_errors():
+        _check_lock(key, ttl_s, wait_s)
+    lock = KeyLock(store, key, ttl_s, answer_s=store.timeout_s)
+    try:
+        with public_errors(is_read=True):  # the outcome is never unknown: the caller has no lock
+            if not await lock.acquire(math.inf if wait_s is None else wait_s, store.timeout_s):
+                raise LockBusy((await lock.find_holder()).sentence)
+        lock.keep()
+        yield view(lock)
+        was_held = lock.is_held or lock.is_inherited
+    finally:
+        await _release(lock)
+    if lock.was_broken:
+        raise LockLost(f"the lock {lock.name} was lost: its key was deleted or changed")
+    if not was_held:
+        why = "" if lock.failure is None else f" ({lock.failure.message})"
+        raise LockLost(f"the lock {lock.name} was lost: no renewal was confirmed within {LOST_AT * ttl_s:g} s{why}")
+
+
+def _check_lock(key: bytes, ttl_s: float, wait_s: float | None) -> None:
+    check_lock_key(key)
+    if not LOCK_TTL_MIN_S <= ttl_s <= TTL_MAX_S:
+        raise usage(f"ttl_s is {ttl_s:g}, but a lock needs from {LOCK_TTL_MIN_S:g} to {TTL_MAX_S:g}")
+    if wait_s is not None and not wait_s >= 0:
+        raise usage(f"wait_s is {wait_s:g}, but it must be at least 0, or None for no limit")
+
+
+async def _release(lease: Lease) -> None:
+    """Release a key, also after one Ctrl-C meanwhile. A failure is only logged, because the key expires anyway."""
+    try:
+        await _try_release(lease)
+    except (KeyboardInterrupt, SystemExit):
+        await _try_release(lease)
+        raise
+
+
+async def _try_release(lease: Lease) -> None:
+    try:
+        await lease.release()
+    except CtlError as error:
+        logger.warning("the key %s was not deleted, and expires by itself: %s", lease.name, error.message)

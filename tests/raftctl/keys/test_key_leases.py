@@ -1,0 +1,310 @@
+"""Locks and registrations of the client, on a model of one key whose requests a test can disturb."""
+
+# ruff: noqa: PT012 (the end of a block raises)
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+import threading
+
+import pytest
+
+from raftctl.client.http_types import Reply
+from raftctl.client.transport import NoReplyError
+from raftctl.keys import AsyncKeys, ForwardToLeader, Keys, LockBusy, LockLost, Rejected, lease, locking
+from raftctl.keys.tasks import AsyncioDriver
+from raftctl.keys.threads import ThreadDriver
+from tests.polling import wait_until
+from tests.raftctl.fake_cluster import log_id
+
+URLS = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
+HOUR = 3600
+DEADLINE_S = 60
+
+
+class Model:
+    """The key `k`. `faults` has for each method the coroutines that answer its next requests."""
+
+    def __init__(self):
+        self.value, self.revision, self.index = None, 0, 10
+        self.cluster = "a" * 32
+        self.remembered = {}
+        self.faults = {}
+        self.sent = []
+        self.ahead_s = 0.0
+
+    def write(self, value):
+        self.index += 1
+        self.value, self.revision = value, 0 if value is None else self.index
+
+    def reply(self, status, body=None, **fields):
+        headers = {"x-raft-cluster": self.cluster, "x-raft-node": "1", "etag": f'"{self.revision}"'}
+        headers["content-type"] = "application/json" if status < 400 else "application/problem+json"
+        return Reply(status, headers, body or json.dumps({"detail": "as planned", "status": status, **fields}).encode())
+
+    def apply(self, attempt):
+        headers = attempt.headers
+        if headers.get("x-raft-cluster", self.cluster) != self.cluster:
+            return self.reply(409, code="other_cluster")
+        if attempt.method == "GET":
+            return self.reply(200, self.value) if self.revision else self.reply(404, code="key_not_found")
+        if first := self.remembered.get(headers.get("idempotency-key")):
+            return self.reply(200, log_id=log_id(first), revision=first, duplicate=True)
+        if headers.get("if-match") not in {None, f'"{self.revision}"'} or ("if-none-match" in headers and self.revision):
+            return self.reply(412, code="precondition_failed")
+        if attempt.method != "PATCH":
+            self.write(attempt.body if attempt.method == "PUT" else None)
+            self.remembered[headers["idempotency-key"]] = self.index
+        return self.reply(200, log_id=log_id(self.index), revision=self.index)
+
+    async def send(self, driver, attempt):
+        if not attempt.path.startswith("/v1/kv/k"):
+            return self.reply(200)
+        self.sent.append(attempt)
+        if faults := self.faults.get(attempt.method):
+            return await faults.pop(0)(driver, attempt)
+        return self.apply(attempt)
+
+    def endpoints_of(self, method):
+        return [attempt.endpoint for attempt in self.sent if attempt.method == method]
+
+    async def hang(self, driver, _attempt):
+        await driver.event().wait()
+
+    async def refuse(self, _driver, _attempt):
+        return self.reply(503, code="overloaded")
+
+    async def lose_reply(self, _driver, attempt):
+        self.apply(attempt)
+        raise NoReplyError("lost")
+
+
+@pytest.fixture(autouse=True)
+def model(monkeypatch):
+    model, now = Model(), lease.now
+
+    async def send(driver, attempt):
+        return await model.send(driver, attempt)
+
+    for driver in (ThreadDriver, AsyncioDriver):
+        monkeypatch.setattr(driver, "send", send)
+    monkeypatch.setattr(lease, "now", lambda: now() + model.ahead_s)
+    for module in (lease, locking):
+        monkeypatch.setattr(module, "LOOK_EVERY_S", 0.002)
+        monkeypatch.setattr(module, "RETRY_AFTER_S", 0.002)
+    monkeypatch.setattr(locking, "_FOLLOW_AFTER_S", 0.0)
+    yield model
+    wait_until(lambda: not any(one.name.endswith("-k") for one in threading.enumerate()), "the end of the tasks")
+
+
+def lock(**options):
+    return Keys(URLS).lock("k", **{"ttl_s": HOUR} | options)
+
+
+def test_a_lock_gives_its_revision_and_is_released(model):
+    with lock() as held:
+        assert (held.token, held.is_held, held.wait_lost(0)) == (model.revision, True, False)
+    assert (model.value, held.is_held) == (None, False)
+
+
+def test_a_busy_lock_is_left_alone(model):
+    model.write(b"theirs")
+    with pytest.raises(LockBusy), lock(wait_s=0.01):
+        pass
+    assert model.value == b"theirs"
+
+
+@pytest.mark.parametrize("options", [{"ttl_s": 4}, {"ttl_s": math.nan}, {"wait_s": -1}, {"wait_s": math.nan}])
+def test_a_wrong_time_sends_nothing(model, options):
+    with pytest.raises(Rejected), lock(**options):
+        pass
+    assert model.sent == []
+
+
+def test_a_holder_follows_its_key(model):
+    with pytest.raises(LockLost, match="changed"), lock() as held:
+        model.write(b"theirs")
+        assert held.wait_lost(DEADLINE_S)
+    assert model.value == b"theirs"
+
+
+def test_a_release_tells_of_a_loss_that_no_poll_saw(model):
+    model.faults["GET"] = [model.hang]
+    with pytest.raises(LockLost), lock():
+        model.write(None)
+
+
+def test_a_loss_does_not_replace_the_error_of_the_block(model):
+    with pytest.raises(KeyError), lock():
+        model.write(None)
+        raise KeyError
+
+
+def test_a_refused_poll_is_no_loss_and_does_not_move_the_renewals(model):
+    model.faults["GET"] = [model.refuse, model.hang]
+    with lock():
+        wait_until(lambda: not model.faults["GET"], "the polls")
+        model.ahead_s = 0.21 * HOUR
+        wait_until(lambda: len(model.endpoints_of("PATCH")) == 2, "a renewal")
+    assert model.endpoints_of("PATCH") == [URLS[0]] * 2
+
+
+def test_a_thread_learns_of_a_loss_while_all_requests_hang(model):
+    with pytest.raises(LockLost, match="no renewal"), lock() as held:
+        model.faults = {"GET": [model.hang], "PATCH": [model.hang] * 100}
+        model.ahead_s = 0.6 * HOUR
+        wait_until(lambda: len(model.endpoints_of("PATCH")) > 1, "a renewal")
+        assert held.is_held
+        model.ahead_s = 0.7 * HOUR
+        assert held.wait_lost(0)
+
+
+async def test_a_task_is_interrupted_while_all_requests_hang(model):
+    with pytest.raises(LockLost, match="no renewal"):
+        async with AsyncKeys(URLS).lock("k", ttl_s=HOUR):
+            model.faults = {"GET": [model.hang], "PATCH": [model.hang] * 100}
+            model.ahead_s = 0.6 * HOUR
+            asyncio.get_running_loop().call_later(0.01, setattr, model, "ahead_s", 0.7 * HOUR)
+            await asyncio.Event().wait()
+    assert asyncio.current_task().cancelling() == 0
+
+
+async def test_a_timeout_inside_the_block_is_no_loss():
+    with pytest.raises(TimeoutError):
+        async with AsyncKeys(URLS).lock("k"), asyncio.timeout(0):
+            await asyncio.Event().wait()
+
+
+def test_a_renewal_that_is_confirmed_too_late_revives_nothing(model):
+    async def late(_driver, attempt):
+        model.ahead_s = 0.7 * HOUR
+        return model.apply(attempt)
+
+    with pytest.raises(LockLost), lock() as held:
+        model.faults["PATCH"] = [late]
+        model.ahead_s = 0.6 * HOUR
+        wait_until(lambda: all(one.name != "renew-k" for one in threading.enumerate()), "the end of the renewals")
+        assert not held.is_held
+
+
+@pytest.mark.parametrize("answering", [0, 1], ids=["slow", "hanging"])
+async def test_a_silent_node_may_still_confirm_while_the_next_is_asked(model, monkeypatch, answering):
+    async def answer_after_the_second(driver, attempt):
+        while len(model.endpoints_of("PATCH")) < 2:
+            await driver.sleep(0)
+        return model.apply(attempt)
+
+    monkeypatch.setattr("raftctl.keys.store.Store.attempt_s", 0.01)
+    model.faults["PATCH"] = [model.hang] * 10_000
+    model.faults["PATCH"][answering] = answer_after_the_second
+    async with AsyncKeys(URLS).lock("k", ttl_s=HOUR):
+        assert model.endpoints_of("PATCH")[:2] == URLS
+
+
+@pytest.mark.slow
+def test_a_waiter_whose_renewals_are_not_confirmed_lets_go(model):
+    async def recover(_driver, attempt):
+        model.faults.clear()
+        return model.apply(attempt)
+
+    model.faults = {"PATCH": [model.lose_reply] * 100_000, "DELETE": [recover]}
+    with lock(ttl_s=5, wait_s=DEADLINE_S):
+        assert len(model.endpoints_of("DELETE")) == 1
+
+
+def test_a_failed_acquisition_leaves_no_key(model):
+    model.faults["PATCH"] = [model.lose_reply] * 1000
+    with pytest.raises(ForwardToLeader), Keys(URLS, timeout_s=0.02).lock("k", wait_s=0):
+        pass
+    assert model.value is None
+
+
+@pytest.mark.parametrize("method", ["PUT", "PATCH"])
+def test_a_key_that_a_restore_brings_back_gives_no_token(model, method):
+    """The backup has the key and its idempotency key, and the old cluster may have given higher tokens since."""
+
+    async def restore(_driver, attempt):
+        model.apply(attempt)
+        model.cluster, model.index = "b" * 32, 1000
+        raise NoReplyError("lost")
+
+    model.faults[method] = [restore]
+    with lock() as held:
+        assert held.token > 1000
+
+
+def test_a_holder_neither_renews_nor_deletes_in_another_cluster(model):
+    with pytest.raises(LockLost, match="no renewal"), lock():
+        model.cluster, model.ahead_s = "b" * 32, 0.6 * HOUR
+        wait_until(lambda: len(model.endpoints_of("PATCH")) > 3, "repeated renewals")
+        model.ahead_s = 0.7 * HOUR
+    assert model.value is not None
+
+
+@pytest.mark.parametrize("arrives_late", [False, True])
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+@pytest.mark.parametrize("block", [lock, lambda: Keys(URLS).register("k", "v")], ids=["lock", "register"])
+def test_ctrl_c_leaves_no_key(model, block, method, arrives_late):
+    async def interrupt(_driver, attempt):
+        if not arrives_late:
+            model.apply(attempt)
+        raise KeyboardInterrupt
+
+    model.faults[method] = [interrupt]
+    with pytest.raises(KeyboardInterrupt), block():
+        pass
+    model.apply(model.sent[0])
+    assert model.value is None
+
+
+@pytest.mark.parametrize("arguments", [("lock", "k"), ("register", "k", "v")], ids=["lock", "register"])
+async def test_a_cancellation_at_any_step_leaves_no_key_and_no_task(model, arguments):
+    async def stepwise(driver, attempt):
+        await driver.sleep(0)
+        reply = model.apply(attempt)
+        await driver.sleep(0)
+        return reply
+
+    async def use():
+        async with getattr(keys, arguments[0])(*arguments[1:]):
+            await asyncio.sleep(0)
+
+    keys, before = AsyncKeys(URLS), asyncio.all_tasks()
+    for steps in range(1000):
+        model.faults = {method: [stepwise] * 9 for method in ("PUT", "PATCH", "DELETE")}
+        task = asyncio.create_task(use())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        if not task.cancel():
+            break
+        await asyncio.wait([task])
+        assert (task.cancelled(), model.value, asyncio.all_tasks()) == (True, None, before), steps
+    assert task.result() is None
+
+
+def test_a_forked_child_neither_holds_nor_releases(model, monkeypatch):
+    with lock() as held:
+        monkeypatch.setattr(lease, "os", type("Child", (), {"getpid": lambda: os.getpid() + 1}))
+        assert not held.is_held
+        model.ahead_s = 0.5 * HOUR
+    assert model.value is not None
+
+
+@pytest.mark.parametrize("cluster", ["a", "b"], ids=["expired", "restored"])
+def test_a_registration_comes_back(model, cluster):
+    with Keys(URLS).register("k", "v", ttl_s=HOUR):
+        assert model.value == b"v"
+        model.write(None)
+        model.faults = {"PATCH": [model.refuse], "PUT": [model.lose_reply]}
+        model.cluster, model.ahead_s = cluster * 32, 0.21 * HOUR
+        wait_until(lambda: model.value == b"v", "the key")
+    assert model.value is None
+
+
+def test_the_end_of_a_registration_spares_a_successor(model):
+    with Keys(URLS).register("k", "v", ttl_s=HOUR):
+        model.write(b"theirs")
+    assert model.value == b"theirs"
