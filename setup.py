@@ -61,7 +61,7 @@ NOT_COMPILED = STRUCTS | SELDOM
 COMPILED = (
     "raft_engine/core/[!_]*.py",
     "raft_engine/kv/plain_puts.py",
-    "raft_engine/management/http/fast_path.py",
+    "raft_engine/management/http/fast_*.py",
     "raft_engine/management/routes/kv_operations.py",
     "raft_engine/runtime/apply_worker.py",
     "raft_engine/runtime/batching.py",

@@ -9,7 +9,7 @@ import pytest
 from raft_engine.errors import ForwardToLeader
 from raft_engine.kv.commands import encode_put
 from raft_engine.management import leader_changes
-from raft_engine.management.http import connection, fast_path
+from raft_engine.management.http import connection, fast_slots
 from raft_engine.types.outcomes import ReadOutcome, RefusalCode
 from tests.management.fakes import refused
 from tests.management.samples import GET
@@ -71,7 +71,7 @@ async def test_a_lease_read_is_still_referred_to_the_leader(http, answers, query
 
 @pytest.mark.parametrize("query", ["", "?timeout=20ms"])
 async def test_a_change_that_does_not_end_is_a_timeout(http, node, monkeypatch, query):
-    monkeypatch.setattr(fast_path, "DEFAULT_WAIT_S", 0.02)
+    monkeypatch.setattr(fast_slots, "DEFAULT_WAIT_S", 0.02)
     node.raft.read_answer = CHANGED
     reply = await http.get(f"/v1/kv/key{query}")
     assert (reply.status_code, reply.json()["code"]) == (504, "timed_out")
@@ -88,7 +88,7 @@ async def test_an_engine_that_fails_meanwhile_ends_the_wait(http, node, path):
 
 async def test_a_repeated_read_is_dropped_when_its_client_disconnects(endpoint, node, answers, monkeypatch):
     monkeypatch.setattr(connection, "HALF_CLOSED_S", 0.0)
-    monkeypatch.setattr(fast_path, "DEFAULT_WAIT_S", 600.0)
+    monkeypatch.setattr(fast_slots, "DEFAULT_WAIT_S", 600.0)
     answers += [CHANGED, "never"]
     _, writer = await asyncio.open_connection("127.0.0.1", endpoint.port)
     writer.write(GET)

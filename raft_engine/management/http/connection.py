@@ -214,7 +214,7 @@ class Connection(ParsingConnection):
                 self.begun = NEVER
                 self.idle_from = NEVER
             at = request.end
-            slot = Slot(fast_path, self._send_replies, request, is_next)
+            slot = Slot(fast_path.replies, self._send_replies, request, is_next)
             slots.append(slot)
             slot.begin(request)  # calls `_send_replies` when the reply is ready, which may be at once
 

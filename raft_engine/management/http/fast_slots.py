@@ -1,0 +1,275 @@
+"""Carries out a key-value request of the fast path, without a task unless it has to wait for more than the engine."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from raft_engine.api.pending_write import not_taken
+from raft_engine.api.raft import Raft
+from raft_engine.kv.plain_puts import encode_plain_put
+from raft_engine.management.http.fast_replies import Replies
+from raft_engine.management.http.fast_requests import LEASE, LINEARIZABLE, STALE, Request
+from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
+from raft_engine.management.protocol.problems import ProblemError, as_problem, left_unanswered, refusal_problem, unreadable
+from raft_engine.management.protocol.request_response import (
+    DEFAULT_WAIT_S,
+)
+from raft_engine.management.routes.kv_replies import check_has_data, write_timed_out
+from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
+from raft_engine.store_access.reserve import Reserve
+from raft_engine.store_access.store_reads import check_can_apply, prefetch
+from raft_engine.types.ids import Ticket
+from raft_engine.types.outcomes import Outcome, ReadOutcome, Refusal, RefusalCode, WriteOutcome
+
+
+class Slot:
+    """One request in progress, with its place in the order of replies.
+
+    This class is not a msgspec struct, because mypyc could not call a struct's methods directly.
+    `begin` sets `key`, `consistency` and `security` only for a read, and `write_bytes` only for a write.
+
+    Attributes:
+        reply: The bytes to send, or None until the request is answered. It is `DEFERRED` for a large value,
+            which `read_deferred_value` reads when its turn has come.
+        on_reply: Called when `reply` was set.
+        is_next: Whether no earlier reply of the connection has to be sent before this one.
+        security: The access rules under which the request was admitted.
+        raft: The engine that ran when the request began. A restart gives the node another one.
+        write_bytes: The size of the command.
+        started_at: The time from which the request's time limit counts.
+    """
+
+    __slots__ = (
+        "consistency",
+        "forwardable_write",
+        "is_next",
+        "is_read",
+        "key",
+        "load",
+        "on_reply",
+        "raft",
+        "replies",
+        "reply",
+        "security",
+        "started_at",
+        "task",
+        "ticket",
+        "write_bytes",
+    )
+
+    def __init__(self, replies: Replies, on_reply: Callable[[], None], request: Request, is_next: bool) -> None:
+        self.replies = replies
+        self.is_next = is_next
+        self.on_reply = on_reply
+        self.started_at = replies.now()
+        self.load = replies.loads[request.credential]
+        self.is_read = request.value is None
+        self.reply: bytes | None = None
+        self.raft: Raft | None = None
+        self.ticket: Ticket | None = None
+        self.forwardable_write: bytes | None = None
+        """The command of a write, if the node forwards writes."""
+        self.task: asyncio.Task[None] | None = None
+        """The task that passes `forwardable_write` to the leader, waits for disk space, or repeats a read."""
+
+    @property
+    def method(self) -> str:
+        return "GET" if self.is_read else "PUT"
+
+    def holds_up(self, following: Request) -> bool:
+        """Return whether the next request of the connection must wait for the reply to this one.
+
+        Consecutive reads run concurrently, because their order does not matter (RFC 9112 9.3.2). So do
+        consecutive writes if they go straight to the log, which keeps their order.
+        """
+        is_following_read = following.value is None
+        waits_for_room = self.task is not None and not self.is_read
+        return self.is_read != is_following_read or self.forwardable_write is not None or waits_for_room
+
+    def begin(self, request: Request) -> None:
+        """Begin the request. Any error becomes the reply.
+
+        - A stale read is answered from the store, without asking the engine.
+        - Any other read waits for the engine, which calls `on_read_outcome`.
+        - A write goes to the leader, if this node forwards writes and another node leads.
+        - Any other write goes to the engine, which calls `on_write_outcome`.
+        """
+        context = self.replies.context
+        value = request.value  # None for a read
+        if value is None:
+            self.load.reads += 1
+        try:
+            node = context.node
+            raft = node.raft or context.raft()  # without an engine, the call raises the reason
+            self.raft = raft
+
+            if value is None:
+                self.key = request.key
+                self.consistency = request.consistency
+                self.security = node.security
+                if request.consistency == STALE:
+                    self._read_stale()
+                else:
+                    lease = request.consistency == LEASE
+                    self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.on_read_outcome)
+                return
+
+            data = encode_plain_put(request.key, value)
+            self.write_bytes = len(data)
+            if node.forwards_writes and (forwarder := node.forwarder) is not None:
+                self.forwardable_write = data  # `on_write_outcome` may still have to forward it
+                if forwarder.has_other_leader:
+                    self.task = asyncio.create_task(self._forward(forwarder, data))
+                    return
+
+            reserve = node.reserve
+            if reserve is not None:
+                reserve.credit_bytes -= self.write_bytes  # as in `admits`, which saves the call
+                if reserve.credit_bytes < 0 and not reserve.admits(data):
+                    self.task = asyncio.create_task(self._write_if_admitted(raft, reserve, data))
+                    return
+
+            ticket = raft._write_unchecked(data, self.on_write_outcome)  # noqa: SLF001 (not for applications)
+            if ticket is None:
+                # That shortcut has written nothing, because the engine has ended or the store is damaged. The regular
+                # way raises the reason if the write is not possible.
+                check_can_apply(raft, node.store, data)
+                ticket = raft.submit_write(data, self.on_write_outcome)
+            self.ticket = ticket
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(self.replies.encode_not_accepted(self.method, error))
+
+    def _read_stale(self) -> None:
+        context = self.replies.context
+        context.raft()  # a failed engine must not serve reads
+        node = context.node
+        check_has_data(node)
+        if node.store.is_slow and not node.store.is_cached(self.key):
+            self._fetch_and_read()
+        else:
+            self._reply(self.replies.encode_read_reply(self.key, self.is_next))
+
+    def on_write_outcome(self, outcome: WriteOutcome | Refusal) -> None:
+        """Reply with the engine's outcome of a write, or forward the write if it was refused for lack of leadership."""
+        if isinstance(outcome, WriteOutcome):
+            self.load.writes += 1
+            self.load.written_bytes += self.write_bytes
+            self.reply = self.replies.encode_write_reply(outcome)
+            self.on_reply()
+            return
+        forwarder = self.replies.context.node.forwarder
+        if forwarder is not None and self.forwardable_write is not None and needs_leader(outcome):
+            self.task = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
+        else:
+            problem = refusal_problem(outcome)
+            problem.can_redirect = True
+            problem.can_forward = forwarder is not None
+            self._reply(self.replies.encode_problem("PUT", problem))
+
+    async def _write_if_admitted(self, raft: Raft, reserve: Reserve, data: bytes) -> None:
+        try:
+            answer = await reserve.admit(data, DEFAULT_WAIT_S)
+            self.task = None  # `time_out` applies again
+            if answer is None:
+                check_can_apply(raft, self.replies.context.node.store, data)
+                self.ticket = raft.submit_write(data, self.on_write_outcome)
+            else:
+                self.on_write_outcome(answer)
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(self.replies.encode_not_accepted("PUT", error))
+
+    async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
+        replies = self.replies
+        try:
+            outcome = await forwarder.outcome_of(data, self.started_at + DEFAULT_WAIT_S - replies.now())
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(replies.encode_problem("PUT", as_problem(error)))
+            return
+        if isinstance(outcome, WriteOutcome):
+            self.on_write_outcome(outcome)
+        else:
+            problem = write_timed_out(DEFAULT_WAIT_S) if outcome is None else refusal_problem(outcome)
+            self._reply(replies.encode_problem("PUT", problem))
+
+    def on_read_outcome(self, outcome: Outcome) -> None:
+        """Read the key if the engine has allowed the read. Otherwise repeat the read, or reply with the refusal."""
+        if not isinstance(outcome, ReadOutcome):
+            assert isinstance(outcome, Refusal), outcome
+            if self.consistency == LINEARIZABLE and is_interrupted(outcome):
+                self.task = asyncio.create_task(self._repeat_read())
+            else:
+                self._reply(self.replies.encode_problem("GET", unreadable(outcome)))
+            return
+        store = self.replies.context.node.store
+        if store.is_slow and not store.is_cached(self.key):
+            self._fetch_and_read()
+            return
+        self.reply = self.replies.encode_read_reply(self.key, self.is_next)
+        self.on_reply()
+
+    async def _repeat_read(self) -> None:
+        replies = self.replies
+        assert self.raft is not None, "an engine has refused the read"
+        try:
+            outcome = await repeat_read(self.raft, self.started_at + DEFAULT_WAIT_S - replies.now())
+        except Exception as error:  # noqa: BLE001 (everything has an answer)
+            self._reply(replies.encode_not_accepted("GET", error))
+            return
+        self.task = None  # `time_out` applies again, in case the value has to come from a disk that hangs
+        if outcome is None:
+            self._reply(replies.encode_problem("GET", read_timed_out(DEFAULT_WAIT_S)))
+        else:
+            self.on_read_outcome(outcome)
+
+    def read_deferred_value(self) -> None:
+        """Read a large value, because its reply is next. If `reply` is None afterwards, the value
+        is being fetched and `on_reply` will be called.
+        """
+        node = self.replies.context.node
+        self.is_next = True
+        self.started_at = self.replies.now()
+        self.reply = None
+        # The client was admitted and the read was allowed some time ago, under that time's tokens and engine.
+        if node.raft is not self.raft or node.security is not self.security:
+            detail = "the engine or the tokens changed while this request waited for the client to read earlier replies"
+            problem = ProblemError(RefusalCode.OVERLOADED.value, detail, hint="send the request again")
+            self.reply = self.replies.encode_problem("GET", problem)
+        elif node.store.is_slow and not node.store.is_cached(self.key):
+            self._fetch_and_read()
+        else:
+            self.reply = self.replies.encode_read_reply(self.key, True)
+
+    def _fetch_and_read(self) -> None:
+        """Load the key into the cache in a thread, so that a slow disk does not block the event loop. Then reply."""
+        fetching = asyncio.ensure_future(prefetch(self.replies.context.node.store, self.key))
+        fetching.add_done_callback(lambda _: self._reply(self.replies.encode_read_reply(self.key, self.is_next)))
+
+    def time_out(self) -> None:
+        """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
+        if self.task is not None:  # the task has the same deadline, and knows whether it has sent a write
+            return
+        is_withdrawn = self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket)
+        if is_withdrawn:
+            problem = refusal_problem(not_taken(DEFAULT_WAIT_S))
+        elif self.method == "PUT":
+            problem = write_timed_out(DEFAULT_WAIT_S)
+        else:
+            problem = read_timed_out(DEFAULT_WAIT_S)
+        self._reply(self.replies.encode_problem(self.method, problem))
+
+    def give_up(self) -> None:
+        """Answer that the endpoint is stopping."""
+        self.forget()
+        self._reply(self.replies.encode_problem(self.method, left_unanswered(self.method)))
+
+    def forget(self) -> None:
+        """Drop the ticket: the engine's answer is no longer needed."""
+        if self.raft is not None and self.ticket is not None:
+            self.raft.forget(self.ticket)
+        if self.task is not None:
+            self.task.cancel()
+
+    def _reply(self, reply: bytes) -> None:
+        self.reply = reply
+        self.on_reply()
