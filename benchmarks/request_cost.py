@@ -35,6 +35,7 @@ TIMEKEEPING = (
     "base_events.BaseEventLoop.time",
     "events.TimerHandle.__lt__",
     "connection.Connection.check_timeouts",
+    "connection.Connection._check_slot",
     "server._Server.serve",
     "store_reads.read_off_loop",
     "context.Context.status_headers",

@@ -26,7 +26,7 @@ def nginx(folder: Path, port: int, configuration: str) -> Iterator[None]:
     )
     process = subprocess.Popen([NGINX, "-p", folder, "-c", folder / "nginx.conf", "-e", folder / "nginx.log"])
     try:
-        while not _listens(port):
+        while not listens(port):
             assert process.poll() is None, (folder / "nginx.log").read_text()
             time.sleep(0.02)
         yield
@@ -35,6 +35,6 @@ def nginx(folder: Path, port: int, configuration: str) -> Iterator[None]:
         process.wait()
 
 
-def _listens(port: int) -> bool:
+def listens(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0

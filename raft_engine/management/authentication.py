@@ -32,6 +32,7 @@ FREE_GUESSES: Final = 10
 SECONDS_PER_GUESS: Final = 2.0
 """The interval between guesses, once the free guesses are used up."""
 REMEMBERED_S: Final = 3600.0
+_JUST_REMEMBERED_S: Final = REMEMBERED_S - 1
 NETWORKS_MAX: Final = 1024
 """The most networks whose wrong tokens are counted."""
 TRIED_MAX: Final = 8192
@@ -105,11 +106,7 @@ class Authentication:
         if is_new_guess:
             self._check_may_guess(client)
         token = security.token_of(digest)
-        # Remember the attempt, and forget the least recent one if there are too many.
-        self._tried[client, digest] = self._now() + REMEMBERED_S
-        self._tried.move_to_end((client, digest))
-        if len(self._tried) > TRIED_MAX:
-            self._tried.popitem(last=False)
+        self._remember(client, digest)
         if token is None and is_new_guess:
             self._count_guess(client)
         return _admit_token(token, needed, reach)
@@ -117,6 +114,22 @@ class Authentication:
     def was_tried(self, client: str, digest: bytes) -> bool:
         """Return whether this token was sent from this address within the last hour."""
         return self._tried.get((client, digest), 0.0) > self._now()
+
+    def recognise(self, client: str, digest: bytes) -> bool:
+        """Return `was_tried`, and keep such a token remembered as `admit` would, so that its use never becomes a guess."""
+        left_s = self._tried.get((client, digest), 0.0) - self._now()
+        if left_s > _JUST_REMEMBERED_S:
+            return True
+        if left_s > 0:
+            self._remember(client, digest)
+        return left_s > 0
+
+    def _remember(self, client: str, digest: bytes) -> None:
+        """Remember an attempt, and forget the least recent one if there are too many."""
+        self._tried[client, digest] = self._now() + REMEMBERED_S
+        self._tried.move_to_end((client, digest))
+        if len(self._tried) > TRIED_MAX:
+            self._tried.popitem(last=False)
 
     def _check_may_guess(self, client: str) -> None:
         """Check that this network may try a new token.

@@ -2,7 +2,7 @@
 
 Such a credential has the role `monitor` everywhere, so every route refuses it keys unless the route names its *reach*:
 the keys and prefixes that a request reads or changes. A request is allowed or refused as a whole, so no reply is
-ever filtered.
+ever filtered. `check_limit` decides for the routes and for the fast path.
 
 Source: docs/security.md (prefixes).
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 
 from raft_engine.common.token_lines import shown_prefixes
 from raft_engine.management.protocol.access import Limit, Role
@@ -66,6 +67,10 @@ def qualified(idempotency_key: bytes, limit: Limit) -> bytes:
     Only credentials with the same prefixes share their keys. So an application can rotate its token between two
     attempts, but can neither find out nor use up the keys of another application.
     """
-    parts = (*sorted(set(limit.prefixes)), idempotency_key)
-    digest = hashlib.sha256(b"".join(hashlib.sha256(part).digest() for part in parts))
+    digest = hashlib.sha256(_digests_of(limit.prefixes) + hashlib.sha256(idempotency_key).digest())
     return b"limited-" + base64.b64encode(digest.digest())
+
+
+@lru_cache(maxsize=1024)
+def _digests_of(prefixes: tuple[bytes, ...]) -> bytes:
+    return b"".join(hashlib.sha256(prefix).digest() for prefix in sorted(set(prefixes)))

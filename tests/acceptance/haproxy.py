@@ -9,12 +9,14 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 
 import httpx
 import pytest
 
 from tests.acceptance.cluster import wait_until
 from tests.acceptance.lived_in import LEARNER, LivedIn
+from tests.nginx import listens
 from tests.ports import free_ports
 from tests.samples import sections
 
@@ -46,8 +48,6 @@ def haproxy(cluster: LivedIn, probe: str = "/readyz", default: str = "") -> Iter
 
     `default` is a further line for the section `defaults`.
     """
-    if HAPROXY is None:
-        pytest.skip("HAProxy is not installed (Debian: haproxy)")
     assert f"option httpchk GET {probe}" in PAGE["HAProxy"]
     (port,) = free_ports(1)
     folder = cluster.ca.parent
@@ -55,10 +55,6 @@ def haproxy(cluster: LivedIn, probe: str = "/readyz", default: str = "") -> Iter
     text = block("HAProxy", "haproxy").replace("/etc/haproxy", str(folder)).replace("/readyz", probe)
     text = re.sub(r"10\.0\.0\.(\d):9101", lambda found: f"127.0.0.1:{cluster[int(found[1])].management_port}", text)
     text = text.replace("defaults\n", f"defaults\n    {default}\n")
-    (folder / "haproxy.cfg").write_text(text.replace("bind :9100", f"bind 127.0.0.1:{port}"))
-    log = folder / "haproxy.log"
-    with log.open("wb") as output:
-        process = subprocess.Popen([HAPROXY, "-db", "-f", folder / "haproxy.cfg"], stdout=output, stderr=output)
     client = partial(
         httpx.Client,
         base_url=f"https://localhost:{port}",
@@ -69,14 +65,28 @@ def haproxy(cluster: LivedIn, probe: str = "/readyz", default: str = "") -> Iter
     )
 
     def answers() -> bool:
-        assert process.poll() is None, log.read_text()
         with suppress(httpx.TransportError), client() as http:
             return http.get("/livez").is_success
         return False
 
-    try:
+    with running_haproxy(folder, port, text.replace("bind :9100", f"bind 127.0.0.1:{port}")):
         wait_until(answers, "HAProxy answers")
         yield client
+
+
+@contextmanager
+def running_haproxy(folder: Path, port: int, configuration: str) -> Iterator[None]:
+    """Run HAProxy, and enter when it listens at `port`."""
+    if HAPROXY is None:
+        pytest.skip("HAProxy is not installed (Debian: haproxy)")
+    (folder / "haproxy.cfg").write_text(configuration)
+    log = folder / "haproxy.log"
+    with log.open("wb") as output:
+        process = subprocess.Popen([HAPROXY, "-db", "-f", folder / "haproxy.cfg"], stdout=output, stderr=output)
+    try:
+        wait_until(lambda: process.poll() is not None or listens(port), "HAProxy listens")
+        assert process.poll() is None, log.read_text()
+        yield
     finally:
         process.kill()
         process.wait()

@@ -188,7 +188,7 @@ async def connections(endpoint) -> list:
     return list(found)
 
 
-@pytest.mark.parametrize("path", [b"/v1/kv/k", b"/v1/kv/k?timeout=5s"])
+@pytest.mark.parametrize("path", [b"/v1/kv/k", b"/v1/kv/k?timeout=6s"])
 async def test_a_client_that_closed_its_half_still_gets_its_reply(endpoint, path):
     raft = endpoint.node.raft
     waiting = []

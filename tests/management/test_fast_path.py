@@ -7,14 +7,16 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import re
+from ipaddress import ip_network
 from typing import NamedTuple
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raft_engine.management.http import connection, fast_path
-from raft_engine.management.http.fast_path import INCOMPLETE, Request
+from raft_engine.kv.commands import encode_put
+from raft_engine.management.http import connection, fast_heads
+from raft_engine.management.http.fast_path import INCOMPLETE
 from raft_engine.management.protocol.access import Role, Security, Token
 from raft_engine.management.routes.kv_table import ITEM
 from raft_engine.types.outcomes import RefusalCode
@@ -76,23 +78,18 @@ async def two(serve):
 
 
 def test_a_plain_write_is_taken(lane):
-    assert Request(b"key", b"v", b"", len(PUT)) == lane.find(PUT, 0)
+    found = lane.find(PUT, 0)
+    assert (found.command, found.end) == (encode_put(b"key", b"v"), len(PUT))
 
 
-def test_a_plain_read_is_taken(lane):
-    assert Request(b"key", None, b"", len(GET)) == lane.find(GET, 0)
-
-
-@pytest.mark.parametrize("consistency", [b"?consistency=lease", b"?consistency=stale"])
+@pytest.mark.parametrize("consistency", [b"linearizable", b"lease", b"stale"])
 def test_a_read_says_how_fresh_it_must_be(lane, consistency):
-    assert Request(b"key", None, consistency, len(GET) + len(consistency)) == lane.find(
-        GET.replace(b"/key", b"/key" + consistency), 0
-    )
+    assert lane.find(GET.replace(b"/key", b"/key?consistency=" + consistency), 0).query.consistency == consistency
 
 
-def test_the_second_request_is_found_behind_the_first(lane):
-    first = lane.find(PUT + GET, 0)
-    assert Request(b"key", None, b"", len(PUT + GET)) == lane.find(PUT + GET, first.end)
+def test_a_read_is_found_behind_a_write(lane):
+    found = lane.find(PUT + GET, lane.find(PUT + GET, 0).end)
+    assert (found.key, found.command, found.query.consistency, found.end) == (b"key", None, b"linearizable", len(PUT + GET))
 
 
 def test_an_escaped_key_is_unescaped(lane):
@@ -112,7 +109,7 @@ def test_the_beginning_of_a_request_is_not_whole(lane, length):
         PUT.replace(b"/v1/kv/key", b"/v1/kv"),
         PUT.replace(b"/v1/kv/key", b"/v1/kv/"),
         PUT.replace(b"/v1/kv/key", b"/v1/kv/" + b"x" * 1025),
-        PUT.replace(b"/v1/kv/key", b"/v1/kv/key?timeout=1s"),
+        PUT.replace(b"/v1/kv/key", b"/v1/kv/key?timeout=6s"),
         PUT.replace(b"/v1/kv/key", b"/v1/kv/%zz"),
         PUT.replace(b"/v1/kv/key", b"/v1/kv/a b"),
         PUT.replace(b"/v1/kv/key", b"/v1/kv/\xff"),
@@ -132,13 +129,13 @@ def test_the_beginning_of_a_request_is_not_whole(lane, length):
         PUT.replace(b"\r\n\r\n", b"\r\nOrigin: http://localhost\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nConnection: close\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nExpect: 100-continue\r\n\r\n"),
-        PUT.replace(b"\r\n\r\n", b"\r\nIf-Match: 1\r\n\r\n"),
-        PUT.replace(b"\r\n\r\n", b"\r\nIdempotency-Key: a\r\n\r\n"),
+        PUT.replace(b"\r\n\r\n", b"\r\nIf-Match: *\r\n\r\n"),
+        PUT.replace(b"\r\n\r\n", b"\r\nIdempotency-Key: a\r\nidempotency-key: a\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nX-Other: a\r\n\r\n"),
         PUT.replace(b"\r\n\r\n", b"\r\nAccept: \x00\r\n\r\n"),
         GET.replace(b"\r\n\r\n", b"\r\nContent-Length: 1\r\n\r\nx"),
         GET.replace(b"\r\n\r\n", b"\r\nIf-None-Match: 1\r\n\r\n"),
-        GET.replace(b"/key", b"/key?consistency=lease&timeout=1s"),
+        GET.replace(b"/key", b"/key?consistency=lease&timeout=6s"),
         b"GET /v1/kv/key HTTP/1.1\r\nAccept: " + b"x" * 9000,
     ],
     ids=lambda data: repr(data[:70]),
@@ -189,10 +186,25 @@ def test_a_request_for_another_cluster_goes_the_long_way(node, lane):
 
 
 def test_as_many_header_blocks_are_remembered_as_there_may_be(lane, monkeypatch):
-    monkeypatch.setattr(fast_path, "HEADS_MAX", 3)
+    monkeypatch.setattr(fast_heads, "HEADS_MAX", 3)
     for number in range(10):
         assert lane.find(GET.replace(b"\r\n\r\n", b"\r\nUser-Agent: %d\r\n\r\n" % number), 0) is not None
-        assert len(lane._heads) <= 3
+        assert max(len(lane._heads.recent), len(lane._heads._constant)) <= 3
+
+
+@pytest.mark.parametrize(
+    "line", [b"Idempotency-Key: %d", b'If-Match: "%d"', b"X-Forwarded-For: 10.0.0.%d", b"Content-Length: %d"]
+)
+def test_values_that_vary_make_no_client_parse_its_headers_again(node, lane, monkeypatch, line):
+    node.security = Security(node.security.hosts, trusted_proxies=(ip_network("127.0.0.1"),))
+    monkeypatch.setattr(fast_heads, "HEADS_MAX", 3)
+    other = GET.replace(b"localhost", b"testserver")
+    assert None not in (lane.find(other, 0), lane.find(PUT, 0))
+    monkeypatch.setattr(Security, "answers_for", None)  # parsing would call it
+    for number in range(10):
+        lines = line % number + (b"" if b"Length" in line else b"\r\nContent-Length: 1")
+        assert lane.find(PUT.replace(b"Content-Length: 1", lines), 0, "127.0.0.1") is not None
+    assert lane.find(other, 0) is not None
 
 
 # --- the same answers -----------------------------------------------------------------------------

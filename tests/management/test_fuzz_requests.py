@@ -7,6 +7,7 @@ from urllib.parse import unquote_to_bytes
 import httptools
 import pytest
 
+from raft_engine.kv.commands import decode_command
 from raft_engine.management.http.fast_path import INCOMPLETE
 from raft_engine.management.protocol.problems import ProblemError
 from raft_engine.management.protocol.request_response import (
@@ -30,6 +31,8 @@ REQUESTS = [
     b"PUT /v1/kv/a%2Fb%00 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n",
     b"GET /v1/kv/key?consistency=lease HTTP/1.1\r\n" + HEADERS + b"\r\n",
     b"GET /v1/kv/~%7e/../x?consistency=stale HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\n\r\n",
+    b'PUT /v1/kv/k?forward=proxy HTTP/1.1\r\nIdempotency-Key: a\r\nHost: localhost\r\nIf-Match: "1"\r\nContent-Length: 1\r\n\r\nv',
+    b"DELETE /v1/kv/k?timeout=2s HTTP/1.1\r\nHost: localhost\r\nX-Forwarded-For: ::1\r\nIdempotency-Key: a\r\n\r\n",
     b"PUT /v1/kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nvalue\r\n0\r\n\r\n",
 ]
 
@@ -72,9 +75,14 @@ def test_the_short_way_takes_only_what_the_long_way_reads_the_same(lane):
         path, _, query = parsed.url.partition(b"?")
         assert path.startswith(b"/v1/kv/")
         assert unquote_to_bytes(path[len(b"/v1/kv/") :]) == found.key
-        assert (b"?" + query if query else b"") == found.consistency
-        assert parsed.method == (b"GET" if found.value is None else b"PUT")
-        assert parsed.body == (found.value or b"")
+        assert (
+            read_query(query, {"consistency", "forward", "timeout"}).get("consistency", b"linearizable")
+            == found.query.consistency
+        )
+        assert parsed.method.decode() == found.method
+        command = found.command and decode_command(found.command)
+        assert parsed.body == (command.operations[0].value if command else b"")
+        assert dict(parsed.headers).get(b"idempotency-key") == (command and command.idempotency_key)
         names = [name for name, _ in parsed.headers]
         assert len(names) == len(set(names))
 
@@ -83,7 +91,7 @@ def test_the_short_way_takes_only_what_the_long_way_reads_the_same(lane):
 
 
 def test_a_head_that_comes_in_pieces_is_taken_as_it_is_whole(lane):
-    for request in REQUESTS[:4]:
+    for request in REQUESTS[:5]:
         whole = lane.find(request, 0)
         assert whole is not None
         assert whole is not INCOMPLETE

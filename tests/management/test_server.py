@@ -181,7 +181,7 @@ async def test_a_connection_on_which_nothing_comes_is_closed(endpoint, monkeypat
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?timeout=5s"])
+@pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?timeout=6s"])
 @pytest.mark.parametrize("missing", [1, 2, 20, 60])
 async def test_a_request_that_does_not_come_to_its_end_is_408(endpoint, monkeypatch, path, missing):
     data = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nvaluevalu".encode()
@@ -194,7 +194,7 @@ async def test_a_request_that_does_not_come_to_its_end_is_408(endpoint, monkeypa
     assert endpoint.node.store.get(b"k") is None
 
 
-@pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?timeout=5s"])
+@pytest.mark.parametrize("path", ["/v1/kv/k", "/v1/kv/k?timeout=6s"])
 async def test_a_request_whose_end_the_client_cut_off_is_400(endpoint, path):
     reply = await endpoint.send(f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\nval".encode())
     assert (status_of(reply), problem_of(reply)["code"]) == (400, "malformed")

@@ -18,7 +18,7 @@ JAVA = (
 )
 CHUNKED = JAVA.replace(b"Content-Length: 5", b"Transfer-encoding: chunked")
 WEBSOCKET = JAVA.replace(b"Upgrade, HTTP2-Settings", b"upgrade").replace(b"h2c", b"websocket")
-SLOW = b"?timeout=5s"
+SLOW = b"?timeout=6s"
 """With a query a write goes to the parser."""
 PUTS = {
     "fast": b"PUT /v1/kv/k HTTP/1.1\r\n" + JAVA + b"hello",

@@ -50,7 +50,7 @@ async def test_a_leader_that_meets_damage_leaves_service_until_a_scrub_is_clean(
     assert (reply.status_code, f"raftctl rejoin-node {bad}" in reply.json()["hint"]) == (500, True)
     await until(lambda: cluster.leader() not in {None, bad})
     assert f"raftctl rejoin-node {bad}" in cluster.alarms(bad)["state_damaged"].hint
-    for path in ("/readyz", "/v1/kv/b", "/v1/kv/b?consistency=stale", "/v1/kv/b?timeout=5s", "/v1/kv?consistency=stale"):
+    for path in ("/readyz", "/v1/kv/b", "/v1/kv/b?consistency=stale", "/v1/kv/b?timeout=6s", "/v1/kv?consistency=stale"):
         reply = await cluster.ask("GET", bad, path)
         assert (reply.status_code, "out of service" in reply.json()["detail"]) == (503, True), path
     assert "raft_out_of_service 1" in (await cluster.ask("GET", bad, "/metrics")).text
@@ -90,7 +90,7 @@ async def test_a_single_voter_serves_what_it_can_verify_and_is_rebuilt_as_advise
     assert [(await cluster.ask("GET", 1, path)).status_code for path in ("/v1/kv/b", "/readyz")] == [200, 200]
     assert f"move {cluster.database(1).parent} away" in cluster.alarms(1)["state_damaged"].hint
     cluster.nodes[1].store.verifies_absence = False
-    for path in ("/v1/kv/none", "/v1/kv/none?timeout=5s", "/v1/kv"):
+    for path in ("/v1/kv/none", "/v1/kv/none?timeout=6s", "/v1/kv"):
         assert "absent" in (await cluster.ask("GET", 1, path)).json()["detail"]
     assert (await cluster.ask("PUT", 1, "/v1/kv/none", content=b"x", headers={"If-None-Match": "*"})).status_code == 500
 

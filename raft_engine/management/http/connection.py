@@ -33,6 +33,7 @@ from raft_engine.management.large_replies import STALLED_S
 from raft_engine.management.protocol.problems import ProblemError, malformed
 from raft_engine.management.protocol.request_response import DEFAULT_WAIT_S
 from raft_engine.management.request_state import STATE_KEY, RequestState
+from raft_engine.management.revocation import CHECK_INTERVAL_S
 
 REQUEST_ARRIVES_WITHIN_S: Final = 30.0
 SWEEP_INTERVAL_S: Final = 0.25
@@ -59,7 +60,7 @@ class Connection(ParsingConnection):
         its first request       REQUEST_ARRIVES_WITHIN_S   `begun`        it closes
         the rest of a request   REQUEST_ARRIVES_WITHIN_S   `begun`        it replies with 408, and closes
         a further request       KEEP_ALIVE_S               `idle_from`    it closes
-        the engine, in a slot   DEFAULT_WAIT_S             `started_at`   the slot replies with an error
+        the engine, in a slot   the request's `timeout`    `started_at`   the slot replies with an error
 
     A timer is stopped by setting its start to `NEVER`, which is infinity.
 
@@ -163,13 +164,13 @@ class Connection(ParsingConnection):
             if not self.transport.is_closing():
                 self._deferred += data
             return
+        if self._partial:
+            data = self._release_partial() + data
         is_answering = self.cycle is not None and not self.cycle.response_complete  # `is_answering`, inlined for speed
         if self._fast_path is None or self.is_parsing or is_answering:
             # The parser keeps the connection until its last request is answered.
             self._parse_in_turn(data)
             return
-        if self._partial:
-            data = self._release_partial() + data
         self._begin_fast_requests(self._fast_path, data)
 
     def _begin_fast_requests(self, fast_path: FastPath, data: bytes) -> None:
@@ -204,7 +205,7 @@ class Connection(ParsingConnection):
                 self._hold(data[at:])
                 return
             if request.call:
-                self._begin_call(request.call)
+                self._begin_call(request.call, request.client)
                 self._parse_in_turn(data[request.end :])  # the parser queues further requests behind the call
                 return
 
@@ -218,10 +219,10 @@ class Connection(ParsingConnection):
             slots.append(slot)
             slot.begin(request)  # calls `_send_replies` when the reply is ready, which may be at once
 
-    def _begin_call(self, call: FastPathCall) -> None:
+    def _begin_call(self, call: FastPathCall, client: str) -> None:
         """Start the task of a call. From here on, the connection treats the call like a parsed request."""
         self.begun = self.idle_from = NEVER
-        scope: Any = {"method": "POST", "client": self.client, STATE_KEY: RequestState(self.certificate, self.trust)}
+        scope: Any = {"method": "POST", "client": (client, 0), STATE_KEY: RequestState(self.certificate, self.trust)}
         self.cycle = Cycle(
             scope=scope,
             transport=self.transport,
@@ -326,9 +327,8 @@ class Connection(ParsingConnection):
             if self.pipeline:
                 self._admission.on_pipeline_waits(self, self._pipelined_bytes)
             return
-        overdue = [slot for slot in self._slots if slot.reply is None and slot.started_at < now - DEFAULT_WAIT_S]
-        for slot in overdue:
-            slot.time_out()
+        for slot in list(self._slots):
+            self._check_slot(slot, now)
 
         is_request_late = self.begun < now - REQUEST_ARRIVES_WITHIN_S
         has_idled_too_long = self.idle_since < now - KEEP_ALIVE_S
@@ -338,6 +338,21 @@ class Connection(ParsingConnection):
         elif is_request_late or has_idled_too_long or is_half_closed_too_long:
             self.transport.close()
         self.lingering.check_timeouts(now)
+
+    def _check_slot(self, slot: Slot, now: float) -> None:
+        if slot.reply is not None:
+            return
+        if slot.is_read and slot.started_at < now - CHECK_INTERVAL_S:
+            slot.end_if_revoked(self.certificate, self.trust)
+        if slot.request.query.timeout_s is None:
+            if slot.started_at < now - DEFAULT_WAIT_S:
+                self._time_out(slot)
+        elif slot.deadline < now + SWEEP_INTERVAL_S:  # a client that names a time may not wait for the next check
+            self.loop.call_later(max(0.0, slot.deadline - now), self._time_out, slot)
+
+    def _time_out(self, slot: Slot) -> None:
+        if slot.reply is None and slot in self._slots:
+            slot.time_out()
 
     @property
     def _pipelined_bytes(self) -> int:
@@ -364,6 +379,7 @@ class Connection(ParsingConnection):
     def distrust(self) -> None:
         """Close a connection that the TLS settings no longer allow, and end its streams and waits."""
         self.trust.has_ended = True
+        self._fast_path = None  # it does not look at `trust`
         self.shutdown()
 
     def give_up(self) -> None:

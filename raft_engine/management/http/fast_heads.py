@@ -1,29 +1,52 @@
-"""Parses the header blocks of the fast path."""
+"""Parses the header blocks of the fast path, and remembers the results.
+
+A block begins each of its lines with CRLF, and has none at its end. Some headers vary between the requests of one
+application: the length, the address behind a proxy, the Idempotency-Key and the conditions. Their lines are cut out,
+and the constant rest is parsed only once.
+"""
 
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
-from raft_engine.kv.commands import VALUE_BYTES_MAX
-from raft_engine.management.authentication import digest_of
-from raft_engine.management.protocol.access import Role, Security
+from raft_engine.common.certificates import Certificate
+from raft_engine.kv.commands import VALUE_BYTES_MAX, Condition
+from raft_engine.management.authentication import TRIED_MAX, digest_of
+from raft_engine.management.protocol.access import Limit, Role, Security, Token
+from raft_engine.management.protocol.conditions import read_preconditions
 from raft_engine.management.protocol.problems import ProblemError
+from raft_engine.management.protocol.proxies import client_address
 from raft_engine.management.protocol.request_response import (
     Fields,
     HeaderList,
     admit_origin,
+    idempotency_key,
     read_fields,
 )
 from raft_engine.transport.credentials import NodeTls
 
+HEADS_MAX = 512
+"""The number of header blocks that each cache keeps; a client uses one or two."""
+FORWARDED_BYTES_MAX: Final = 256
+"""A longer X-Forwarded-For goes to the parser, so that the remembered addresses take little memory."""
+_LENGTH_DIGITS_MAX: Final = len(str(VALUE_BYTES_MAX))
+
+_split_at_varying: Final = re.compile(
+    rb"\r\n((?i:content-length|x-forwarded-for|idempotency-key|if-match|if-none-match)):[ ]?"
+    rb"([\x21-\x7e][\x20-\x7e]*)(?<! )(?=\r\n|\Z)"
+).split
+"""Splits a block at each whole, well-formed line of a varying header: [constant, name, value, constant, ...].
+
+A malformed line stays in the constant rest, and sends the request to the parser from there.
+"""
 _HEADER: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ ]?([\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?)")
 """A header line. The groups are the name, and a value of printable ASCII that neither begins nor ends with a space."""
 _FAST_HEADERS: Final = {
     b"host",
-    b"content-length",
     b"content-type",
     b"authorization",
     b"user-agent",
@@ -36,11 +59,14 @@ _FAST_HEADERS: Final = {
     b"sec-fetch-mode",
     b"x-raft-cluster",
 }
-"""The headers that a fast request may have. Headers that have no effect here are ignored, and so
+"""The constant headers that a fast request may have. Headers that have no effect here are ignored, and so
 is every Upgrade header (RFC 9110 7.8).
 """
 _CONNECTION_OPTIONS: Final = {b"keep-alive", b"upgrade", b"http2-settings"}
 """The accepted values of the Connection header."""
+
+K = TypeVar("K")
+V = TypeVar("V")
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
@@ -48,32 +74,145 @@ class Head(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         content_length: The declared length of the body, or None.
-        needs_check: Whether the block has a token or names a cluster. `FastPath._may_use` must then approve each
-            request, because the verdict depends on the client's address and on the node's present cluster id.
+        needs_check: Whether the block has a token, a cluster or `forwarded_for`. Each request then needs a check,
+            because the verdict depends on the client's address and on the node's present cluster id.
         needs_certificate: Whether the connection's certificate decides the access, because the block has no token.
         token: The digest of the token, or empty if there is none or the node needs none.
         credential: The name of the token or certificate, or empty if there is none.
-        may_read: Whether the token's role includes `read`. `may_write` and `may_operate` are alike.
+        may_read: Whether the credential has the role `read` for all keys. `may_write` and `may_operate` are alike.
+        limit: What the credential may do with some keys, although it lacks those roles.
         cluster: The cluster id in X-Raft-Cluster, or None.
-        fields: The headers as a handler gets them.
+        fields: The constant headers as a handler gets them. Requests share them, so they must not be changed.
+        forwarded_for: The X-Forwarded-For header, or None if there is none or the node trusts no proxy.
+        is_plain: Whether there is neither a `repeat_key` nor a `condition`.
+        repeat_key: The Idempotency-Key as the client has sent it.
     """
 
-    content_length: int | None
-    needs_check: bool
-    needs_certificate: bool
-    token: bytes
-    credential: str
-    may_read: bool
-    may_write: bool
-    may_operate: bool
-    cluster: bytes | None
     fields: Fields
+    content_length: int | None = None
+    needs_check: bool = False
+    needs_certificate: bool = False
+    token: bytes = b""
+    credential: str = ""
+    may_read: bool = False
+    may_write: bool = False
+    may_operate: bool = False
+    limit: Limit | None = None
+    cluster: bytes | None = None
+    forwarded_for: bytes | None = None
+    is_plain: bool = True
+    repeat_key: bytes | None = None
+    condition: Condition | None = None
+
+
+class Heads:
+    """What is known about clients under one version of the access rules. Other rules need another instance.
+
+    Attributes:
+        recent: Whole blocks that are likely to come again. Looking here first saves cutting them.
+    """
+
+    def __init__(self, security: Security) -> None:
+        self.security = security
+        self.recent: dict[bytes, Head] = {}
+        self._constant: dict[bytes, Head] = {}
+        self._addresses: dict[tuple[str, bytes], str] = {}
+        self._certified: dict[str, dict[str, object]] = {}
+        """The rights of each certificate, by its fingerprint."""
+
+    def read(self, block: bytes, tls: NodeTls) -> Head | None:
+        """Return the parsed header block, or None if the block does not suit the fast path."""
+        parts: list[bytes] = _split_at_varying(block)
+        constant = b"".join(parts[::3])
+        shared = self._constant.get(constant)
+        if shared is None:
+            shared = _read_constant(constant, self.security, tls)
+            if shared is None:
+                return None
+            _keep(self._constant, constant, shared, HEADS_MAX)
+        varying: dict[bytes, bytes] = {}
+        for at in range(1, len(parts), 3):
+            name = parts[at].lower()
+            if name in varying:
+                return None
+            varying[name] = parts[at + 1]
+        head = self._with_varying(shared, varying)
+        if head is not None and head.repeat_key is None and b"if-match" not in varying:
+            _keep(self.recent, block, head, HEADS_MAX)
+        return head
+
+    def _with_varying(self, head: Head, varying: dict[bytes, bytes]) -> Head | None:
+        length = varying.get(b"content-length")
+        if length is not None and (not length.isdigit() or len(length) > _LENGTH_DIGITS_MAX):
+            return None
+        forwarded_for = varying.get(b"x-forwarded-for") if self.security.trusted_proxies else None
+        if forwarded_for is not None and len(forwarded_for) > FORWARDED_BYTES_MAX:
+            return None
+        fields = Fields(
+            idempotency_key=varying.get(b"idempotency-key"),
+            if_match=varying.get(b"if-match"),
+            if_none_match=varying.get(b"if-none-match"),
+        )
+        try:
+            repeat_key = idempotency_key(fields)
+            preconditions = read_preconditions(fields)
+        except ProblemError:
+            return None
+        condition = None if preconditions is None else preconditions.as_condition()
+        if preconditions is not None and condition is None:  # it needs a read first
+            return None
+        return replace(
+            head,
+            content_length=None if length is None else int(length),
+            needs_check=head.needs_check or forwarded_for is not None,
+            forwarded_for=forwarded_for,
+            is_plain=repeat_key is None and condition is None,
+            repeat_key=repeat_key,
+            condition=condition,
+        )
+
+    def client_behind(self, peer: str, forwarded_for: bytes) -> str:
+        """Return the client's address, as `client_address` finds it."""
+        client = self._addresses.get((peer, forwarded_for))
+        if client is None:
+            client = client_address(peer, forwarded_for, self.security.trusted_proxies)
+            _keep(self._addresses, (peer, forwarded_for), client, TRIED_MAX)
+        return client
+
+    def with_certificate(self, head: Head, certificate: Certificate) -> Head:
+        """Return a header block without a token, with the name and the rights of the certificate."""
+        if self.security.why_not_accepted(certificate):  # it may expire while the rules stay the same
+            return head
+        rights = self._certified.get(certificate.fingerprint)
+        if rights is None:
+            rights = _rights_of(self.security.token_of_certificate(certificate))
+            _keep(self._certified, certificate.fingerprint, rights, HEADS_MAX)
+        return replace(head, **rights)
+
+
+def _keep(cache: dict[K, V], key: K, value: V, count_max: int) -> None:
+    if len(cache) >= count_max:
+        cache.clear()
+    cache[key] = value
+
+
+def _rights_of(token: Token | None) -> dict[str, object]:
+    """Return the fields of a `Head` that a credential sets. An unknown one leaves the defaults, which allow nothing."""
+    if token is None:
+        return {}
+    return {
+        "credential": token.name,
+        "may_read": token.role >= Role.READ,
+        "may_write": token.role >= Role.WRITE,
+        "may_operate": token.role >= Role.OPERATE,
+        "limit": token.limit,
+    }
 
 
 def _fast_headers(block: bytes) -> HeaderList | None:
     """Return the headers of a block, or None if one of them needs the parser."""
     headers: HeaderList = []
-    for line in block.split(b"\r\n")[:-1]:
+    for line in block.split(b"\r\n")[1:]:
         match = _HEADER.fullmatch(line)
         if match is None:
             return None
@@ -87,14 +226,11 @@ def _fast_headers(block: bytes) -> HeaderList | None:
         return None
     if values.get(b"content-type", b"").lower().startswith(b"multipart/"):
         return None
-    length = values.get(b"content-length")
-    if length is not None and (not length.isdigit() or len(length) > len(str(VALUE_BYTES_MAX))):
-        return None
     return headers
 
 
-def read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
-    """Return the parsed header block, or None if the block does not suit the fast path."""
+def _read_constant(block: bytes, security: Security, tls: NodeTls) -> Head | None:
+    """Parse a block without its varying headers. Return None if it does not suit the fast path."""
     headers = _fast_headers(block)
     if headers is None:
         return None
@@ -104,22 +240,10 @@ def read_head(block: bytes, security: Security, tls: NodeTls) -> Head | None:
     except ProblemError:
         return None
 
-    digest = None
-    token = None
-    role = Role.ADMIN  # a node without tokens allows everything
-    if security.tokens:
-        digest = digest_of(fields.authorization)
-        token = None if digest is None else security.token_of(digest)
-        role = Role.OPEN if token is None else token.role
-    return Head(
-        content_length=int(fields.content_length) if fields.content_length else None,
-        needs_check=bool(digest) or fields.x_raft_cluster is not None,
-        needs_certificate=bool(security.tokens) and fields.authorization is None,
-        token=digest or b"",
-        credential="" if token is None else token.name,
-        may_read=role >= Role.READ,
-        may_write=role >= Role.WRITE,
-        may_operate=role >= Role.OPERATE,
-        cluster=fields.x_raft_cluster,
-        fields=fields,
-    )
+    head = Head(fields, needs_check=fields.x_raft_cluster is not None, cluster=fields.x_raft_cluster)
+    if not security.tokens:  # such a node allows everything
+        return replace(head, may_read=True, may_write=True, may_operate=True)
+    if fields.authorization is None:
+        return replace(head, needs_certificate=True)
+    digest = digest_of(fields.authorization)
+    return None if digest is None else replace(head, needs_check=True, token=digest, **_rights_of(security.token_of(digest)))

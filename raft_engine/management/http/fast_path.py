@@ -1,6 +1,6 @@
 """The fast path for simple key-value requests and calls of a class, which parses the bytes directly.
 
-**Problem.** Nearly every request of a busy client is `PUT` or `GET /v1/kv/{key}` with identical
+**Problem.** Nearly every request of a busy client is `PUT`, `DELETE` or `GET /v1/kv/{key}` with much the same
 headers. These requests share one event loop with the engine, so their cost limits the node's
 throughput.
 
@@ -12,12 +12,12 @@ could disagree with the first parser, or with a proxy.
 paths equal:
 
 - The fast path accepts only unambiguous requests: one form of the request line, a declared length,
-  and known headers that have no effect here and occur once. All other requests go unchanged to the
+  and known headers that occur once. All other requests go unchanged to the
   parser and the application, which also produce every refusal.
 - Replies are sent in the order of the requests. A request with another method, or a request for the
-  parser, waits until all earlier requests are answered. So does a write on a node that forwards
-  writes, because a second attempt could let a later write overtake it.
-- The replies are the same as without the fast path (tests/management/test_fast_path.py).
+  parser, waits until all earlier requests are answered. So does a write after one that may be
+  forwarded, because a second attempt could let a later write overtake it.
+- Replies, commands, counts and the audit log are the same as without it (tests/management/test_equal_paths.py).
 
 A key-value request goes straight to the engine. A call of `connect` may wait for long, so it runs
 its route's handler in a task, which is revoked and stopped like the task of a parsed request
@@ -36,26 +36,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-import msgspec
-
 from raft_engine.common.certificates import Certificate
-from raft_engine.kv.commands import KEY_BYTES_MAX
-from raft_engine.kv.operator_keys import is_operators
 from raft_engine.management.context import Context
-from raft_engine.management.http.fast_heads import Head, read_head
+from raft_engine.management.http.fast_heads import HEADS_MAX, Head, Heads
 from raft_engine.management.http.fast_replies import DEFERRED, QUEUED_VALUE_BYTES_MAX, Replies
 from raft_engine.management.http.fast_requests import (
     BODY_BYTES_MAX,
     CALLS,
     INCOMPLETE,
-    LINEARIZABLE,
     Request,
     call_request,
-    decoded_key,
-    read_request,
+    key_request,
 )
 from raft_engine.management.http.fast_slots import Slot
-from raft_engine.management.protocol.access import Role, Security
 from raft_engine.management.protocol.request_response import (
     HeaderList,
 )
@@ -75,16 +68,14 @@ __all__ = [
 
 HEAD_BYTES_MAX: Final = 8 * 1024
 """Longer heads go to the parser. A key of 1,024 bytes fits with every byte escaped."""
-HEADS_MAX = 512
-"""The number of header blocks that are kept; a client uses one or two."""
 
-_PUT: Final = b"PUT /v1/kv/"
-_GET: Final = b"GET /v1/kv/"
-_KEY_AT: Final = len(_PUT)
-"""The position of the key in a request line. The bytes before it show whether a request may take the fast path."""
+_KEY_AT: Final = len(b"PUT /v1/kv/")
+"""The position of the key in a PUT or GET. The bytes before it show whether a request may take the fast path."""
+_DELETE: Final = b"DELETE /v1/kv/"
+_KEY_METHODS: Final = {b"PUT /v1/kv/": "PUT", b"GET /v1/kv/": "GET"}
 _CALL_STARTS: Final = {route[:_KEY_AT] for route in CALLS}
 _VERSION: Final = b" HTTP/1.1\r\n"
-_VERSION_BYTES: Final = len(_VERSION)
+_VERSION_BYTES: Final = len(b" HTTP/1.1")
 
 
 class FastPath:
@@ -94,22 +85,24 @@ class FastPath:
         self.context = context
         self.replies = Replies(context, default_headers, now)
         self._has_store = context.node.has_store
-        self.security: Security | None = None
-        """The access rules under which `_heads` were parsed."""
-        self._heads: dict[bytes, Head] = {}
+        self._heads = Heads(context.node.security)
 
-    def find(self, data: bytes, at: int, client: str = "", certificate: Certificate | None = None) -> Request | None:
+    def find(  # noqa: C901, PLR0912 (every call counts here)
+        self, data: bytes, at: int, client: str = "", certificate: Certificate | None = None
+    ) -> Request | None:
         """Return the fast request at position `at`, `INCOMPLETE` if it is incomplete, or None if it must
         go to the parser.
 
         The first request with a given token from each address always goes to the parser, which limits
-        the guessing of tokens. `client` is the client's address. `certificate` is the connection's
+        the guessing of tokens. `client` is the connection's address. `certificate` is its
         certificate, which counts only if there is no token.
         """
-        start = data[at : at + _KEY_AT]
-        is_put = start == _PUT
-        is_for_store = (is_put or start == _GET) and self._has_store
-        if not is_for_store and start not in _CALL_STARTS:
+        key_at = at + _KEY_AT
+        method = _KEY_METHODS.get(data[at:key_at])  # None for a call
+        if method is None and data.startswith(_DELETE, at):
+            method = "DELETE"
+            key_at = at + len(_DELETE)
+        if not (data[at:key_at] in _CALL_STARTS if method is None else self._has_store):
             return None
 
         # 1. Find the ends of the head and of the request line.
@@ -129,62 +122,27 @@ class FastPath:
             return None
 
         # 2. Find out what the headers allow.
-        # The block is parsed only if it is new, or if the access rules have changed since it was stored.
-        block = data[line_end + _VERSION_BYTES : head_end + 2]
-        are_rules_unchanged = self.context.node.security is self.security
-        stored_head = self._heads.get(block) if are_rules_unchanged else None
-        head = self._parse_and_store_head(block) if stored_head is None else stored_head
-        if head is None or (head.needs_check and not self._may_use(head, client)):
-            return None
+        context = self.context
+        heads = self._heads
+        if context.node.security is not heads.security:
+            heads = self._heads = Heads(context.node.security)
+        block = data[line_end + _VERSION_BYTES : head_end]
+        head = heads.recent.get(block)
+        if head is None:
+            head = heads.read(block, context.node.tls)
+            if head is None:
+                return None
+        if head.needs_check:
+            if head.forwarded_for is not None:
+                client = heads.client_behind(client, head.forwarded_for)
+            if head.cluster is not None and head.cluster != context.node.cluster_id.encode():
+                return None
+            if head.token and not context.authentication.recognise(client, head.token):
+                return None
         if certificate is not None and head.needs_certificate:
-            head = self._with_certificate(head, certificate)
+            head = heads.with_certificate(head, certificate)
 
         # 3. Build the call, the read or the write.
-        body_at = head_end + 4
-        if not is_for_store:
-            return call_request(data[at:line_end], head, data, body_at)
-        target = data[at + _KEY_AT : line_end]
-        if not is_put:
-            return read_request(target, head, body_at)
-
-        # The rest handles a PUT, and is written out here to save a call.
-        length = head.content_length
-        if length is None or length > BODY_BYTES_MAX or not head.may_write:
-            return None
-        needs_no_decoding = target.isalnum() and len(target) <= KEY_BYTES_MAX
-        key = target if needs_no_decoding else decoded_key(target)
-        if key is None or (not head.may_operate and is_operators(key)):
-            return None
-        end = body_at + length
-        return Request(key, data[body_at:end], LINEARIZABLE, end, head.credential) if len(data) >= end else INCOMPLETE
-
-    def _may_use(self, head: Head, client: str) -> bool:
-        """Return whether this client may use the header block now. If not, the request must go to the parser."""
-        if head.token and not self.context.authentication.was_tried(client, head.token):
-            return False
-        return head.cluster is None or head.cluster == self.context.node.cluster_id.encode()
-
-    def _with_certificate(self, head: Head, certificate: Certificate) -> Head:
-        """Return a header block without a token, with the name and the permissions of the certificate."""
-        token = self.context.node.security.token_of_certificate(certificate)
-        role = Role.OPEN if token is None else token.role
-        return msgspec.structs.replace(
-            head,
-            credential="" if token is None else token.name,
-            may_read=role >= Role.READ,
-            may_write=role >= Role.WRITE,
-            may_operate=role >= Role.OPERATE,
-        )
-
-    def _parse_and_store_head(self, block: bytes) -> Head | None:
-        """Parse an unknown header block, and store the block if it suits the fast path."""
-        security = self.context.node.security
-        if security is not self.security:
-            self.security = security
-            self._heads.clear()
-        head = read_head(block, security, self.context.node.tls)
-        if head is not None:
-            if len(self._heads) >= HEADS_MAX:
-                self._heads.clear()
-            self._heads[block] = head
-        return head
+        if method is None:
+            return call_request(data[at:line_end], head, client, data, head_end + 4)
+        return key_request(method, data[key_at:line_end], head, client, data, head_end + 4)

@@ -10,8 +10,10 @@ from uvicorn.protocols.http.httptools_impl import STATUS_LINE
 from raft_engine.kv.commands import Applied
 from raft_engine.management.context import Context
 from raft_engine.management.convert import metrics_of
+from raft_engine.management.http.fast_requests import Request
 from raft_engine.management.protocol.problems import ProblemError, as_problem
 from raft_engine.management.protocol.request_response import (
+    BASE_HEADERS,
     HeaderList,
     Reply,
     problem_reply,
@@ -70,17 +72,17 @@ class Replies:
         self._prefix_applied: LogId | None = None
         self._prefix_term = self._prefix_digits = 0
 
-    def encode_write_reply(self, outcome: WriteOutcome) -> bytes:
+    def encode_write_reply(self, request: Request, outcome: WriteOutcome) -> bytes:
         """Return the reply to a write that was applied."""
         result = outcome.result
-        if type(result) is Applied and not result.duplicate:
+        if type(result) is Applied and not result.duplicate and request.method == "PUT":
             self._requests[_PUT_DONE] += 1
             revision = str(result.revision).encode()
             return b"".join([self._write_reply_prefix(result, len(revision)), revision, _REVISION, revision, b"}"])
         try:
-            return self.encode_reply("PUT", written_reply(outcome, None))
+            return self.encode_reply(request.method, written_reply(outcome, request.head.repeat_key))
         except ProblemError as problem:
-            return self.encode_problem("PUT", problem)
+            return self.encode_problem(request.method, problem)
 
     def _write_reply_prefix(self, result: Applied, digits: int) -> bytes:
         """Return the reply to a write up to its log index, which has `digits` digits.
@@ -129,11 +131,15 @@ class Replies:
             return self.encode_problem(method, gone)
         return self.encode_problem(method, as_problem(error))
 
-    def encode_problem(self, method: str, problem: ProblemError) -> bytes:
-        metrics = metrics_of(self.context.node)
-        return self.encode_reply(method, problem_reply(problem, metrics, self.context.node.tls))
+    def encode_problem(self, method: str, problem: ProblemError, is_known: bool = True) -> bytes:
+        """Return the reply with a problem. Only a client that the node knows learns the term and the leader."""
+        node = self.context.node
+        if method != "GET":
+            problem.can_redirect = True
+            problem.can_forward = node.forwarder is not None
+        return self.encode_reply(method, problem_reply(problem, metrics_of(node) if is_known else None, node.tls), is_known)
 
-    def encode_reply(self, method: str, reply: Reply) -> bytes:
+    def encode_reply(self, method: str, reply: Reply, is_known: bool = True) -> bytes:
         """Return the bytes of a complete reply. Only status 200 uses cached headers."""
         self._requests[method, ITEM, reply.status] += 1
         if reply.status == 200:
@@ -142,7 +148,8 @@ class Replies:
             lines = b"%bx-raft-applied: %d\r\n%b" % (ok_prefix, applied, _lines(reply.headers))
         else:
             status_line = STATUS_LINE[reply.status]
-            prefix = status_line + _lines(self._default_headers()) + _lines(self.context.status_headers(fresh=True))
+            standing = self.context.status_headers(fresh=True) if is_known else BASE_HEADERS
+            prefix = status_line + _lines(self._default_headers()) + _lines(standing)
             lines = prefix + _lines(reply.headers)
         return b"%bcontent-type: %b\r\ncontent-length: %d\r\n\r\n%b" % (
             lines,

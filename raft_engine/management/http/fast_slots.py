@@ -7,14 +7,17 @@ from collections.abc import Callable
 
 from raft_engine.api.pending_write import not_taken
 from raft_engine.api.raft import Raft
-from raft_engine.kv.plain_puts import encode_plain_put
+from raft_engine.common.certificates import Certificate
+from raft_engine.management.authentication import Trust
 from raft_engine.management.http.fast_replies import Replies
 from raft_engine.management.http.fast_requests import LEASE, LINEARIZABLE, STALE, Request
 from raft_engine.management.leader_changes import is_interrupted, read_timed_out, repeat_read
+from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.problems import ProblemError, as_problem, left_unanswered, refusal_problem, unreadable
 from raft_engine.management.protocol.request_response import (
     DEFAULT_WAIT_S,
 )
+from raft_engine.management.request_state import STATE_KEY, RequestState
 from raft_engine.management.routes.kv_replies import check_has_data, write_timed_out
 from raft_engine.store_access.forwarded_keys import KeyForwarder, needs_leader
 from raft_engine.store_access.reserve import Reserve
@@ -27,7 +30,7 @@ class Slot:
     """One request in progress, with its place in the order of replies.
 
     This class is not a msgspec struct, because mypyc could not call a struct's methods directly.
-    `begin` sets `key`, `consistency` and `security` only for a read, and `write_bytes` only for a write.
+    `begin` sets `key` and `security` only for a read, and `write_bytes` only for a write.
 
     Attributes:
         reply: The bytes to send, or None until the request is answered. It is `DEFERRED` for a large value,
@@ -41,7 +44,6 @@ class Slot:
     """
 
     __slots__ = (
-        "consistency",
         "forwardable_write",
         "is_next",
         "is_read",
@@ -51,6 +53,7 @@ class Slot:
         "raft",
         "replies",
         "reply",
+        "request",
         "security",
         "started_at",
         "task",
@@ -63,19 +66,28 @@ class Slot:
         self.is_next = is_next
         self.on_reply = on_reply
         self.started_at = replies.now()
-        self.load = replies.loads[request.credential]
-        self.is_read = request.value is None
+        self.load = replies.loads[request.head.credential]
+        self.request = request
+        self.is_read = request.command is None
         self.reply: bytes | None = None
         self.raft: Raft | None = None
         self.ticket: Ticket | None = None
         self.forwardable_write: bytes | None = None
-        """The command of a write, if the node forwards writes."""
+        """The command of a write, if it may be forwarded."""
         self.task: asyncio.Task[None] | None = None
         """The task that passes `forwardable_write` to the leader, waits for disk space, or repeats a read."""
 
     @property
     def method(self) -> str:
-        return "GET" if self.is_read else "PUT"
+        return self.request.method
+
+    @property
+    def timeout_s(self) -> float:
+        return self.request.query.timeout_s or DEFAULT_WAIT_S
+
+    @property
+    def deadline(self) -> float:
+        return self.started_at + self.timeout_s
 
     def holds_up(self, following: Request) -> bool:
         """Return whether the next request of the connection must wait for the reply to this one.
@@ -83,7 +95,7 @@ class Slot:
         Consecutive reads run concurrently, because their order does not matter (RFC 9112 9.3.2). So do
         consecutive writes if they go straight to the log, which keeps their order.
         """
-        is_following_read = following.value is None
+        is_following_read = following.command is None
         waits_for_room = self.task is not None and not self.is_read
         return self.is_read != is_following_read or self.forwardable_write is not None or waits_for_room
 
@@ -92,34 +104,34 @@ class Slot:
 
         - A stale read is answered from the store, without asking the engine.
         - Any other read waits for the engine, which calls `on_read_outcome`.
-        - A write goes to the leader, if this node forwards writes and another node leads.
+        - A write goes to the leader, if the request or the node's setting asks for that, and another node leads.
         - Any other write goes to the engine, which calls `on_write_outcome`.
         """
         context = self.replies.context
-        value = request.value  # None for a read
-        if value is None:
+        data = request.command  # None for a read
+        if data is None:
             self.load.reads += 1
         try:
             node = context.node
             raft = node.raft or context.raft()  # without an engine, the call raises the reason
             self.raft = raft
 
-            if value is None:
+            if data is None:
                 self.key = request.key
-                self.consistency = request.consistency
+                query = request.query
                 self.security = node.security
-                if request.consistency == STALE:
+                if query.consistency == STALE:
                     self._read_stale()
                 else:
-                    lease = request.consistency == LEASE
-                    self.ticket = raft.submit_read(lease, DEFAULT_WAIT_S * 1000, self.on_read_outcome)
+                    lease = query.consistency == LEASE
+                    self.ticket = raft.submit_read(lease, (query.timeout_s or DEFAULT_WAIT_S) * 1000, self.on_read_outcome)
                 return
 
-            data = encode_plain_put(request.key, value)
             self.write_bytes = len(data)
-            if node.forwards_writes and (forwarder := node.forwarder) is not None:
+            if (node.forwards_writes or request.query.wants_proxy) and (forwarder := node.forwarder) is not None:
                 self.forwardable_write = data  # `on_write_outcome` may still have to forward it
                 if forwarder.has_other_leader:
+                    context.raft()  # a failed engine must not forward
                     self.task = asyncio.create_task(self._forward(forwarder, data))
                     return
 
@@ -127,6 +139,7 @@ class Slot:
             if reserve is not None:
                 reserve.credit_bytes -= self.write_bytes  # as in `admits`, which saves the call
                 if reserve.credit_bytes < 0 and not reserve.admits(data):
+                    check_can_apply(context.raft(), node.store, data)
                     self.task = asyncio.create_task(self._write_if_admitted(raft, reserve, data))
                     return
 
@@ -155,21 +168,18 @@ class Slot:
         if isinstance(outcome, WriteOutcome):
             self.load.writes += 1
             self.load.written_bytes += self.write_bytes
-            self.reply = self.replies.encode_write_reply(outcome)
+            self.reply = self.replies.encode_write_reply(self.request, outcome)
             self.on_reply()
             return
         forwarder = self.replies.context.node.forwarder
         if forwarder is not None and self.forwardable_write is not None and needs_leader(outcome):
             self.task = asyncio.create_task(self._forward(forwarder, self.forwardable_write))
         else:
-            problem = refusal_problem(outcome)
-            problem.can_redirect = True
-            problem.can_forward = forwarder is not None
-            self._reply(self.replies.encode_problem("PUT", problem))
+            self._reply(self.replies.encode_problem(self.method, refusal_problem(outcome)))
 
     async def _write_if_admitted(self, raft: Raft, reserve: Reserve, data: bytes) -> None:
         try:
-            answer = await reserve.admit(data, DEFAULT_WAIT_S)
+            answer = await reserve.admit(data, self.timeout_s)
             self.task = None  # `time_out` applies again
             if answer is None:
                 check_can_apply(raft, self.replies.context.node.store, data)
@@ -177,26 +187,26 @@ class Slot:
             else:
                 self.on_write_outcome(answer)
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(self.replies.encode_not_accepted("PUT", error))
+            self._reply(self.replies.encode_not_accepted(self.method, error))
 
     async def _forward(self, forwarder: KeyForwarder, data: bytes) -> None:
         replies = self.replies
         try:
-            outcome = await forwarder.outcome_of(data, self.started_at + DEFAULT_WAIT_S - replies.now())
+            outcome = await forwarder.outcome_of(data, self.deadline - replies.now())
         except Exception as error:  # noqa: BLE001 (everything has an answer)
-            self._reply(replies.encode_problem("PUT", as_problem(error)))
+            self._reply(replies.encode_problem(self.method, as_problem(error)))
             return
         if isinstance(outcome, WriteOutcome):
             self.on_write_outcome(outcome)
         else:
-            problem = write_timed_out(DEFAULT_WAIT_S) if outcome is None else refusal_problem(outcome)
-            self._reply(replies.encode_problem("PUT", problem))
+            problem = write_timed_out(self.timeout_s) if outcome is None else refusal_problem(outcome)
+            self._reply(replies.encode_problem(self.method, problem))
 
     def on_read_outcome(self, outcome: Outcome) -> None:
         """Read the key if the engine has allowed the read. Otherwise repeat the read, or reply with the refusal."""
         if not isinstance(outcome, ReadOutcome):
             assert isinstance(outcome, Refusal), outcome
-            if self.consistency == LINEARIZABLE and is_interrupted(outcome):
+            if self.request.query.consistency == LINEARIZABLE and is_interrupted(outcome):
                 self.task = asyncio.create_task(self._repeat_read())
             else:
                 self._reply(self.replies.encode_problem("GET", unreadable(outcome)))
@@ -212,13 +222,13 @@ class Slot:
         replies = self.replies
         assert self.raft is not None, "an engine has refused the read"
         try:
-            outcome = await repeat_read(self.raft, self.started_at + DEFAULT_WAIT_S - replies.now())
+            outcome = await repeat_read(self.raft, self.deadline - replies.now())
         except Exception as error:  # noqa: BLE001 (everything has an answer)
             self._reply(replies.encode_not_accepted("GET", error))
             return
         self.task = None  # `time_out` applies again, in case the value has to come from a disk that hangs
         if outcome is None:
-            self._reply(replies.encode_problem("GET", read_timed_out(DEFAULT_WAIT_S)))
+            self._reply(replies.encode_problem("GET", read_timed_out(self.timeout_s)))
         else:
             self.on_read_outcome(outcome)
 
@@ -243,7 +253,11 @@ class Slot:
     def _fetch_and_read(self) -> None:
         """Load the key into the cache in a thread, so that a slow disk does not block the event loop. Then reply."""
         fetching = asyncio.ensure_future(prefetch(self.replies.context.node.store, self.key))
-        fetching.add_done_callback(lambda _: self._reply(self.replies.encode_read_reply(self.key, self.is_next)))
+        fetching.add_done_callback(self._on_fetched)
+
+    def _on_fetched(self, _fetching: object) -> None:
+        if self.reply is None:  # the read was neither revoked nor timed out meanwhile
+            self._reply(self.replies.encode_read_reply(self.key, self.is_next))
 
     def time_out(self) -> None:
         """Stop waiting. The outcome is unknown, unless the request is a write that was not appended."""
@@ -251,12 +265,26 @@ class Slot:
             return
         is_withdrawn = self.raft is not None and self.ticket is not None and self.raft.withdraw(self.ticket)
         if is_withdrawn:
-            problem = refusal_problem(not_taken(DEFAULT_WAIT_S))
-        elif self.method == "PUT":
-            problem = write_timed_out(DEFAULT_WAIT_S)
+            problem = refusal_problem(not_taken(self.timeout_s))
+        elif not self.is_read:
+            problem = write_timed_out(self.timeout_s)
         else:
-            problem = read_timed_out(DEFAULT_WAIT_S)
+            problem = read_timed_out(self.timeout_s)
         self._reply(self.replies.encode_problem(self.method, problem))
+
+    def end_if_revoked(self, certificate: Certificate | None, trust: Trust | None) -> None:
+        """Refuse a waiting read whose client has lost access, as `OpenRequests` does for a parsed one."""
+        context = self.replies.context
+        request = self.request
+        state = RequestState(
+            certificate, trust, fields=request.head.fields, role=Role.READ, reach=[request.key], is_known=True
+        )
+        scope = {"client": (request.client, 0), STATE_KEY: state}
+        problem = context.why_revoked(scope)
+        if problem is not None:
+            self.forget()
+            context.node.audit.record_refusal(scope, problem)
+            self._reply(self.replies.encode_problem("GET", problem, context.may_see_status(scope)))
 
     def give_up(self) -> None:
         """Answer that the endpoint is stopping."""
