@@ -26,7 +26,7 @@ import math
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import chain, islice
 from pathlib import Path
@@ -120,6 +120,13 @@ _COUNT_MATCHES: Final = (
 )
 """Counts how many of the given pairs of key (`column1`) and revision (`column2`) are stored."""
 _SELECT_REMEMBERED: Final = "SELECT number, key, fingerprint, result, crc FROM remembered"
+_GIVEN_KEYS: Final = f"(VALUES {', '.join(['(?)'] * ROWS_PER_STATEMENT)})"
+"""A table of keys in `column1`. A join with it is cheaper than `IN`, which first builds an index."""
+_SELECT_ANY_REMEMBERED: Final = f"SELECT 1 FROM {_GIVEN_KEYS} CROSS JOIN remembered ON key = column1 LIMIT 1"  # noqa: S608 (placeholders only)
+_SELECT_SMALL_ITEMS: Final = (
+    f"SELECT column1, iif(length(value) <= {_PAGE_BYTES}, value, NULL), revision, crc "  # noqa: S608 (as above)
+    f"FROM {_GIVEN_KEYS} CROSS JOIN items ON key = column1"
+)
 
 
 class Closed(Stopped):
@@ -465,6 +472,40 @@ class Database:
         except (*ERRORS, OSError, RaftError):
             return False
         return True
+
+    def small_items(self, keys: Collection[bytes]) -> dict[bytes, Item | None]:
+        """Return what `get` would return for each key, but leave out long keys and large values.
+
+        After an error the result is empty, and `get` raises that error.
+        """
+        items: dict[bytes, Item | None] = {key: None for key in keys if len(key) < _LONG_KEY_BYTES}
+        try:
+            for key, value, revision, crc in self._rows_for_keys(_SELECT_SMALL_ITEMS, list(items)):
+                if value is None:
+                    del items[key]
+                else:
+                    items[key] = checked_item(key, value, revision, crc, self.path)
+        except (*ERRORS, OSError, RaftError):
+            return {}
+        return items
+
+    def remembers_none(self, keys: Collection[bytes]) -> bool:
+        """Return whether `recall` would find none of the keys. After an error the answer is False."""
+        try:
+            return not self._rows_for_keys(_SELECT_ANY_REMEMBERED, list(keys))
+        except (*ERRORS, OSError, RaftError):
+            return False
+
+    def _rows_for_keys(self, query: str, keys: Sequence[bytes]) -> list[Any]:
+        """Return the rows of a query that reads `_GIVEN_KEYS`."""
+        rows: list[Any] = []
+        with self._reader.lock:
+            for start in range(0, len(keys), ROWS_PER_STATEMENT):
+                some = keys[start : start + ROWS_PER_STATEMENT]
+                padding = [None] * (ROWS_PER_STATEMENT - len(some))  # NULL matches nothing
+                rows += self._reader.connection().execute(query, [*some, *padding]).fetchall()
+            self.check_last_page()
+        return rows
 
     def _check_neighbours(self, key: bytes) -> None:
         """Verify the two keys between which a search has ended.

@@ -59,7 +59,7 @@ from raft_engine.kv.hashing import Hashing
 from raft_engine.kv.layer_writer import WRITE_AFTER_S, Contents, LayerWriter, changes_that_fit
 from raft_engine.kv.listing import Layers, Span, changes_from, counts_after, open_span
 from raft_engine.kv.open_views import OpenViews
-from raft_engine.kv.plain_puts import update_items
+from raft_engine.kv.plain_puts import keys_to_look_up, update_items
 from raft_engine.kv.read_cache import ITEM_BYTES, NOT_CACHED, NotCached
 from raft_engine.kv.reserved_file import OfferedFile, ReservedFile
 from raft_engine.kv.salvage import salvage
@@ -103,6 +103,8 @@ _PUT_BYTES_MIN: Final = 10
 """About the least that a put of a further key adds to an entry."""
 _QUERIED_CONDITIONS_MIN: Final = MANY_OPERATIONS // 2
 """From this number of conditions on, one query checks them together."""
+_LOOKED_UP_TOGETHER_MIN: Final = 3
+"""For fewer keys, a query for each key is as cheap as one query for all."""
 
 
 def blocks_read() -> int:
@@ -211,6 +213,8 @@ class DiskStore(KeyValueStore, SendsFile):
         """The number of the oldest idempotency key that is remembered."""
         self.window_to = meta.window_to
         """The number that the next idempotency key gets."""
+        self._unused_idempotency_keys: set[bytes] = set()
+        """Some keys that are neither in a layer nor in the database."""
         self.verifies_absence = meta.format != UNCHECKED_FORMAT
         """Whether the database has page checksums, without which damage can hide a key."""
 
@@ -275,7 +279,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
         A full layer is frozen even within a batch, because one batch may delete any number of keys.
         """
-        if _is_mark(entry):
+        if decoded is None and _is_mark(entry):
             self._apply_mark(entry.log_id)
             return None
         result = super()._apply_other(entry, decoded)
@@ -714,6 +718,29 @@ class DiskStore(KeyValueStore, SendsFile):
     def _find(self, key: bytes) -> Item | None:
         return self.get(key)
 
+    def _look_ahead(self, entries: Sequence[Entry]) -> None:
+        """Replace a query for each entry by one for all idempotency keys, and one for all conditions.
+
+        Most of a small query's cost is fixed. Whatever these two queries leave open, such as after an error,
+        is read by the entry that needs it.
+        """
+        if len(entries) < _LOOKED_UP_TOGETHER_MIN or not self.verifies_absence:
+            return
+        contents = self._writer.now
+        idempotency_keys, condition_keys = keys_to_look_up(entries)
+        for layer in contents.layers:  # a commit that runs meanwhile adds only keys of these layers
+            idempotency_keys = idempotency_keys.difference(layer.remembered)
+            condition_keys = condition_keys.difference(layer.items)
+        if len(idempotency_keys) >= _LOOKED_UP_TOGETHER_MIN and contents.database.remembers_none(idempotency_keys):
+            self._unused_idempotency_keys = idempotency_keys
+        uncached = [key for key in condition_keys if contents.cache.get(key) is NOT_CACHED]
+        if len(uncached) >= _LOOKED_UP_TOGETHER_MIN:
+            begun = time.monotonic()
+            items = contents.database.small_items(uncached)
+            self._note_reads(len(items), has_waited=time.monotonic() - begun > SLOW_READ_S and self._has_waited_for_disk())
+            for key, item in items.items():
+                contents.cache.keep(key, item)
+
     def _unconfirmed_operations(self, operations: Sequence[WireOperation]) -> Sequence[WireOperation]:
         """Return the operations whose conditions still have to be checked one by one.
 
@@ -737,6 +764,8 @@ class DiskStore(KeyValueStore, SendsFile):
         layer.size_bytes += update_items(layer.items, changes)
 
     def _recall(self, key: bytes) -> Remembered | None:
+        if key in self._unused_idempotency_keys:
+            return None
         numbered = next((layer.remembered[key] for layer in self._writer.now.layers if key in layer.remembered), None)
         if numbered is None:
             try:
@@ -750,6 +779,7 @@ class DiskStore(KeyValueStore, SendsFile):
 
     def _remember(self, known: Remembered) -> None:
         layer = self._writer.now.layers[0]
+        self._unused_idempotency_keys.discard(known.key)
         layer.remembered[known.key] = Numbered(self.window_to, known)
         layer.size_bytes += len(known.key) + ITEM_BYTES
         self.window_to += 1

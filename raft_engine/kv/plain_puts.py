@@ -18,6 +18,8 @@ from raft_engine.types.entry import HEADER_BYTES, Entry, EntryKind
 from raft_engine.types.unreadable import UNREADABLE
 
 _NORMAL: Final = int(EntryKind.NORMAL)
+_DECODED_AHEAD_BYTES_MAX: Final = 4096
+"""Decoding a larger entry twice could cost more than the query that it saves."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -53,6 +55,25 @@ def collect_puts(entries: Sequence[Entry], results: list[Result | None], puts: d
             puts[operation.key] = (operation.value, revision)
         results.append(Applied(entry.term, entry.node_id, revision))
     return None
+
+
+def keys_to_look_up(entries: Sequence[Entry]) -> tuple[set[bytes], set[bytes]]:
+    """Return the idempotency keys of the small commands, and the key of each first operation with a condition."""
+    idempotency_keys: set[bytes] = set()
+    condition_keys: set[bytes] = set()
+    for entry in entries:
+        if entry.kind != _NORMAL or len(entry.record) > _DECODED_AHEAD_BYTES_MAX:
+            continue
+        try:
+            command = decode_or_raise(entry.record[HEADER_BYTES:])
+        except UNREADABLE:
+            continue
+        if command.idempotency_key is not None:
+            idempotency_keys.add(command.idempotency_key)
+        first = command.operations[0]
+        if first.condition is not None:
+            condition_keys.add(first.key)
+    return idempotency_keys, condition_keys
 
 
 def update_items(items: dict[bytes, Item | None], changes: dict[bytes, Item | None]) -> int:

@@ -60,6 +60,8 @@ REMEMBERED_MAX: Final = IDEMPOTENCY_KEYS_REMEMBERED
 """The number of idempotency keys that are kept. Every node drops the oldest at the same entry."""
 MANY_OPERATIONS: Final = 128
 """From this number of operations on, a store may check the conditions of a command together."""
+LOOK_AHEAD_ENTRIES: Final = 64
+"""For this many entries at a time, a store may look up the idempotency keys and the conditions together."""
 _NORMAL: Final = int(EntryKind.NORMAL)
 
 Row = tuple[bytes, bytes, int]
@@ -120,6 +122,7 @@ class KeyValueStore(ABC):
         results: list[Result | None] = []
         all_puts: list[dict[bytes, Item | None]] = []
         others: list[Other] = []
+        looked_ahead_to = 0
         with self._gate:
             try:
                 # Each pass applies a series of plain puts together, and then the one entry that ends the series.
@@ -135,6 +138,9 @@ class KeyValueStore(ABC):
                     next_position = len(results)
                     if next_position == len(entries):
                         break  # the series reached the end of the batch
+                    if next_position >= looked_ahead_to:
+                        looked_ahead_to = next_position + LOOK_AHEAD_ENTRIES
+                        self._look_ahead(entries[next_position:looked_ahead_to])
                     result = self._apply_other(entries[next_position], next_command)
                     results.append(result)
                     others.append((next_position, next_command, result))
@@ -354,6 +360,9 @@ class KeyValueStore(ABC):
 
     def _fail_batch(self, error: BaseException) -> None:  # noqa: B027 (nothing outlasts a store in memory)
         """Make sure that the state which an interrupted `apply` leaves is never stored."""
+
+    def _look_ahead(self, entries: Sequence[Entry]) -> None:  # noqa: B027 (a store in memory has nothing to fetch)
+        """Prepare for the reads that these entries will need. This changes no result."""
 
     def _apply_other(self, entry: Entry, decoded: Command | None) -> Result | None:
         """Apply an entry that is not made of plain puts."""
