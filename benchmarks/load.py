@@ -34,6 +34,7 @@ REDIRECTS_MAX = 5
 """One after the other, as curl and the libraries follow them; they allow for more."""
 GRPC_REPLY_BYTES_MIN = 20
 """An error of gRPC has the HTTP status 200 too, but it has no body."""
+CONDITIONAL_PUT = "conditional put"
 LUA = Path(__file__).with_name("put.lua")
 
 
@@ -54,7 +55,8 @@ def wrk(system: System, connections: int, seconds: float, *, url: str | None = N
         raise BenchError("wrk is missing (Debian: apt-get install wrk)")
     words = [program, "-t1", f"-c{connections}", f"-d{seconds:g}s", "--timeout", "10s", "-s", str(LUA)]
     words.append(url or system.urls[system.leader()])
-    env = {**os.environ, "API": system.api, **{name: str(value) for name, value in environment.items()}}
+    env = {**os.environ, "API": system.api, "AUTHORIZATION": system.load_authorization}
+    env |= {name: str(value) for name, value in environment.items()}
     done = subprocess.run(words, capture_output=True, text=True, env=env, timeout=seconds + 60, check=False)
     if done.returncode != 0 or not done.stdout.strip().endswith("}"):
         raise BenchError(f"wrk against {system.name} failed: {done.stderr or done.stdout}")
@@ -76,24 +78,22 @@ def spread(urls: Sequence[str], connections: int, send: Callable[..., Load]) -> 
     )
 
 
-def h2load(system: System, method: str, requests: int, seconds: float, *, url: str | None = None) -> Load:
-    """Repeat `Put`, `Range` or a `Txn` of 100 puts through etcd's gRPC API, with so many requests under way.
+def h2load(system: System, call: str, requests: int, seconds: float, *, url: str | None = None) -> Load:
+    """Repeat `Put`, `Range`, a `Txn` of 100 puts or `CONDITIONAL_PUT` through etcd's gRPC API, with so many requests under way.
 
     This is etcd at its best: the requests share one connection, and always have the same keys.
     """
     program = shutil.which("h2load")
     if program is None:
         raise BenchError("h2load is missing (Debian: apt-get install nghttp2-client)")
-    keys = [proto_field(1, key_name(number).encode()) for number in range(100)]
-    puts = [key + proto_field(2, b"v" * 256) for key in keys]
-    message = {"Put": puts[0], "Range": keys[0], "Txn": b"".join(proto_field(2, proto_field(2, put)) for put in puts)}[
-        method
-    ]
+    method, message = _grpc_request(call)
     with tempfile.TemporaryDirectory() as directory:
         frame, log = Path(directory, "frame"), Path(directory, "log")
         frame.write_bytes(b"\0" + struct.pack(">I", len(message)) + message)
         words = [program, "-c1", f"-m{requests}", "-D", f"{seconds:g}", "-d", str(frame), f"--log-file={log}"]
         words += ["-H", "content-type: application/grpc", "-H", "te: trailers"]
+        if system.load_authorization:
+            words += ["-H", f"token: {system.load_authorization}"]
         words.append(f"{url or system.urls[system.leader()]}/etcdserverpb.KV/{method}")
         done = subprocess.run(words, capture_output=True, text=True, timeout=seconds + 60, check=False)
         found = re.search(r"(\d+) succeeded, (\d+) failed.*\((\d+)\) data", done.stdout, re.DOTALL)
@@ -101,6 +101,18 @@ def h2load(system: System, method: str, requests: int, seconds: float, *, url: s
             raise BenchError(f"h2load against {system.name} failed: {done.stderr or done.stdout}")
         took_ms = sorted(int(line.split()[2]) / 1000 for line in log.read_text().splitlines())
     return Load(int(found[1]) / seconds, took_ms[len(took_ms) // 2], took_ms[len(took_ms) * 99 // 100], int(found[2]))
+
+
+def _grpc_request(call: str) -> tuple[str, bytes]:
+    """Return the method and the message for a call of `h2load`. Source: etcd's rpc.proto."""
+    keys = [proto_field(1, key_name(number).encode()) for number in range(100)]
+    puts = [key + proto_field(2, b"v" * 256) for key in keys]
+    on_success = [proto_field(2, proto_field(2, put)) for put in puts]
+    if call == CONDITIONAL_PUT:
+        result_greater, version_zero = bytes([1 << 3, 1]), bytes([4 << 3, 0])
+        key_exists = result_greater + proto_field(3, key_name(0).encode()) + version_zero
+        return "Txn", proto_field(1, key_exists) + on_success[0]
+    return call, {"Put": puts[0], "Range": keys[0], "Txn": b"".join(on_success)}[call]
 
 
 def proto_field(number: int, data: bytes) -> bytes:

@@ -58,6 +58,8 @@ class Options:
     """What the groups `operations` and `rejoin` measure."""
     usage_keys: int = 1_000_000
     expiring_keys: int = 100_000
+    remembered_keys: int = 65_536
+    """How many idempotency keys `secured` uses up beforehand, so that each further one displaces the oldest."""
     crowds: Sequence[tuple[int, int]] = ((500, 64), (5000, 128))
     """Each number of watchers for `watcher-memory`, with its goal in MiB."""
 

@@ -45,13 +45,15 @@ from operations import OPERATION_GROUPS, size_of
 from rejoin_rows import rejoin, rejoin_with_tls
 from result_rows import results
 from rows import ENGINE_GROUPS, Group, Options, Row
+from secured_rows import secured
 from slow_rows import SLOW_GROUPS
 from surroundings import ROOT, about, at_least_one, busy_processors, end_on_sigterm, stem_for
 from systems import NO_TLS, TLS_MODES, BenchError, is_compiled
 from tls_rows import TLS_GROUPS
 
 GROUPS = (
-    ENGINE_GROUPS
+    {"secured": secured}
+    | ENGINE_GROUPS
     | {"frozen-disk": frozen_disk}
     | SLOW_GROUPS
     | COORDINATION_GROUPS
@@ -128,7 +130,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.beside and options.tls != NO_TLS:
         parser.error("--beside measures without TLS; benchmarks/pairs.py --tls compares two clones with it")
     if options.publish and (options.quick or options.tls != NO_TLS or options.systems):
-        parser.error("--publish needs full rounds of all systems without TLS; leave out --quick, --systems and --tls")
+        parser.error(
+            "--publish needs full rounds of all systems as each group sets them up; leave out --quick, --systems and --tls"
+        )
     sizes, systems = options.sizes.split() or (QUICK_SIZES if options.quick else Options.sizes), options.systems.split()
     try:
         list(map(size_of, sizes))
@@ -155,6 +159,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             options.beside,
             expiring_keys=QUICK_EXPIRING_KEYS,
             usage_keys=QUICK_USAGE_KEYS,
+            remembered_keys=0,
             crowds=QUICK_CROWDS,
         )
         if options.quick

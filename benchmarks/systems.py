@@ -57,12 +57,16 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def call(url: str, body: object = None, timeout_s: float = 5, context: ssl.SSLContext | None = None) -> dict[str, object]:
+def call(
+    url: str, body: object = None, timeout_s: float = 5, context: ssl.SSLContext | None = None, authorization: str = ""
+) -> dict[str, object]:
     """POST `body` (or GET without one) and return the JSON that comes back. `context`: for
     https.
     """
     data = None if body is None else json.dumps(body).encode()
     request = urllib.request.Request(url, data, {"Content-Type": "application/json"})
+    if authorization:
+        request.add_header("Authorization", authorization)
     with urllib.request.urlopen(request, timeout=timeout_s, context=context) as reply:
         answer: dict[str, object] = json.load(reply)
         return answer
@@ -81,6 +85,10 @@ class System:
     first_data_name = "n0"
     first_data: Path | None = None
     """Where the first node keeps its data, if not under `first_data_name` in the system's directory."""
+    load_authorization = ""
+    """The credential that wrk and h2load send, as the value of a header."""
+    call_authorization = ""
+    """The credential that `call` sends."""
 
     def __init__(self, timeouts: tuple[int, int] | None = None, settings: str = "", tls: str = NO_TLS) -> None:
         """`tls`: one of `TLS_MODES`."""
@@ -109,6 +117,7 @@ class System:
             for number in range(len(self.urls)):
                 self.processes.append(self.spawn(number))
             self.leader()
+            self.finish_setup()
         except BaseException:
             self.__exit__()
             raise
@@ -130,17 +139,24 @@ class System:
     def prepare(self) -> None:
         raise BenchError("a system says how it is set up")
 
+    def finish_setup(self) -> None:
+        """Do the part of the set-up that needs a leader."""
+
     def _make_certificates(self) -> None:
         """Make an authority and a certificate for each node in `certs`."""
         nodes = [str(number + 1) for number in range(len(self.urls))]
-        state = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTCTL_STATE": str(self.directory / "raftctl")}
-        for words in (["ca", "--domain", CLUSTER], ["node", *nodes, "--host", "127.0.0.1"]):
-            command = [sys.executable, "-m", "raftctl", "cert", *words, "--dir", "certs"]
-            done = subprocess.run(command, capture_output=True, text=True, check=False, env=state, cwd=self.directory)
-            if done.returncode != 0:
-                raise BenchError(f"raftctl cert {words[0]} ended with {done.returncode}: {done.stderr.strip()}")
+        self._make_credential("cert", "ca", "--domain", CLUSTER)
+        self._make_credential("cert", "node", *nodes, "--host", "127.0.0.1")
         if self.scheme == "https":
             self.context = ssl.create_default_context(cafile=str(self.ca_file))
+
+    def _make_credential(self, *words: str) -> None:
+        """Run a command of raftctl that writes into `certs`."""
+        state = {**os.environ, "PYTHONPATH": str(ROOT), "RAFTCTL_STATE": str(self.directory / "raftctl")}
+        command = [sys.executable, "-m", "raftctl", *words, "--dir", "certs"]
+        done = subprocess.run(command, capture_output=True, text=True, check=False, env=state, cwd=self.directory)
+        if done.returncode != 0:
+            raise BenchError(f"raftctl {' '.join(words[:2])} ended with {done.returncode}: {done.stderr.strip()}")
 
     @property
     def ca_file(self) -> Path:
@@ -148,7 +164,7 @@ class System:
 
     def call(self, number: int, path: str, body: object = None, timeout_s: float = 5) -> dict[str, object]:
         """Ask node `number`; see `call`."""
-        return call(f"{self.urls[number]}{path}", body, timeout_s, self.context)
+        return call(f"{self.urls[number]}{path}", body, timeout_s, self.context, self.call_authorization)
 
     def status(self, number: int, timeout_s: float = 5) -> dict[str, object]:
         """Return what node `number` says of itself."""

@@ -261,6 +261,7 @@ def test_without_tls_the_groups_are_those_of_before(capsys):
     assert 0 == run.main(["--list"])
     listed = [line.split()[0] for line in capsys.readouterr().out.splitlines()]
     assert [
+        "secured",
         "puts",
         "forwarded-puts",
         "batch-cost",
