@@ -176,7 +176,8 @@ def _encoded(operation: object) -> dict[str, object]:
             return {"op": "delete", "key_base64": as_bytes(key)}
         case Check(key, revision):
             return {"op": "check", "key_base64": as_bytes(key), "revision": revision}
-    raise TypeError(f"a batch takes Put, Delete and Check, not {type(operation).__name__}")
+        case _:
+            raise TypeError(f"a batch takes Put, Delete and Check, not {type(operation).__name__}")
 
 
 def _value(reply: Reply, url: str) -> Value | None:

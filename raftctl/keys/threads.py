@@ -9,6 +9,7 @@ import threading
 import time
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
+from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
 from raft_engine.common.forks import PerProcess
@@ -54,8 +55,10 @@ class _Entered(Generic[T]):
     def __enter__(self) -> T:
         return run(self._block.__aenter__())
 
-    def __exit__(self, *error: object) -> bool | None:
-        return run(self._block.__aexit__(*error))
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool | None:
+        return run(self._block.__aexit__(kind, error, traceback))
 
 
 class Cancelled(BaseException):
