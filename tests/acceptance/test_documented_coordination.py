@@ -1,4 +1,4 @@
-"""docs/coordination.md and its example, followed on the lived-in cluster with a token that is limited to a prefix."""
+"""docs/coordination.md, followed on the lived-in cluster with a token that is limited to a prefix."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.acceptance.cluster import DEADLINE_S, QUICK, ROOT, wait_until
+from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.lived_in import LivedIn
 from tests.acceptance.pages import Reader, reading, sections
 
@@ -103,34 +103,3 @@ def test_run_a_cron_job_once(shop):
 def test_the_line_of_the_service_can_run(shop):
     line = re.search(r"^ExecStart=\S+ (.*)", block("Under systemd", "ini"), re.MULTILINE)[1]
     shop.raftctl(*shlex.split(line.replace("/usr/local/bin/mailer", "true")))
-
-
-def test_the_example_follows_and_registers_through_the_loss_of_its_node(make_cluster):
-    cluster = make_cluster(**QUICK)
-    cluster.begin()
-    cluster.put("shop/config/colour", b"blue")
-    command = [sys.executable, ROOT / "examples/coordination.py", "web1", "10.0.1.1:8000", *(node.url for node in cluster)]
-    printed = cluster.directory / "printed"
-
-    def shows(configuration: dict[str, bytes]) -> None:
-        wait_until(lambda: printed.read_text().splitlines()[-1:] == [str(configuration)], f"it prints {configuration}")
-
-    def is_registered() -> bool:
-        return cluster[2].read("shop/instances/web1") == b"10.0.1.1:8000"
-
-    with (
-        printed.open("w") as output,
-        subprocess.Popen(command, stdout=output, env=cluster.environment(no_proxy="*")) as service,
-    ):
-        try:
-            shows({"shop/config/colour": b"blue"})
-            wait_until(is_registered)
-            cluster[1].kill()
-            cluster.put("shop/config/size", b"9")
-            cluster.raftctl("kv", "delete", "shop/config/colour")
-            shows({"shop/config/size": b"9"})
-            cluster.raftctl("kv", "delete", "shop/instances/web1")
-            wait_until(is_registered, "it registers again")
-        finally:
-            service.kill()
-    wait_until(lambda: not is_registered(), "the registration expires")

@@ -85,10 +85,9 @@ class Machine:
 
     def start_followers(self) -> None:
         """Start `kv watch` for both prefixes, and the guide's example, which also registers the machine."""
-        example = f".local/bin/python example.py {self.name} {self.host.ipv4}:8000 {' '.join(self._urls)}"
-        self.write("example.sh", f"SHOP_TOKEN=$(cat {APPLICATION}.token) SSL_CERT_FILE=ca.crt exec {example}")
+        example = f"{self._home}/.local/bin/python example.py {self.name} {self.host.ipv4}:8000"
         watches = (f"/usr/local/bin/raftctl kv watch --prefix {prefix} -o jsonl" for prefix in (CONFIGURATION, INSTANCES))
-        for unit, line in zip(FOLLOWERS, (*watches, "/bin/sh example.sh"), strict=True):
+        for unit, line in zip(FOLLOWERS, (*watches, example), strict=True):
             settings = ("User=op", f"WorkingDirectory={self._home}", f"StandardOutput=append:{self._home}/{unit}")
             options = (f"--property={setting}" for setting in (*settings, "StandardError=journal"))
             self.host.run("systemd-run", f"--unit={unit}", *options, *shlex.split(line))

@@ -86,7 +86,8 @@ def _definitions(body: list[ast.stmt]) -> dict[str, Item]:
 
 
 def _imports(module: str) -> dict[str, tuple[str, str]]:
-    nodes = [node for node in _source(module) if isinstance(node, ast.ImportFrom)]
+    statements = [one for node in _source(module) for one in (node.body if isinstance(node, ast.If) else [node])]
+    nodes = [node for node in statements if isinstance(node, ast.ImportFrom)]
     return {alias.asname or alias.name: (node.module or "", alias.name) for node in nodes for alias in node.names}
 
 

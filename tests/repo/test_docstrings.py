@@ -14,6 +14,11 @@ def test_every_exported_name_is_in_the_reference(module):
     assert [name for name in exported(module) if f"{module}.{name}" not in DIRECTIVES] == [], "add it to docs/api*.md"
 
 
+def test_every_name_of_the_client_for_keys_is_in_the_reference():
+    homes = ("raftctl.keys", "raft_engine", "raft_engine.errors")
+    assert [name for name in exported("raftctl.keys") if not any(f"{home}.{name}" in DIRECTIVES for home in homes)] == []
+
+
 def test_public_docstrings():
     items = list(interface())
     named = [(item.name, item) for item in items]
