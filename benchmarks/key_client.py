@@ -69,7 +69,7 @@ async def _awaited(node: Ours, puts: int) -> list[float]:
 
 
 def _target(node: Ours) -> str:
-    return f"{node.urls[0]}/v1/kv/key?forward=proxy"
+    return f"{node.urls[0]}/v1/kv/key?forward=proxy&timeout=1600ms"
 
 
 def _headers() -> dict[str, str]:

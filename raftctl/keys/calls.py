@@ -177,10 +177,7 @@ class Caller:
             raise failure(reply, url)
 
     async def _send(self, url: str, request: Request[T], call: Call, retries: Retries) -> Reply:
-        method, path = request.method, request.path
-        if request.wait_s is not None:
-            timeout = duration(min(retries.attempt_s / 2, 60.0))  # a refusal must arrive in time
-            path += f"{'&' if '?' in path else '?'}wait={duration(retries.wait_s)}&timeout={timeout}"
+        method, path = request.method, _timed_path(request, retries, self.driver.now())
         tls = None if is_plain(url) else self.access.tls.last()
         headers = self._headers(request, call)
         call.sent_at = self.driver.now()
@@ -230,6 +227,17 @@ class Caller:
             known = self._position
             revision = max(_applied(reply) or 0, known.revision if known.cluster == cluster else 0)
             self._position = Position(cluster, revision, self.driver.now())
+
+
+def _timed_path(request: Request[T], retries: Retries, now: float) -> str:
+    """Return the path with the node's time limits.
+
+    A node holds a write while it knows no leader. Its refusal must arrive in time, or the outcome would be unknown.
+    """
+    if request.method == "GET" and request.wait_s is None:
+        return request.path
+    wait = "" if request.wait_s is None else f"wait={duration(retries.wait_s)}&"
+    return f"{request.path}{'&' if '?' in request.path else '?'}{wait}timeout={duration(retries.node_timeout_s(now))}"
 
 
 class _ForgottenError(CtlError):

@@ -32,7 +32,7 @@ _OF_OLDER_NODES: Final = frozenset({"unknown_parameter", "method_not_allowed", "
 
 def public(error: CtlError, *, is_read: bool = False) -> RaftError:
     """Return the exception for an error. A read has no effect, so its outcome is never unknown."""
-    hint = str(error.hint).replace("--cacert FILE", "ca_file").replace("--cert FILE --key FILE", "cert_file and key_file")
+    hint = str(error.hint)
     meaning = error.meaning
     if error.code in _REFUSALS:
         return _REFUSALS[error.code](Refusal(RefusalCode(error.code), error.message, hint=hint))
@@ -42,13 +42,14 @@ def public(error: CtlError, *, is_read: bool = False) -> RaftError:
         return ConfigError(f"{error.message}; the URL is not that of a management endpoint, or the node is older than 0.7.0")
     if is_other_server(error):
         return ConfigError(f"{error.message}; check the endpoints")
-    advised = f"{error.message}; {hint}" if hint else error.message
-    if isinstance(error, DistrustError) or error.code == "certificate_refused":
-        return TransportError(advised)
+    if isinstance(error, DistrustError):
+        return TransportError(f"{error.message}; check the endpoint, the node's certificate and this client's CA (ca_file)")
+    if error.code == "certificate_refused":
+        return TransportError(f"{error.message}; use a valid certificate from the cluster's CA (cert_file and key_file)")
     if not meaning.is_lasting and (is_worth_repeating(error) or meaning.may_have_taken_effect):
         return ForwardToLeader(Refusal(RefusalCode.NO_LEADER, error.message, hint=hint))
     kind = {ExitCode.AUTH: AccessDenied, ExitCode.USAGE: Rejected}.get(error.exit_code, ConfigError)
-    return kind(advised)
+    return kind(f"{error.message}; {hint}" if hint else error.message)
 
 
 @contextmanager

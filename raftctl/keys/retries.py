@@ -21,6 +21,8 @@ _FIRST_PAUSE_S: Final = 0.05
 _PAUSE_MAX_S: Final = 0.5
 _GROWTH: Final = (1, 1, 2, 2, 4)
 """The factor of an attempt's time after each number of timeouts. If several attempts time out, the link may be slow."""
+_NODE_SHARE: Final = 0.8
+"""The share of an attempt's time that the node gets. The rest is for the network."""
 _jitter: Final = random.SystemRandom()
 
 
@@ -111,11 +113,16 @@ class Retries:
     def attempt_s(self) -> float:
         return self._attempt_s * _GROWTH[min(self._timeouts, len(_GROWTH) - 1)]
 
+    def node_timeout_s(self, now: float) -> float:
+        """Return after how long the node should give up an attempt that begins now."""
+        return max(min(self.attempt_s, self.ends_at - now, 60.0) * _NODE_SHARE, 0.001)
+
     def note(self, url: str, error: CtlError, now: float) -> None:
         """Record a failed attempt."""
         call = self._call
         self.tried.add(url)
-        self._timeouts += now - call.sent_at >= self.attempt_s + self.wait_s
+        was_slow = now - call.sent_at >= self.attempt_s * _NODE_SHARE + self.wait_s
+        self._timeouts += was_slow and not error.meaning.has(Trait.ELECTION)
         was_cut_short = now >= self.ends_at and error.status is None
         if not was_cut_short or url not in call.errors:  # an attempt without time says nothing about the node
             call.errors[url] = error
@@ -164,7 +171,9 @@ class Retries:
         """Return the error of a call whose time is over. `option` names the setting of that time."""
         errors = list(self._call.errors.values())
         telling = max(errors, key=_weight)
-        if len(errors) > 1 and telling.code == "unreachable":
+        if self.unknown_outcome is not None and telling.code == self.unknown_outcome.code:
+            telling = self.unknown_outcome  # one such message is enough
+        elif len(errors) > 1 and telling.code == "unreachable":
             telling = no_node_answers([(error.message, error.hint) for error in errors], Command("status"))
         return deadline_error(telling, self.unknown_outcome, self._call.timeout_s, option)
 

@@ -165,6 +165,8 @@ def _write_path(key: bytes, ttl_s: float | None = None) -> str:
 def _condition(revision: object, *, create: bool = False) -> dict[str, str]:
     if revision is not None and not isinstance(revision, int):
         raise TypeError(f"a revision must be an int, not {type(revision).__name__}")
+    if revision is not None and revision < 1:
+        raise usage(f"the revision is {revision}, but revisions begin at 1", "to create a key, pass if_absent=True")
     return condition(revision, create=create)
 
 

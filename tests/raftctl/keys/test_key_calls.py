@@ -146,6 +146,19 @@ def test_a_call_uses_its_time_and_no_more(answers, error):
     assert 4.7 < script.time <= 5
 
 
+def test_a_node_that_waits_for_a_leader_refuses_in_time():
+    def hold(attempt):
+        held_s = int(attempt.path.partition("timeout=")[2].removesuffix("ms") or 5000) / 1000
+        if held_s >= min(attempt.timeout_s, attempt.most_s):
+            return HANGS
+        script.time += held_s
+        return reply(503, code="no_leader")
+
+    script = Script(hold)
+    with pytest.raises(ForwardToLeader):
+        script.put()
+
+
 def test_a_refused_retry_does_not_deny_the_first_attempt():
     with pytest.raises(OutcomeUnknown):
         Script(HANGS, reply(401, code="unauthorized")).put()
