@@ -11,6 +11,7 @@ from functools import partial
 import pytest
 
 from raft_engine.common.tls import read_credentials, server_context
+from raft_engine.management.app import ManagementApp
 from raft_engine.management.http.server import ManagementServer
 from raftctl.client.http import Http
 from raftctl.config.access_file import AccessFile
@@ -127,6 +128,24 @@ async def test_conditions(kind, node_url):
     assert await do(keys.list) == [Item("\udcff", b"v", third)]
     await do(keys.delete, "\udcff", if_revision=third)
     assert await do(keys.get, b"\xff") is None
+
+
+async def test_requests_for_one_key_take_the_fast_path(node_url, monkeypatch):
+    monkeypatch.setattr("raftctl.keys.retries._GROWTH", (1,))
+    monkeypatch.setattr("raftctl.keys.calls.POSITION_AGE_MAX_S", 3600)
+    parsed = []
+    answer = ManagementApp.__call__
+
+    async def record(app, scope, receive, send):
+        parsed.append(scope["path"])
+        await answer(app, scope, receive, send)
+
+    monkeypatch.setattr(ManagementApp, "__call__", record)
+    keys = AsyncKeys(node_url, timeout_s=DEADLINE_S)
+    revision = await keys.put("a/b", "v", if_absent=True)
+    await keys.get("a/b")
+    await keys.delete("a/b", if_revision=revision)
+    assert {*parsed} == {"/livez"}
 
 
 async def test_odd_keys_stay_intact_across_pages(kind, node_url, monkeypatch):
