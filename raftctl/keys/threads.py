@@ -84,8 +84,9 @@ class _Task:
         self._interrupt: Callable[[], None] | None = None
         self._thread = threading.Thread(target=self._run, args=(work,), name=name, daemon=True)
         # The thread inherits the mask. A signal that it received would not wake the main thread.
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, ())  # only reads it, because Ctrl-C may surface in either call
         try:
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
             self._thread.start()
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
