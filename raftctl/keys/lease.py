@@ -79,7 +79,7 @@ class Lease:
         self._cluster = store.cluster
         self._writing: Call | None = None
         """A write that has no verdict yet."""
-        self._deleting = store.call(RELEASE_WITHIN_S, attempt_s=self._patience_s)
+        self._deleting = Call(RELEASE_WITHIN_S, self._patience_s, names_timeout=False)
         self._tasks: list[Task] = []
         self._is_stopped = False
         self._pid = os.getpid()
@@ -91,7 +91,7 @@ class Lease:
 
     async def _write(self, timeout_s: float) -> Call:
         """Write the key, or repeat the write that has no verdict. `revision` stays None if another holder has the key."""
-        call = self._writing = self._writing or self._store.call()
+        call = self._writing = self._writing or Call(timeout_s, names_timeout=False)
         call.timeout_s = timeout_s
         try:
             self.revision = await self._store.put(self._key, self._value, call, create=self._is_exclusive, ttl_s=self.ttl_s)
@@ -196,11 +196,6 @@ class Lease:
                 self._deleting.cluster = self._cluster
                 await self._store.delete(self._key, self._deleting, revision=self.revision)
         except CtlError as error:
-            outcome = False if error.code == "precondition_failed" else _without_timeout(error)
+            outcome = False if error.code == "precondition_failed" else error
         self._writing = self.revision = None
         return outcome
-
-
-def _without_timeout(error: CtlError) -> CtlError:
-    """Return the last attempt's error. That of the whole call names the client's timeout, which a release does not use."""
-    return error.__cause__ if isinstance(error.__cause__, CtlError) else error

@@ -24,6 +24,7 @@ from raftctl.cluster.lock_holder import LockHolder, holder_in
 from raftctl.errors import CtlError, usage
 from raftctl.keys import lease
 from raftctl.keys.lease import LOOK_EVERY_S, RETRY_AFTER_S, Lease
+from raftctl.keys.retries import Call
 from raftctl.keys.store import Store
 
 LOCK_TTL_MIN_S: Final = 5.0
@@ -125,8 +126,7 @@ class KeyLock(Lease):
                 await self._driver.sleep(min(_RETRY_WAIT_AFTER_S if is_waiting else RETRY_AFTER_S, gives_up_at - clock()))
 
     def _time_until(self, due_at: float) -> float:
-        """Return the timeout of a call. It is rounded, because messages show it."""
-        return max(round(due_at - self._driver.now(), 1), self._answer_s)
+        return max(due_at - self._driver.now(), self._answer_s)
 
     async def _take(self, gives_up_at: float) -> bool:
         """Create the key, and renew it. The renewal proves that the key has not expired while its reply was under way."""
@@ -159,10 +159,10 @@ class KeyLock(Lease):
 
     async def _let_go(self, gives_up_at: float) -> None:
         """Delete a key that gave us no lock, in whichever cluster has it, and give the other waiters a head start."""
-        reading = self._store.call(self._time_until(gives_up_at))
+        reading = Call(self._time_until(gives_up_at), names_timeout=False)
         found = await self._store.get(self._key, reading)
         if found is not None and found.value == self._value:
-            deleting = self._store.call(self._time_until(gives_up_at), cluster=reading.answered_by)
+            deleting = Call(self._time_until(gives_up_at), cluster=reading.answered_by, names_timeout=False)
             try:
                 await self._store.delete(self._key, deleting, revision=found.revision)
             except CtlError as error:
@@ -175,7 +175,7 @@ class KeyLock(Lease):
         """Make one long poll, and return whether the key is absent."""
         begun = self._driver.now()
         left_s = max(ends_at - begun, 0.0)
-        call = self._store.call(0.0 if left_s > _FAR_S else self._answer_s)
+        call = Call(0.0 if left_s > _FAR_S else self._answer_s, names_timeout=False)
         if await self._store.wait_for_change(self._key, call, revision=None, wait_s=min(_POLL_S, left_s)):
             return True
         await self._driver.sleep(min(begun + RETRY_AFTER_S, ends_at) - self._driver.now())  # a poll may end early

@@ -46,6 +46,7 @@ class Call:
         cluster: The id of the only cluster that may serve the call.
         once: Make one attempt. If it fails, the next call goes to the next endpoint.
         on_retry: Gets each error after which the call goes on.
+        names_timeout: Whether an error mentions `timeout_s`, which makes sense only if the user has set it.
         persists: Also wait out an internal error, or a server that is no node, because these endpoints have worked before.
 
     Attributes:
@@ -65,6 +66,7 @@ class Call:
     once: bool = False
     on_retry: Callable[[CtlError], None] | None = None
     persists: bool = False
+    names_timeout: bool = True
     request_id: str = ""
     endpoint: str = ""
     sent_at: float = 0.0
@@ -175,7 +177,9 @@ class Retries:
             telling = self.unknown_outcome  # one such message is enough
         elif len(errors) > 1 and telling.code == "unreachable":
             telling = no_node_answers([(error.message, error.hint) for error in errors], Command("status"))
-        return deadline_error(telling, self.unknown_outcome, self._call.timeout_s, option)
+        return deadline_error(
+            telling, self.unknown_outcome, self._call.timeout_s if self._call.names_timeout else 0.0, option
+        )
 
 
 def _weight(error: CtlError) -> tuple[bool, ...]:

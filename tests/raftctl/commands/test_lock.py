@@ -92,6 +92,14 @@ def test_a_waiter_outlasts_an_outage_but_not_its_credentials(raftctl, cluster):
     raftctl("lock k -- true", code=12)
 
 
+def test_an_outage_at_the_timeout_is_not_reported_as_a_held_lock(raftctl, cluster):
+    cluster.keys[b"k"] = HELD
+    cluster.answers(PATH, *[problem(503, "no_quorum")] * 1000, method="GET")
+    error = raftctl("lock k --timeout 1s -o json -- true", code=None).error
+    assert error["code"] == "no_quorum"
+    assert "2 s" not in error["message"]  # the limit of the last request is not the user's
+
+
 def test_a_lock_that_expired_before_its_first_renewal_starts_nothing(raftctl, cluster, tmp_path):
     cluster.answers(PATH, problem(412, "precondition_failed"), method="PATCH")
     raftctl(f"lock k --timeout 0 -- touch {tmp_path}/ran", code=6)
