@@ -86,10 +86,10 @@ def rate_of_ours(system: System, request: Request, seconds: float) -> float:
     term = system.term()
     environment = {**request.environment, "WARM_UP_S": WARM_UP_S, "RUN": secrets.token_hex(8)}
     seen = wrk(system, request.under_way, WARM_UP_S + seconds, **environment)
-    if seen.bad or not seen.per_s:
-        raise BenchError(f"{system.name} answered {seen.per_s:.0f} requests a second, and {seen.bad} requests failed")
     if system.term() != term:  # wrk counts a redirect as a success
         raise BenchError(f"{system.name} had an election during a round")
+    if seen.bad or not seen.per_s:
+        raise BenchError(f"{system.name} answered {seen.per_s:.0f} requests a second, and {seen.bad} requests failed")
     return seen.per_s
 
 

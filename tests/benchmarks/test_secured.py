@@ -24,7 +24,9 @@ def work_directory(tmp_path, monkeypatch):
     monkeypatch.setattr("systems.WORK", tmp_path)
 
 
-@pytest.mark.parametrize(("bad", "terms", "problem"), [(1, [1, 1], "1 requests failed"), (0, [1, 2], "election")])
+@pytest.mark.parametrize(
+    ("bad", "terms", "problem"), [(1, [1, 1], "1 requests failed"), (0, [1, 2], "election"), (1, [1, 2], "election")]
+)
 def test_a_round_of_ours_with_a_refusal_or_a_redirect_has_no_rate(monkeypatch, bad, terms, problem):
     monkeypatch.setattr(secured_rows, "wrk", lambda *_, **__: Load(100, 1, 1, bad))
     with pytest.raises(BenchError, match=problem):
