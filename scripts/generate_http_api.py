@@ -110,7 +110,7 @@ def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, 
         if names := [f"`{one['name']}`" for one in parameters if one["in"] == place]:
             yield f"{title}: {', '.join(names)}"
     for media, content in operation.get("requestBody", {}).get("content", {}).items():
-        if not content["schema"]:
+        if "$ref" not in content["schema"]:
             yield f"Body: `{media}`"
         elif fields := _fields(schemas[_type(content["schema"])]):
             yield f"Body: `{{{fields}}}`"
@@ -125,7 +125,7 @@ def _route_facts(name: str, operation: Mapping[str, Any], schemas: Mapping[str, 
 
 def _content(message: Mapping[str, Any]) -> str:
     ((media, content),) = message["content"].items()
-    return f"`{_type(content['schema'])}`" if content["schema"] else f"`{media}`"
+    return f"`{_type(content['schema'])}`" if "$ref" in content["schema"] else f"`{media}`"
 
 
 def _body(name: str, schema: Mapping[str, Any]) -> Iterator[str]:

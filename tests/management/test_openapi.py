@@ -79,3 +79,30 @@ def test_every_mutation_takes_an_idempotency_key_and_may_redirect():
         is_exempt = path.startswith(("/v1/commands", "/v1/queries")) or (method, path) == ("patch", "/v1/kv/{key}")
         assert ("Idempotency-Key" in headers) is (method != "get" and not is_exempt)
         assert ("307" in operation["responses"]) is (method != "get")
+
+
+def test_a_revision_of_a_reply_fits_the_parameter_of_the_next_request():
+    document = description()
+    parameters = {one["name"]: one["schema"] for one in document["paths"]["/v1/changes"]["get"]["parameters"]}
+    fields = document["components"]["schemas"]["ChangeList"]["properties"]
+    assert parameters["after_revision"]["type"] == fields["upto_revision"]["type"] == "integer"
+
+
+def test_no_default_makes_a_generated_client_require_a_field_of_a_request():
+    schemas = description()["components"]["schemas"]
+    for name in ["PutOperation", *(row.request.__name__ for row in ROWS if isinstance(row.request, type))]:
+        assert not any("default" in field for field in schemas[name]["properties"].values()), name
+
+
+def test_a_value_is_binary_in_both_directions():
+    item = description()["paths"]["/v1/kv/{key}"]
+    for body in (item["put"]["requestBody"], item["get"]["responses"]["200"]):
+        assert body["content"]["application/octet-stream"]["schema"]["format"] == "binary"
+
+
+async def test_an_etag_is_declared_where_it_is_sent(client):
+    paths = description()["paths"]
+    for method, path in [("put", "/v1/kv/{key}"), ("get", "/v1/kv/{key}"), ("get", "/v1/kv"), ("get", "/v1/status")]:
+        reply = await client.request(method, path.format(key="k"))
+        assert reply.status_code == 200
+        assert ("ETag" in paths[path][method]["responses"]["200"]["headers"]) == ("etag" in reply.headers), path

@@ -17,7 +17,7 @@ from raft_engine.management.protocol import schema
 from raft_engine.management.protocol.access import Role
 from raft_engine.management.protocol.problems import PROBLEM_JSON, PROBLEMS
 from raft_engine.management.protocol.request_response import Reply
-from raft_engine.management.routes.kv_table import KV_ENDPOINTS
+from raft_engine.management.routes.kv_table import KV_ENDPOINTS, OCTETS
 from raft_engine.management.routes.table import ENDPOINTS
 
 _REF: Final = "#/components/schemas/{name}"
@@ -63,6 +63,12 @@ _PARAMETERS: Final[dict[str, str]] = {
     "prefix_base64": "The same as prefix, for keys that are not UTF-8.",
     "after_base64": "The same as after, for keys that are not UTF-8: `next_base64` of the previous reply.",
 }
+_INTEGERS: Final = frozenset({"after_revision", "upto_revision", "limit", "at", "resume"})
+"""The query parameters that are numbers, like the fields of the replies from which a client takes them."""
+_ETAG: Final = {
+    "description": "The version of what was read, in quotes. For a key, this is its revision.",
+    "schema": {"type": "string"},
+}
 _HEADERS: Final[dict[str, str]] = {
     "X-Raft-Cluster": "The id of the node's cluster. It is missing if the node belongs to no cluster yet.",
     "X-Raft-Node": "The answering node.",
@@ -96,6 +102,9 @@ def description() -> dict[str, Any]:
     ordered = sorted(types, key=lambda kind: kind.__name__)
     references, components = msgspec.json.schema_components(ordered, ref_template=_REF)
     reference_of = dict(zip(ordered, references, strict=True))
+    _, of_requests = msgspec.json.schema_components([row.request for row in rows if isinstance(row.request, type)])
+    for name in of_requests:
+        _move_defaults_to_text(components[name])
     paths: dict[str, dict[str, Any]] = {}
     for row in rows:
         paths.setdefault(row.path, {})[row.method.lower()] = _operation(row, reference_of)
@@ -114,6 +123,14 @@ def description() -> dict[str, Any]:
     }
 
 
+def _move_defaults_to_text(component: dict[str, Any]) -> None:
+    """Describe the defaults of a request in words, because openapi-typescript requires each field that has a `default`."""
+    for field in component.get("properties", {}).values():
+        if (default := field.pop("default", None)) is not None:
+            sentence = f"The default is {msgspec.json.encode(default).decode()}."
+            field["description"] = f"{field.get('description', '')} {sentence}".lstrip()
+
+
 def _operation(row: Description, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": f"{row.method.lower()}{re.sub('[^a-z0-9]+', '_', row.path)}".rstrip("_"),
@@ -123,7 +140,7 @@ def _operation(row: Description, reference_of: dict[type, dict[str, Any]]) -> di
         "security": [] if row.role is Role.OPEN else [{"token": []}],
         "parameters": _parameters(row),
         "responses": {
-            **{str(status): _success(kind, reference_of) for status, kind in row.replies.items()},
+            **{str(status): _success(row, kind, reference_of) for status, kind in row.replies.items()},
             **_problems(row, reference_of[schema.Problem]),
         },
     }
@@ -131,8 +148,13 @@ def _operation(row: Description, reference_of: dict[type, dict[str, Any]]) -> di
         content = {"application/json": {"schema": reference_of[row.request]}}
         operation["requestBody"] = {"required": False, "content": content}
     elif row.request:
-        operation["requestBody"] = {"required": True, "content": {row.request: {"schema": {}}}}
+        operation["requestBody"] = {"required": True, "content": _raw_content(row.request)}
     return operation
+
+
+def _raw_content(media_type: str) -> dict[str, Any]:
+    """Describe a body without fields. Generators of clients recognise bytes only by the format `binary`."""
+    return {media_type: {"schema": {"type": "string", "format": "binary"} if media_type == OCTETS else {}}}
 
 
 def _parameters(row: Description) -> list[dict[str, Any]]:
@@ -140,7 +162,9 @@ def _parameters(row: Description) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = [
         {"name": name, "in": "path", "required": True, "schema": text} for name in re.findall(r"{(\w+)}", row.path)
     ]
-    found += [{"name": name, "in": "query", "description": _PARAMETERS[name], "schema": text} for name in row.parameters]
+    for name in row.parameters:
+        kind = {"type": "integer", "format": "int64"} if name in _INTEGERS else text
+        found.append({"name": name, "in": "query", "description": _PARAMETERS[name], "schema": kind})
     headers = [*row.headers, "X-Raft-Cluster", "X-Raft-Node"]
     if _takes_idempotency_key(row):
         headers.append("Idempotency-Key")
@@ -151,16 +175,18 @@ def _takes_idempotency_key(row: Description) -> bool:
     return row.mutates and row.takes_idempotency_key and not row.is_method_call
 
 
-def _success(kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
+def _success(row: Description, kind: type | str, reference_of: dict[type, dict[str, Any]]) -> dict[str, Any]:
     """Return a successful response. `kind` is the type of a JSON body, another media type, or "" for a reply of 304."""
     reply: dict[str, Any] = {
         "description": "Success." if kind else "Not modified.",
         "headers": {name: {"$ref": f"#/components/headers/{name}"} for name in sorted(_HEADERS)},
     }
+    if 304 in row.replies:
+        reply["headers"]["ETag"] = _ETAG
     if isinstance(kind, type):
         reply["content"] = {"application/json": {"schema": reference_of[kind]}}
     elif kind:
-        reply["content"] = {kind: {"schema": {}}}
+        reply["content"] = _raw_content(kind)
     return reply
 
 
