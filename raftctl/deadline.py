@@ -128,6 +128,18 @@ class Deadline:
         finally:
             self._ends_at += time.monotonic() - begun
 
+    @contextmanager
+    def aside(self, seconds: float) -> Iterator[None]:
+        """Give a block a shorter limit. Its time counts toward the deadline only if the operator chose the deadline."""
+        begun = time.monotonic()
+        ends_at = self._ends_at
+        self._ends_at = min(ends_at, begun + seconds)
+        try:
+            yield
+        finally:
+            self._ends_at = ends_at
+            self.extend_if_default(time.monotonic() - begun)
+
 
 def poll(seconds: float, every_s: float = 0.1) -> Callable[[], bool]:
     """Return a function that waits a moment and returns whether there is time for another try."""

@@ -52,6 +52,8 @@ from raftctl.actions.key_changes import EXPIRING, OWN_PREFIX, Change, Changes, K
 from raftctl.actions.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, Advice, Command, Hint, see
 from raftctl.checks.findings import Finding, finding
+from raftctl.cluster.lock_holder import LockHolder, holder_in
+from raftctl.cluster.models import KeyPage
 from raftctl.errors import CtlError
 from raftctl.session import Session
 from raftctl.text import counted, printable
@@ -195,6 +197,7 @@ class _Tally(msgspec.Struct):
         selected_count: How many keys of the backup the request selects.
         ttl_marks: The selected keys that have a ttl in the cluster (True), or may have one (None).
         equal: Those of them that have the backup's value.
+        holders: The holder of each of them that is a lock.
         with_ttl: What happens to the keys of `ttl_marks`.
     """
 
@@ -203,7 +206,14 @@ class _Tally(msgspec.Struct):
     selected_count: int = 0
     ttl_marks: dict[bytes, bool | None] = {}
     equal: set[bytes] = set()
+    holders: dict[bytes, LockHolder] = {}
     with_ttl: TtlEffects = msgspec.field(default_factory=TtlEffects)
+
+    def note_ttls(self, page: KeyPage) -> None:
+        """Add a page of the cluster's keys to `ttl_marks` and `holders`."""
+        if marks := page.ttl_marks():
+            self.ttl_marks |= marks
+            self.holders |= {key: holder for key, value, _ in page.rows if key in marks and (holder := holder_in(value))}
 
 
 class Planner:
@@ -262,7 +272,7 @@ class Planner:
                 tally.equal.add(key)
             return may_expire
 
-        for change in differences(read_and_count_backup(), self._present(tally.ttl_marks), note_equal):
+        for change in differences(read_and_count_backup(), self._present(tally), note_equal):
             self._decide(change, changes, tally)
         self._withdraw_expiring(changes, tally, expiring)
         _note_ttl_effects(changes, tally)
@@ -374,18 +384,18 @@ class Planner:
         words = _WORDS_OF_REPLAY if self._request.is_replay else _WORDS_OF_RESTORE
         return [keys[fate].line(words[fate]) for fate in fates if keys[fate].count]
 
-    def _present(self, ttl_marks: dict[bytes, bool | None]) -> Iterator[Row]:
-        """Yield the chosen keys as the cluster has them now, in order. Add the mark of each to `ttl_marks` first."""
+    def _present(self, tally: _Tally) -> Iterator[Row]:
+        """Yield the chosen keys as the cluster has them now, in order. Note the ttl of each in `tally` first."""
         request = self._request
         reader = ExpiringKeys(self._session, request.prefix)
         if not request.only:
             for page in reader.pages(request.prefix):
-                ttl_marks |= page.ttl_marks()
+                tally.note_ttls(page)
                 yield from (row for row in map(Row._make, page.rows) if request.selects(row.key))
         for key in filter(request.selects, sorted(request.only)):
             page = next(reader.pages(key, limit=1))  # if the key exists, it is the first with this prefix
             if page.rows and (row := Row._make(page.rows[0])).key == key:
-                ttl_marks |= page.ttl_marks()
+                tally.note_ttls(page)
                 yield row
 
 
@@ -398,7 +408,7 @@ def _note_ttl_effects(changes: Changes, tally: _Tally) -> None:
             effect = TtlEffect.DELETED
         else:
             effect = TtlEffect.MADE_PERMANENT if change.key in tally.equal else TtlEffect.OVERWRITTEN
-        tally.with_ttl.add(change.key, effect, tally.ttl_marks.get(change.key, False))
+        tally.with_ttl.add(change.key, effect, tally.ttl_marks.get(change.key, False), tally.holders.get(change.key))
 
 
 def _in_words(effect: Effect) -> str:

@@ -6,6 +6,7 @@ import enum
 from typing import Final
 
 from raftctl.actions.key_changes import Keys
+from raftctl.cluster.lock_holder import LockHolder
 from raftctl.text import counted, printable
 
 
@@ -34,15 +35,19 @@ class TtlEffects:
     """The keys of a plan that have a ttl in the cluster, or may have one.
 
     Such a key may be a held lock or a live registration, so the plan names every one that it changes.
+
+    Attributes:
+        holders: The holder of each lock that the plan changes.
     """
 
     def __init__(self) -> None:
+        self.holders: dict[bytes, LockHolder] = {}
         self._changed: dict[TtlEffect, dict[bytes, str]] = {effect: {} for effect in _WORDS_OF_CHANGE}
         self._left = Keys()
         self._undecided_changed: dict[bytes, str] = {}
         self._undecided_left = Keys()
 
-    def add(self, key: bytes, effect: TtlEffect, has_ttl: bool | None) -> None:
+    def add(self, key: bytes, effect: TtlEffect, has_ttl: bool | None, holder: LockHolder | None = None) -> None:
         """Note a key unless it is permanent. `has_ttl` is None if an earlier node leaves that open."""
         if has_ttl is False:
             return
@@ -51,6 +56,8 @@ class TtlEffects:
         else:
             names = self._changed[effect] if has_ttl else self._undecided_changed
             names[key] = key.decode("utf-8", "backslashreplace")
+            if holder is not None:
+                self.holders[key] = holder
 
     @property
     def left_count(self) -> int:

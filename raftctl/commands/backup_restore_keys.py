@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Final
 
+from raftctl.actions import held_locks
 from raftctl.actions.backup_file import BackupFile, opened
 from raftctl.actions.backup_history import history_of
 from raftctl.actions.key_changes import Changes, KeyWriter
@@ -56,6 +57,7 @@ def restore_keys(
     )
     with closing(Changes()) as changes:
         plan = _plan(session, file, request, changes)
+        held_locks.warn_of_locks(session, plan.with_ttl.holders)
         if approve(session, plan):
             _carry_out(session, plan)
 

@@ -14,6 +14,7 @@ from typing import Annotated
 from msgspec.structs import replace
 
 from raft_engine.common.ttl_keys import TTL_MAX_S, TTL_MIN_S, TTL_RANGE
+from raftctl.actions import held_locks
 from raftctl.actions.coordination_support import requiring_coordination
 from raftctl.actions.expiring_keys import ExpiringKeys, with_ttl
 from raftctl.actions.key_changes import OWN_PREFIX
@@ -66,6 +67,8 @@ def put(
     data = _value(value, file)
     _check_cluster_name(session)
     with nullcontext() if ttl_s is None else requiring_coordination(session, "kv put --ttl"):
+        if not if_absent:
+            held_locks.check_key(session, typed_bytes(key), if_revision, ttl_s)
         if session.flags.dry_run:
             _check_write(session, key, if_revision, if_absent=if_absent)
             plan = {"key": key, "bytes": len(data), **_ttl_field(ttl_s)}
@@ -95,11 +98,14 @@ def _ttl_words(ttl_s: float | None) -> str:
 def delete_one(session: Session, key: str, if_revision: int | None) -> None:
     """Carry out `kv delete KEY`."""
     _check_cluster_name(session)
-    # With --if-revision, a missing key is a failed condition, and not a deletion that is already done.
-    is_needless = if_revision is None and read_key(session, typed_bytes(key)) is None
-    if is_needless:
+    if if_revision is not None:  # a missing key is then a failed condition, and not a deletion that is already done
+        held_locks.check_key(session, typed_bytes(key), if_revision)
+    elif (found := read_key(session, typed_bytes(key))) is not None:
+        held_locks.check_value(session, typed_bytes(key), found)
+    else:
         _show_nothing_to_delete(session, key)
-    elif session.flags.dry_run:
+        return
+    if session.flags.dry_run:
         _check_write(session, key, if_revision)
         session.output.show("plan", {"key": key, "changed": True}, [f"would delete {key}"], names=[key])
     else:

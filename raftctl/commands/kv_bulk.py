@@ -16,6 +16,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Annotated, BinaryIO, Final, NamedTuple
 
+from raftctl.actions import held_locks
 from raftctl.actions.action import Effect, Plan
 from raftctl.actions.backup_file import opened
 from raftctl.actions.backup_target import UnfinishedFile, check_part_file
@@ -27,6 +28,7 @@ from raftctl.actions.perform import approve
 from raftctl.actions.ttl_effects import TtlEffect, TtlEffects
 from raftctl.advice import FILE, KEY, Command
 from raftctl.checks.findings import Finding, enforce, finding, unknown, with_overrides
+from raftctl.cluster.lock_holder import holder_in
 from raftctl.cluster.models import KeyPage, index_of
 from raftctl.cluster.observation import Observation
 from raftctl.commands.kv import delete_one
@@ -105,6 +107,8 @@ def _delete_prefix(session: Session, prefix: str) -> None:
         listing = _list_deletions(session, prefix, observed, changes)
         if prefix and not listing.to_delete.count and not listing.reserved.count:
             session.output.note(f"no key begins with {printable(prefix)}; a prefix is compared as it is, without wildcards")
+        if listing.to_delete.count:
+            held_locks.check_prefix(session, typed_bytes(prefix), listing.seen_upto)
         if not approve(session, _deletion_plan(cluster, prefix, listing)):
             return
         writer = _writer(session, prefix)
@@ -328,6 +332,7 @@ def import_keys(
                 **with_ttl.json_fields,
             },
         )
+        held_locks.warn_of_locks(session, with_ttl.holders)
         if approve(session, plan):
             writer = _writer(session)
             writer.on_raced = with_ttl.withdraw
@@ -400,7 +405,9 @@ def _compare_with_cluster(
             continue
         if not is_equal:
             keys.replaced.add(key)
-        keys.with_ttl.add(key, TtlEffect.MADE_PERMANENT if is_equal else TtlEffect.OVERWRITTEN, has_ttl)
+        if has_ttl is not False:
+            effect = TtlEffect.MADE_PERMANENT if is_equal else TtlEffect.OVERWRITTEN
+            keys.with_ttl.add(key, effect, has_ttl, holder_in(present_value))
         changes.add(Change(key, value, revision))
     return keys
 

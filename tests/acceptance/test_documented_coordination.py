@@ -14,6 +14,7 @@ import pytest
 from tests.acceptance.cluster import DEADLINE_S, wait_until
 from tests.acceptance.lived_in import LivedIn
 from tests.acceptance.pages import Reader, reading, sections
+from tests.processes_of_command import pid_in
 
 pytestmark = pytest.mark.full
 
@@ -98,6 +99,25 @@ def test_run_a_cron_job_once(shop):
     reports = (shop.directory / "reports").read_text()
     assert reports.count("RAFTCTL_LOCK_REVISION=") == 1
     assert (shop.directory / "shop.token").read_text().strip() not in reports
+
+
+def test_stop_a_holder(shop, tmp_path):
+    """Only SIGKILL ends the first job, and the second job fails if it finds the first one alive."""
+    lock = ("lock", "shop/jobs/mailer", "--", "sh", "-c")
+    holder = shop.start_raftctl(*lock, f"trap '' TERM; echo $$ > {tmp_path}/pid; exec sleep 1000")
+    started = [holder]
+    try:
+        started.append(shop.start_raftctl(*lock, f"! grep -qs '^State:.[^ZX]' /proc/{pid_in(tmp_path / 'pid')}/status"))
+        assert any("waiting" in line for line in iter(started[1].stderr.readline, ""))
+        for unsafe in (["shop/jobs/mailer"], ["--prefix", "shop/jobs/"]):
+            assert f"pid {holder.pid}" in shop.raftctl("kv", "delete", *unsafe, "--dry-run").stderr
+        with reading(shop, PAGE, "Stop a holder") as reader:
+            assert "warning" not in reader.next().stderr
+        assert [one.wait(DEADLINE_S) for one in started] == [9, 0]
+    finally:
+        for one in started:
+            one.kill()
+            one.communicate(timeout=DEADLINE_S)
 
 
 def test_the_line_of_the_service_can_run(shop):

@@ -483,7 +483,7 @@ class FakeCluster:
         records = filter(None, (record_of(key, value) for key, value, _ in stored))
         ttls = {one.key: {"key": one.key, "ttl_ms": one.ttl_ms, "ttl_left_ms": one.ttl_ms // 2} for one in records}
         body = {
-            "rows": page,
+            "rows": [row for row in page if query["expiry"] != b"only" or revisions.get(row[0]) == row[2]],
             "next": page[-1][0] if len(page) < len(rows) else None,
             "expiring": [ttls[key] for key, _, revision in page if revisions.get(key) == revision],
         }
