@@ -22,7 +22,15 @@ from raft_engine.common.signals import end_by_interrupt as kill_with_sigint
 
 _ASKED_TO_END: Final = frozenset({signal.SIGINT, signal.SIGTERM})
 _ALL: Final = (*_ASKED_TO_END, signal.SIGHUP, signal.SIGALRM)
-_OF_LOCK_HOLDER: Final = (signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
+_OF_LOCK_HOLDER: Final = (
+    signal.SIGQUIT,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+    signal.SIGTSTP,
+    signal.SIGTTIN,
+    signal.SIGTTOU,
+    signal.SIGWINCH,
+)
 _AGAIN_S: Final = 0.005
 """An interrupt that hits an import is tried again after this time; a module is loaded in a few
 milliseconds.

@@ -37,7 +37,7 @@ def signals_of_holder(pass_on: Callable[[int], None], output: Output) -> Iterato
                 output.warn("the holder of a lock cannot be suspended; Ctrl-C stops the command", always=True)
 
     with (
-        signals.handled_then_ignored(pass_on, PASSED_ON),
+        signals.handled_then_ignored(pass_on, [*PASSED_ON, signal.SIGWINCH]),
         # A whole pipeline gets these if one part uses the terminal from the background. They are ignored only once
         # they come, because the command would inherit that.
         signals.handled_then_ignored(signals.ignore, [signal.SIGTTIN, signal.SIGTTOU]),
