@@ -1,4 +1,4 @@
-"""A *lease*: an expiring key that one process writes, renews and deletes. Locks and registrations are leases.
+"""An expiring key that one process writes, renews and deletes, as the base of locks and registrations.
 
 A reply may be lost at each step. The write and the deletion are repeated with the same idempotency key, so they take effect
 once. A renewal is simply repeated, and counts only from the sending of an attempt that was confirmed. A revision means
