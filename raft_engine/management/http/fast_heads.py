@@ -211,22 +211,21 @@ def _rights_of(token: Token | None) -> dict[str, object]:
 
 def _fast_headers(block: bytes) -> HeaderList | None:
     """Return the headers of a block, or None if one of them needs the parser."""
-    headers: HeaderList = []
-    for line in block.split(b"\r\n")[1:]:
+    values: dict[bytes, bytes] = {}
+    for line in reversed(block.split(b"\r\n")[1:]):  # an unknown header is most likely at the end
         match = _HEADER.fullmatch(line)
         if match is None:
             return None
-        headers.append((match[1].lower(), match[2]))
-    values = dict(headers)
-    has_repeated_name = len(values) < len(headers)
-    if has_repeated_name or not _FAST_HEADERS.issuperset(values):
-        return None
+        name = match[1].lower()
+        if name not in _FAST_HEADERS or name in values:
+            return None
+        values[name] = match[2]
     options = values.get(b"connection", b"keep-alive").lower().split(b",")
     if any(option.strip() not in _CONNECTION_OPTIONS for option in options):
         return None
     if values.get(b"content-type", b"").lower().startswith(b"multipart/"):
         return None
-    return headers
+    return list(values.items())
 
 
 def _read_constant(block: bytes, security: Security, tls: NodeTls) -> Head | None:

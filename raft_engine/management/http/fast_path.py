@@ -84,7 +84,10 @@ class FastPath:
     def __init__(self, context: Context, default_headers: Callable[[], HeaderList], now: Callable[[], float]) -> None:
         self.context = context
         self.replies = Replies(context, default_headers, now)
+        self._node = context.node
+        self._authentication = context.authentication
         self._has_store = context.node.has_store
+        self._key_methods = _KEY_METHODS if self._has_store else {}
         self._heads = Heads(context.node.security)
 
     def find(  # noqa: C901, PLR0912 (every call counts here)
@@ -98,12 +101,12 @@ class FastPath:
         certificate, which counts only if there is no token.
         """
         key_at = at + _KEY_AT
-        method = _KEY_METHODS.get(data[at:key_at])  # None for a call
-        if method is None and data.startswith(_DELETE, at):
+        method = self._key_methods.get(data[at:key_at])  # None for a call
+        if method is None and data[at:key_at] not in _CALL_STARTS:
+            if not (self._has_store and data.startswith(_DELETE, at)):
+                return None
             method = "DELETE"
             key_at = at + len(_DELETE)
-        if not (data[at:key_at] in _CALL_STARTS if method is None else self._has_store):
-            return None
 
         # 1. Find the ends of the head and of the request line.
         #
@@ -122,22 +125,21 @@ class FastPath:
             return None
 
         # 2. Find out what the headers allow.
-        context = self.context
         heads = self._heads
-        if context.node.security is not heads.security:
-            heads = self._heads = Heads(context.node.security)
+        if self._node.security is not heads.security:
+            heads = self._heads = Heads(self._node.security)
         block = data[line_end + _VERSION_BYTES : head_end]
         head = heads.recent.get(block)
         if head is None:
-            head = heads.read(block, context.node.tls)
+            head = heads.read(block, self._node.tls)
             if head is None:
                 return None
         if head.needs_check:
             if head.forwarded_for is not None:
                 client = heads.client_behind(client, head.forwarded_for)
-            if head.cluster is not None and head.cluster != context.node.cluster_id.encode():
+            if head.cluster is not None and head.cluster != self._node.cluster_id.encode():
                 return None
-            if head.token and not context.authentication.recognise(client, head.token):
+            if head.token and not self._authentication.recognise(client, head.token):
                 return None
         if certificate is not None and head.needs_certificate:
             head = heads.with_certificate(head, certificate)

@@ -97,15 +97,19 @@ def key_request(  # noqa: C901, PLR0912 (every call counts here)
     method: str, target: bytes, head: Head, client: str, data: bytes, body_at: int
 ) -> Request | None:
     """Return the read or the write of the key in `target`, like `FastPath.find`."""
-    key: bytes | None = target
-    query: Query | None = _NO_QUERY
-    if not target.isalnum() or len(target) > KEY_BYTES_MAX:
+    if target.isalnum() and len(target) <= KEY_BYTES_MAX:
+        key = target
+        query = _NO_QUERY
+        is_operators_key = False  # those have a slash
+    else:
         path, has_query, text = target.partition(b"?")
-        key = _decoded_key(path)
-        if has_query:
-            query = _read_query(method, text)
-    if key is None or query is None:
-        return None
+        decoded = _decoded_key(path)
+        parameters = _read_query(method, text) if has_query else _NO_QUERY
+        if decoded is None or parameters is None:
+            return None
+        key = decoded
+        query = parameters
+        is_operators_key = key.startswith(KEY_PREFIX)
 
     length = head.content_length
     if method == "GET":
@@ -121,7 +125,7 @@ def key_request(  # noqa: C901, PLR0912 (every call counts here)
         return None
     else:
         end = body_at
-    if key.startswith(KEY_PREFIX) and (not head.may_operate or query.ttl_ms is not None):
+    if is_operators_key and (not head.may_operate or query.ttl_ms is not None):
         return None
     if not (head.may_write or _limit_allows(head, Role.WRITE, key)):
         return None
