@@ -460,8 +460,9 @@ class KeyValueRoutes:
         Raises:
             ProblemError: The write was refused, or the time ran out.
         """
-        raft = self._context.raft()
         state = state_of(scope)
+        load = self._context.loads[state.credential]  # a refused write adds the name too, as on the fast path
+        raft = self._context.raft()
         forwarder = self._context.node.forwarder if state.forwards else None
         if forwarder is not None and forwarder.has_other_leader:
             outcome = await forwarder.outcome_of(data, timeout_s)
@@ -475,7 +476,6 @@ class KeyValueRoutes:
             raise refusal_problem(outcome)
         if outcome is None:
             raise write_timed_out(timeout_s)
-        load = self._context.loads[state.credential]
         load.writes += 1
         load.written_bytes += len(data)
         return outcome
