@@ -121,14 +121,14 @@ class Ran:
 class Running(subprocess.Popen[str]):
     """A raftctl that runs; its output is shown with the others' when the test fails."""
 
-    def __init__(self, cluster: Cluster, arguments: Sequence[str]) -> None:
+    def __init__(self, cluster: Cluster, arguments: Sequence[str], **variables: str) -> None:
         self._cluster = cluster
         self._arguments = arguments
         self._ran: Ran | None = None
         super().__init__(
             [sys.executable, "-c", INTERRUPTIBLE, *arguments],
             cwd=cluster.directory,
-            env=cluster.environment(PYTHONUNBUFFERED="1"),
+            env=cluster.environment(PYTHONUNBUFFERED="1", **variables),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,

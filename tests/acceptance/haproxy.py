@@ -1,4 +1,4 @@
-"""A real HAProxy in front of the lived-in cluster, with the configuration of docs/balancers.md."""
+"""A real HAProxy in front of a secure cluster, with the configuration of docs/balancers.md."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.acceptance.cluster import wait_until
+from tests.acceptance.cluster import Cluster, wait_until
 from tests.acceptance.lived_in import LEARNER, LivedIn
 from tests.nginx import listens
 from tests.ports import free_ports
@@ -31,11 +31,16 @@ def block(heading: str, language: str) -> str:
     return re.search(rf"```{language}\n(.*?)```", PAGE[heading], re.DOTALL)[1]
 
 
+def node_settings() -> str:
+    """Return the settings of the page, for the end of a file whose last section is `[security]`."""
+    return block("HAProxy", "toml").replace("10.0.0.9", "127.0.0.1") + block("Forward writes", "toml")
+
+
 def prepare_nodes(cluster: LivedIn) -> None:
-    """Give the nodes the settings of the page. `[security]` is the last section of their files."""
+    """Give the nodes the settings of the page."""
     for node in cluster:
         if "forward_writes" not in node.extra:
-            node.extra += block("HAProxy", "toml").replace("10.0.0.9", "127.0.0.1") + block("Forward writes", "toml")
+            node.extra += node_settings()
             cluster.write_config(node)
             node.terminate()
             node.start()
@@ -43,23 +48,25 @@ def prepare_nodes(cluster: LivedIn) -> None:
 
 
 @contextmanager
-def haproxy(cluster: LivedIn, probe: str = "/readyz", default: str = "") -> Iterator[partial[httpx.Client]]:
+def haproxy(
+    cluster: Cluster, probe: str = "/readyz", default: str = "", *, port: int = 0, more: str = ""
+) -> Iterator[partial[httpx.Client]]:
     """Run the balancer, and yield a function that makes a client of it. It has the certificate of a past member.
 
-    `default` is a further line for the section `defaults`.
+    `default` is a further line for the section `defaults`, and `more` has further sections.
     """
     assert f"option httpchk GET {probe}" in PAGE["HAProxy"]
-    (port,) = free_ports(1)
-    folder = cluster.ca.parent
+    port = port or free_ports(1)[0]
+    folder = cluster.directory / "certs"
     (folder / "orders.pem").write_text("".join((folder / f"node-{LEARNER}.{end}").read_text() for end in ("crt", "key")))
-    text = block("HAProxy", "haproxy").replace("/etc/haproxy", str(folder)).replace("/readyz", probe)
+    text = block("HAProxy", "haproxy").replace("/etc/haproxy", str(folder)).replace("/readyz", probe) + more
     text = re.sub(r"10\.0\.0\.(\d):9101", lambda found: f"127.0.0.1:{cluster[int(found[1])].management_port}", text)
     text = text.replace("defaults\n", f"defaults\n    {default}\n")
     client = partial(
         httpx.Client,
         base_url=f"https://localhost:{port}",
         headers=cluster[1].headers | {"host": NAME},
-        verify=ssl.create_default_context(cafile=cluster.ca),
+        verify=ssl.create_default_context(cafile=folder / "ca.crt"),
         trust_env=False,
         timeout=90,
     )

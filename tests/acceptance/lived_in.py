@@ -18,6 +18,22 @@ VOTERS = (1, 2, 3)
 FOUNDER, LEARNER = 4, 7
 KEYS = {f"config/{name}": f"value of {name}".encode() for name in "abcde"}
 """Written before the cluster was restored."""
+_FILES = ("certs/ca.crt", "certs/tokens", "alice.token")
+
+
+def secure(cluster: Cluster, node_ids: Iterable[int]) -> None:
+    """Create certificates for these ids in `certs/`, and the administrator's `alice.token`, and let the nodes use them."""
+    cluster.raftctl("cert", "ca", "--domain", cluster.name)
+    cluster.raftctl("cert", "node", *(f"{node_id}=127.0.0.1" for node_id in node_ids))
+    cluster.raftctl("token", "create", "admin", "alice")
+    ca, tokens, token = (cluster.directory / name for name in _FILES)
+    tls = ssl.create_default_context(cafile=ca)
+    for node in cluster:
+        own = ca.with_name(f"node-{node.node_id}")
+        node.extra = f'[tls]\ncert = "{own}.crt"\nkey = "{own}.key"\nca = "{ca}"\n[security]\ntokens = "{tokens}"\n'
+        node.headers = {"Authorization": f"Bearer {token.read_text().strip()}"}
+        node.speak(tls)
+        cluster.write_config(node)
 
 
 class LivedIn(Cluster):
@@ -26,11 +42,11 @@ class LivedIn(Cluster):
     def __init__(self, directory: Path, **raft: int | bool) -> None:
         super().__init__(directory, LEARNER, name="orders", **{**CALM, **raft})
         self.machines = dict(self.nodes)
-        self.ca, self.tokens, self.token = (directory / name for name in ("certs/ca.crt", "certs/tokens", "alice.token"))
+        self.ca, self.tokens, self.token = (directory / name for name in _FILES)
         self._lost = itertools.count(1)
 
     def begin(self) -> None:
-        self._secure()
+        secure(self, self.nodes)
         self._found_and_restore()
         self.add_voters(1, 2, 5, 6)
         self._add_learners(LEARNER)
@@ -89,20 +105,6 @@ class LivedIn(Cluster):
             node.post("/v1/trigger/snapshot", wait="60s").raise_for_status()
             node.post("/v1/trigger/purge-log", {"upto": upto}, wait="60s").raise_for_status()
             node.wait(lambda status, upto=upto: status["purged"]["index"] >= upto, "the log is purged")
-
-    def _secure(self) -> None:
-        self.raftctl("cert", "ca", "--domain", self.name)
-        self.raftctl("cert", "node", *(f"{node_id}=127.0.0.1" for node_id in self.nodes))
-        self.raftctl("token", "create", "admin", "alice")
-        tls = ssl.create_default_context(cafile=self.ca)
-        for node in self:
-            own = self.ca.with_name(f"node-{node.node_id}")
-            node.extra = (
-                f'[tls]\ncert = "{own}.crt"\nkey = "{own}.key"\nca = "{self.ca}"\n[security]\ntokens = "{self.tokens}"\n'
-            )
-            node.headers = {"Authorization": f"Bearer {self.token.read_text().strip()}"}
-            node.speak(tls)
-            self.write_config(node)
 
     def _write_context(self, node_ids: Iterable[int]) -> None:
         endpoints = ", ".join(f'"{self.machines[node_id].url}"' for node_id in node_ids)

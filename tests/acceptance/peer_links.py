@@ -13,6 +13,7 @@ import json
 import socket
 import struct
 import threading
+import time
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -28,9 +29,10 @@ NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
 
 
 class PeerLinks:
-    """`ports`: where each node is dialed, by node id."""
+    """`ports`: where each node is dialed, by node id. `delay_s` is the least time that bytes take, in each direction."""
 
-    def __init__(self, raft_ports: dict[int, int]) -> None:
+    def __init__(self, raft_ports: dict[int, int], delay_s: float = 0.0) -> None:
+        self._delay_s = delay_s
         self.ports = dict(zip(raft_ports, free_ports(len(raft_ports)), strict=True))
         self._is_felt = False
         self._raft_ports = raft_ports
@@ -120,7 +122,9 @@ class PeerLinks:
     def _pump(self, way: Way, source: socket.socket, sink: socket.socket, data: bytes = b"") -> None:
         """Pass on until one side ends; then end both, each when the way to it is free."""
         try:
+            sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := data or source.recv(65536):
+                time.sleep(self._delay_s)
                 self._wait_until_free(way)
                 sink.sendall(data)
                 data = b""
@@ -145,9 +149,9 @@ class PeerLinks:
 class EncryptedLinks(PeerLinks):
     """Links with TLS, whose greeting cannot be read: the dialer is the owner of the socket."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, delay_s: float = 0.0) -> None:
         self._cluster = cluster
-        super().__init__({node.node_id: node.raft_port for node in cluster})
+        super().__init__({node.node_id: node.raft_port for node in cluster}, delay_s)
 
     def _greeting(self, dialer: socket.socket) -> tuple[bytes, int]:
         inode = inode_of_other_end(dialer)

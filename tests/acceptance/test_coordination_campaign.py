@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.campaigns.coordination.oracles import violations
-from tests.campaigns.coordination.planted import BUGS, tree_with
-from tests.campaigns.coordination.rounds import SHORT, play
+from tests.campaigns.coordination.planted import BUGS, NEEDED_FAULT, tree_with
+from tests.campaigns.coordination.rounds import SHORT, Step, play
 
 pytestmark = pytest.mark.full
 
@@ -22,5 +22,6 @@ def test_a_short_round_keeps_every_promise(tmp_path):
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(tmp_path, name):
     source = tree_with(BUGS[name], tmp_path / "source")
-    found = (one for seed in SEEDS for one in violations(play(tmp_path / str(seed), seed, SHORT, source)))
+    steps = [Step(NEEDED_FAULT[name])] if name in NEEDED_FAULT else SHORT
+    found = (one for seed in SEEDS for one in violations(play(tmp_path / str(seed), seed, steps, source)))
     assert any(one.startswith(f"{BUGS[name].by}: ") for one in found)

@@ -9,7 +9,21 @@ import pytest
 
 from tests.campaigns.coordination import oracles
 from tests.campaigns.coordination.faults import OF_HOLDERS, OF_NODES
-from tests.campaigns.coordination.history import Change, Copy, History, Loss, Promise, Reading, Selection, Sweep, Turn, Write
+from tests.campaigns.coordination.history import (
+    Change,
+    Copy,
+    History,
+    Loss,
+    Promise,
+    Reading,
+    Selection,
+    Span,
+    Stop,
+    Sweep,
+    Turn,
+    Vacancy,
+    Write,
+)
 from tests.campaigns.coordination.planted import BUGS
 from tests.campaigns.coordination.rounds import steps_of
 from tests.simulation.mutants import fits
@@ -39,7 +53,12 @@ def history() -> History:
         readings=[Reading(8.0, 16, 16, {"data/b": ("2", 13), "data/c": ("0", 3)})],
         promises=[Promise("owned/x", 12, 3.0, 2.0), Promise("owned/x", 14, 5.0, 2.0, is_renewal=True)],
         sweeps=[Sweep(frozenset({"owned/x"}), frozenset({"owned/y"}))],
-        turns=[Turn(1, 30, 1.0, [1.0, 2.0]), Turn(2, 40, 3.0, [3.0, 4.0], has_finished=True)],
+        turns=[
+            Turn(1, 30, 1.0, [1.0, 2.0], clean_up_s=1.0, unwarned_at=1.0, ended_at=2.1),
+            Turn(2, 40, 3.0, [3.0, 4.0], has_finished=True),
+        ],
+        served=[Span(0.0, 200.0)],
+        vacancies=[Vacancy("services/a", Span(5.0, 6.0))],
         faults=Counter(["kill the leader"]),
     )
 
@@ -94,7 +113,9 @@ def test_a_stale_reply_is_found(history):
     assert reporting(history) == {"no_empty_reply_is_stale"}
 
 
-@pytest.mark.parametrize("listed", [{}, {"data/c": ("0", 2)}, {"data/c": ("0", 3), "data/d": ("0", 3)}])
+@pytest.mark.parametrize(
+    "listed", [{}, {"data/c": ("0", 2)}, {"data/c": ("1", None)}, {"data/c": ("0", 3), "data/d": ("0", 3)}]
+)
 def test_a_wrong_list_is_found(history, listed):
     history.copies[0].listed = listed
     assert reporting(history) == {"copies_equal_the_store"}
@@ -144,6 +165,47 @@ def test_tokens_must_grow_even_across_a_restore(history, token):
     history.turns.append(Turn(1, token, 5.0, [5.0]))
     history.restores.append(35)
     assert reporting(history) == {"holders_take_turns"}
+
+
+def test_a_listing_without_revisions_is_compared_by_its_values(history):
+    history.copies[0].listed = {"data/c": ("0", None)}
+    assert reporting(history) == set()
+
+
+def test_a_job_that_is_killed_without_time_to_clean_up_is_found(history):
+    history.turns[0].unwarned_at = 2.0
+    assert reporting(history) == {"stopped_jobs_get_their_time"}
+
+
+@pytest.mark.parametrize(
+    ("served", "is_excused"),
+    [
+        pytest.param([(0, 200)], False, id="no outage"),
+        pytest.param([(0, 90), (95, 200)], False, id="a short outage"),
+        pytest.param([(0, 50), (80, 101)], False, id="long outages at other times"),
+        pytest.param([(0, 90), (97.5, 200)], True, id="half the ttl"),
+        pytest.param([(0, 90), (91, 97), (98, 200)], True, id="two short outages"),
+        pytest.param([(0, 92)], True, id="an outage that never ends"),
+    ],
+)
+def test_only_a_long_outage_excuses_a_stopped_service(history, served, is_excused):
+    history.served = [Span(*one) for one in served]
+    history.stops.append(Stop("services/a", 50, 100.0))
+    assert reporting(history) == (set() if is_excused else {"holders_outlast_short_outages"})
+
+
+@pytest.mark.parametrize(("token", "seen_at", "is_excused"), [(50, 100.0, True), (50, 80.0, False), (70, 100.0, False)])
+def test_a_restore_excuses_only_the_locks_that_it_has_ended(history, token, seen_at, is_excused):
+    history.wipes, history.restores = [90.0], [60]
+    history.stops.append(Stop("services/a", token, seen_at))
+    assert reporting(history) == (set() if is_excused else {"holders_outlast_short_outages"})
+
+
+@pytest.mark.parametrize(("serves_again_at", "found"), [(105, {"free_locks_are_taken"}), (125, set())])
+def test_a_free_lock_must_be_taken_while_the_cluster_serves(history, serves_again_at, found):
+    history.served = [Span(0, 101), Span(serves_again_at, 200)]
+    history.vacancies.append(Vacancy("services/a", Span(100, 130)))
+    assert reporting(history) == found
 
 
 def test_an_error_of_a_client_fails_the_round(history):

@@ -1,6 +1,6 @@
 """Watchers, owners of expiring keys and holders of a lock work on three real nodes, while nodes and holders fail.
 
-    python -m tests.campaigns.coordination [--seed N] [--rounds N] [--short] [--plant BUG] [--directory DIR]
+    python -m tests.campaigns.coordination [--seed N] [--rounds N] [--short [FAULT…]] [--plant BUG] [--directory DIR]
 
 Each round has a new cluster and the next seed, and goes through every fault of `faults.py`. The seed decides the order
 and the pairs of the faults, and the choices of the clients, but not the timing of the processes. Afterwards,
@@ -17,12 +17,14 @@ import shutil
 import sys
 import tempfile
 import time
+from itertools import pairwise
 from pathlib import Path
 
 from tests.acceptance.cluster import ROOT
+from tests.campaigns.coordination.faults import OF_NODES
 from tests.campaigns.coordination.oracles import counts, violations
 from tests.campaigns.coordination.planted import BUGS, tree_with
-from tests.campaigns.coordination.rounds import SHORT, play, steps_of
+from tests.campaigns.coordination.rounds import SHORT, Step, play, steps_of
 
 
 def passes(seed: int, options: argparse.Namespace) -> bool:
@@ -33,8 +35,14 @@ def passes(seed: int, options: argparse.Namespace) -> bool:
     def say(text: object) -> None:
         print(f"seed {seed}, {time.monotonic() - begun:3.0f} s: {text}", flush=True)
 
-    history = play(directory, seed, SHORT if options.short else steps_of(seed), source, say)
+    history = play(
+        directory, seed, steps_of(seed) if options.short is None else [*SHORT, *map(Step, options.short)], source, say
+    )
     say(", ".join(f"{count} {name}" for name, count in counts(history).items()))
+    outages = [later.start - earlier.end for earlier, later in pairwise(history.served)]
+    say(
+        f"the outages took {sum(outages):.1f} s, the longest {max(outages, default=0):.1f} s, and cost {len(history.stops)} locks of services"
+    )
     found = violations(history)
     if not found:
         shutil.rmtree(directory)
@@ -50,7 +58,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first round")
     parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--short", action="store_true", help=f"only one step: {SHORT[0]}")
+    parser.add_argument("--short", nargs="*", choices=OF_NODES, metavar="FAULT", help=f"only {SHORT[0]}; then these faults")
     parser.add_argument("--plant", choices=BUGS, help="run the programs with this bug, which must fail the campaign")
     parser.add_argument("--directory", type=Path, help="where the rounds keep their files")
     options = parser.parse_args()

@@ -6,264 +6,107 @@ import base64
 import itertools
 import json
 import math
-import random
-import threading
 import time
-import traceback
-import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 
-import httpx
-
-from raftctl.errors import ExitCode
-from tests.acceptance.cluster import NO_AUTHORITIES, Cluster, Json, Running
-from tests.campaigns.coordination.history import (
-    DATA,
-    OWNED,
-    Change,
-    Copy,
-    History,
-    Items,
-    Loss,
-    Promise,
-    Reading,
-    Selection,
-    Write,
+from raft_engine.errors import OutcomeUnknown, PreconditionFailed
+from raftctl.keys import Check, Delete, Put
+from tests.acceptance.cluster import Json
+from tests.campaigns.coordination.actors import (
+    NOT_DONE,
+    OUTAGES,
+    Actor,
+    HttpActor,
+    LibraryActor,
+    OtherClusterError,
+    RaftctlActor,
+    once,
+    value_of,
 )
-from tests.polling import DEADLINE_S
+from tests.campaigns.coordination.history import DATA, OWNED, Change, Copy, Items, Loss, Promise, Selection, Write
 
 TTLS_S = (1.0, 1.5, 2.0)
 KEYS = tuple(f"{DATA}{group}/{number}" for group in "ab" for number in range(4))
 BURST = tuple(f"{DATA}burst/{number}" for number in range(400))
 """Three batches with these keys are more than one reply can hold."""
-_TIMEOUT_S = 2
-_ASK_ANOTHER = {421, 503, 504}
-
-
-class EndedError(Exception):
-    """The round is over."""
-
-
-class OtherClusterError(Exception):
-    """The cluster has been replaced, so the outcome of a request remains unknown."""
-
-
-class Actor:
-    """A thread that repeats `act` until it is told to end."""
-
-    def __init__(self, name: str, cluster: Cluster, history: History, seed: int) -> None:
-        self.name = name
-        self.cluster = cluster
-        self.history = history
-        self.dice = random.Random(f"{seed} {name}")
-        self._ending = threading.Event()
-        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
-
-    def act(self) -> None:
-        """Do one piece of work."""
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def end(self) -> None:
-        self._ending.set()
-
-    def join(self) -> None:
-        if self._thread.is_alive():
-            self._thread.join(DEADLINE_S)
-
-    def pause(self, seconds: float) -> None:
-        if self._ending.wait(seconds):
-            raise EndedError
-
-    def _run(self) -> None:
-        try:
-            while not self._ending.is_set():
-                self.act()
-        except EndedError:
-            pass
-        except Exception:
-            self.history.errors.append(f"{self.name}: {traceback.format_exc()}")
-
-
-class RaftctlActor(Actor):
-    """An actor that runs one raftctl after the other.
-
-    Attributes:
-        starting: The lock that guards `running`. A thread that acquires it knows the process of each connection.
-    """
-
-    def __init__(self, *arguments) -> None:
-        super().__init__(*arguments)
-        self.running: Running | None = None
-        self.starting = threading.Lock()
-
-    def launch(self, *words: str) -> Running:
-        with self.starting:
-            self.pause(0)
-            self.running = self.cluster.start_raftctl("--request-timeout", "3s", *words)
-            return self.running
-
-    def outcome(self) -> str:
-        """Wait for the end of raftctl, and return its standard error. Only an outage or a conflict may fail it."""
-        _, errors = self.running.communicate()
-        is_unexpected = self.running.returncode in {ExitCode.BUG, ExitCode.USAGE, ExitCode.CONFIG} or "Traceback" in errors
-        assert not is_unexpected, f"raftctl exits with {self.running.returncode}: {errors}"
-        return errors
-
-    def end(self) -> None:
-        with self.starting:
-            super().end()
-            if self.running is not None:
-                self.running.kill()
-
-
-class HttpActor(Actor):
-    """An actor that sends requests to one of `nodes`, and moves on to the next when that node cannot serve."""
-
-    def __init__(self, *arguments, nodes: Sequence[int] = ()) -> None:
-        super().__init__(*arguments)
-        self.urls = [self.cluster[node].url for node in nodes or self.cluster.nodes]
-        self.cluster_id = ""
-        """The cluster that writes are meant for. Reads name none, so that a watcher must be told of a restore by a gap."""
-        self._at = self.dice.randrange(len(self.urls))
-        self._client = httpx.Client(timeout=2 * _TIMEOUT_S, trust_env=False, verify=NO_AUTHORITIES)
-
-    def join(self) -> None:
-        super().join()
-        self._client.close()
-
-    def move_on(self) -> None:
-        self._at = (self._at + 1) % len(self.urls)
-
-    def attempt(self, method: str, path: str, *statuses: int, query: Json, **options) -> httpx.Response | None:
-        """Send a request once. Return the reply, which has status 200 or one of `statuses`, or None if the node failed."""
-        if self.dice.random() < 0.1:
-            self.move_on()
-        try:
-            params = query | {"timeout": f"{_TIMEOUT_S}s"}
-            reply = self._client.request(method, self.urls[self._at] + path, params=params, **options)
-        except httpx.TransportError:
-            reply = None
-        if reply is not None and reply.status_code in {200, *statuses}:
-            return reply
-        if reply is not None and reply.status_code not in _ASK_ANOTHER:
-            if reply.json()["code"] == "other_cluster":
-                self.cluster_id = ""
-                raise OtherClusterError
-            raise AssertionError(f"{method} {reply.url}: {reply.status_code} {reply.text}")
-        self.move_on()
-        self.pause(0.1)
-        return None
-
-    def read(self, path: str, *statuses: int, **query: object) -> httpx.Response:
-        while (reply := self.attempt("GET", path, *statuses, query=query)) is None:
-            pass
-        return reply
-
-    def attempt_write(self, method: str, path: str, headers: Json, ttl_s: float = math.inf, **body) -> httpx.Response | None:
-        self.cluster_id = self.cluster_id or self.read("/v1/changes").headers["x-raft-cluster"]
-        query = {"forward": "proxy"} | ({} if ttl_s == math.inf else {"ttl": f"{ttl_s * 1000:.0f}ms"})
-        return self.attempt(method, path, 412, query=query, headers=headers | {"x-raft-cluster": self.cluster_id}, **body)
-
-    def write(self, *arguments, **options) -> httpx.Response:
-        """Repeat a write until it is applied or refused."""
-        while (reply := self.attempt_write(*arguments, **options)) is None:
-            pass
-        return reply
-
-    def revision(self) -> int:
-        return self.read("/v1/changes").json()["upto_revision"]
-
-    def items(self, selection: Selection) -> Items:
-        found: Items = {}
-        following = {}
-        while True:
-            page = self.read("/v1/kv", prefix=selection.start, **following).json()
-            found |= {one["key"]: (_value_of(one), one["revision"]) for one in page["items"] if selection.has(one["key"])}
-            if page["next"] is None:
-                return {key: item for key, item in found.items() if not key.startswith("raftctl/ttl")}
-            following = {"after": page["next"]}
-
-    def reading(self) -> Reading:
-        begun_at, earliest = time.monotonic(), self.revision()
-        items = self.items(Selection(""))
-        return Reading(begun_at, earliest, self.revision(), items)
-
-
-def _value_of(item: Json) -> str | None:
-    return None if item.get("op") == "delete" else base64.b64decode(item["value_base64"]).decode()
 
 
 def _change_of(item: Json) -> Change:
-    return Change(item["revision"], item["key"], _value_of(item), time.monotonic())
+    return Change(item["revision"], item["key"], value_of(item), time.monotonic())
 
 
-def once() -> dict[str, str]:
-    """Return the header with which a write takes effect only once."""
-    return {"idempotency-key": uuid.uuid4().hex}
-
-
-class Writer(HttpActor):
+class Writer(Actor):
     """Puts and deletes a few permanent keys. No two puts have the same value."""
 
-    def __init__(self, *arguments) -> None:
-        super().__init__(*arguments)
-        self._values = (f"{self.name}: {number}" for number in itertools.count())
+    def __init__(self, *arguments, **options) -> None:
+        super().__init__(*arguments, **options)
+        self.values = (f"{self.name}: {number}" for number in itertools.count())
+
+    def begin(self, operations: list[tuple[str, str | None]]) -> Write:
+        write = Write(dict(operations))
+        self.history.writes.append(write)
+        return write
+
+    def confirm(self, write: Write, revision: int) -> None:
+        write.confirmed_at = time.monotonic()
+        write.revision = revision
+
+
+class LibraryWriter(Writer, LibraryActor):
+    """Leaves the retries to the client, and believes an error which says that nothing was written."""
 
     def act(self) -> None:
         self.pause(self.dice.uniform(0, 0.15))
-        kinds = {self._plain_put: 80, self._batch: 80, self._repeated_batch: 20, self._refused_batch: 20, self._burst: 1}
-        try:
-            self.dice.choices(list(kinds), list(kinds.values()))[0]()
-        except OtherClusterError:
-            return
+        kinds = {self._put: 40, self._batch: 80, self._refused_batch: 20, self._burst: 1}
+        self.dice.choices(list(kinds), list(kinds.values()))[0]()
 
-    def _plain_put(self) -> None:
-        """Nodes apply a put without headers on a path of its own. It cannot be repeated safely."""
-        key, value = self.dice.choice(KEYS), next(self._values)
-        write = self._begin([(key, value)])
-        if reply := self.attempt_write("PUT", f"/v1/kv/{key}", {}, content=value):
-            self._decide(write, reply)
+    def _put(self) -> None:
+        key, value = self.dice.choice(KEYS), next(self.values)
+        self._record([(key, value)], lambda: self.keys.put(key, value))
 
-    def _batch(self) -> None:
-        self._send(self._operations())
-
-    def _repeated_batch(self) -> None:
-        self._send(self._operations(), times=2)
+    def _batch(self, *checks: Check) -> None:
+        keys = self.dice.choices(KEYS, k=self.dice.randint(1, 4))  # a key may occur twice
+        self._send([(key, next(self.values) if self.dice.random() < 0.7 else None) for key in keys], *checks)
 
     def _refused_batch(self) -> None:
-        self._send(self._operations(), {"op": "check", "key": f"{DATA}absent", "revision": 1})
+        self._batch(Check(f"{DATA}absent", 1))
 
     def _burst(self) -> None:
         for _ in range(4):
             self._send([(key, None) for key in BURST])
 
-    def _operations(self) -> list[tuple[str, str | None]]:
-        keys = self.dice.choices(KEYS, k=self.dice.randint(1, 4))  # a key may occur twice
-        return [(key, next(self._values) if self.dice.random() < 0.7 else None) for key in keys]
+    def _send(self, operations: list[tuple[str, str | None]], *checks: Check) -> None:
+        batch = [Put(key, value) if value else Delete(key) for key, value in operations]
+        self._record(operations, lambda: self.keys.batch([*batch, *checks]))
 
-    def _send(self, operations: list[tuple[str, str | None]], *checks: Json, times: int = 1) -> None:
-        ops = [
-            {"op": "put", "key": key, "value_base64": base64.b64encode(value.encode()).decode()}
-            if value
-            else {"op": "delete", "key": key}
-            for key, value in operations
-        ]
-        write, headers = self._begin(operations), once()
-        for _ in range(times):
-            self._decide(write, self.write("POST", "/v1/kv", headers, json={"ops": [*ops, *checks]}))
+    def _record(self, operations: list[tuple[str, str | None]], call: Callable[[], object]) -> None:
+        write, wipes = self.begin(operations), len(self.history.wipes)
+        try:
+            self.confirm(write, self.result(call()))
+        except OutcomeUnknown:
+            return
+        except (PreconditionFailed, *NOT_DONE):
+            write.is_refused = True
+        if len(self.history.wipes) > wipes:  # the lost cluster may have applied the write too
+            self.begin(operations)
 
-    def _begin(self, operations: list[tuple[str, str | None]]) -> Write:
-        write = Write(dict(operations))
-        self.history.writes.append(write)
-        return write
 
-    def _decide(self, write: Write, reply: httpx.Response) -> None:
-        write.is_refused = reply.status_code == 412
-        if not write.is_refused and write.revision is None:
-            write.confirmed_at = time.monotonic()
-            write.revision = reply.json()["revision"]
+class HttpWriter(Writer, HttpActor):
+    """Sends puts without an idempotency key, which nodes apply on a path of their own, and repeats confirmed batches."""
+
+    def act(self) -> None:
+        self.pause(self.dice.uniform(0, 0.3))
+        key, value = self.dice.choice(KEYS), next(self.values)
+        write = self.begin([(key, value)])
+        with suppress(OtherClusterError):
+            if self.dice.random() < 0.3:
+                batch = {"ops": [{"op": "put", "key": key, "value_base64": base64.b64encode(value.encode()).decode()}]}
+                headers = once()
+                self.confirm(write, self.write("POST", "/v1/kv", headers, json=batch).json()["revision"])
+                self.write("POST", "/v1/kv", headers, json=batch)
+            elif reply := self.attempt_write("PUT", f"/v1/kv/{key}", {}, content=value):
+                self.confirm(write, reply.json()["revision"])
 
 
 class Owner(HttpActor):
@@ -316,7 +159,7 @@ class Owner(HttpActor):
 class Watcher(HttpActor):
     """Keeps a copy with `/v1/changes`, and starts over when none of its nodes has the changes. It sometimes lags."""
 
-    def __init__(self, *arguments, selection: Selection, nodes: Sequence[int] = ()) -> None:
+    def __init__(self, *arguments, selection: Selection, nodes: Sequence[int]) -> None:
         super().__init__(*arguments, nodes=nodes)
         self.selection = selection
         self.copy: Copy | None = None
@@ -350,6 +193,39 @@ class Watcher(HttpActor):
         if not changes:
             copy.empty_replies.append((sent_at, upto))
         return True
+
+
+class Follower(LibraryActor):
+    """Keeps a copy with the client's `follow`, which must never end once it has begun. It sometimes lags."""
+
+    def __init__(self, *arguments, prefix: str, **options) -> None:
+        super().__init__(*arguments, **options)
+        self.prefix = prefix
+        self.copy: Copy | None = None
+        self._updates = self.keys.follow(prefix)
+        self._values: dict[str, bytes | None] = {}
+
+    def act(self) -> None:
+        self.pause(self.dice.choices([0, 0.1, 1], [80, 19, 1])[0])
+        with suppress(*(OUTAGES if self.copy is None else ())):
+            self._record(self.result(anext(self._updates) if self.is_async else next(self._updates)))
+
+    def _record(self, update) -> None:
+        seen_at = time.monotonic()
+        if update.started_over:
+            self.copy.has_met_gap = True
+        if self.copy is None or update.started_over:
+            self._values = dict(update.values)
+            listed = {key: (value.decode(), None) for key, value in update.values.items()}
+            self.copy = Copy(self.name, Selection(self.prefix), listed, seen_at, update.revision, update.revision)
+            self.history.copies.append(self.copy)
+        for one in update.changes:
+            self._values[one.key] = one.value
+            self.copy.changes.append(
+                Change(one.revision, one.key, None if one.value is None else one.value.decode(), seen_at)
+            )
+        self.copy.upto = update.revision
+        assert update.values == {key: value for key, value in self._values.items() if value is not None}, update
 
 
 class CommandWatcher(RaftctlActor):

@@ -12,11 +12,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
+from typing import NamedTuple
 
 from raftctl.errors import ExitCode
 from tests.acceptance.cluster import Node
-from tests.acceptance.rejoining import SURE
-from tests.campaigns.coordination.holders import Job
+from tests.acceptance.peer_links import NO_NODE
+from tests.campaigns.coordination.holders import ASYNCIO, COMMAND, THREADS, Job
 from tests.campaigns.coordination.stage import Stage
 from tests.polling import wait_until
 
@@ -46,6 +47,7 @@ def _endure(stage: Stage, lost: list[Node]) -> None:
     """Let the cluster work without some nodes. An outage may outlast the ttl of every key and lock."""
     if len(lost) == 1:
         stage.await_progress()
+        stage.try_services()
     time.sleep(stage.dice.uniform(0, 2 if len(lost) == 1 else 6))
 
 
@@ -123,7 +125,7 @@ def _operate(stage: Stage, *words: str) -> None:
 
 def rebuild(choose: Callable[[Stage], list[Node]], stage: Stage) -> None:
     (node,) = choose(stage)
-    _operate(stage, "rejoin-node", str(node.node_id), *SURE)
+    _operate(stage, "rejoin-node", str(node.node_id), "--yes", "--confirm", stage.cluster.name)
 
 
 def restore(stage: Stage) -> None:
@@ -132,10 +134,11 @@ def restore(stage: Stage) -> None:
     stage.sweep()  # the restore removes the evidence
     _operate(stage, "backup", "save", "last.raftbackup")
     stage.holders.await_turns(2)
-    members = [f"--member={node}={','.join(stage.addresses(node).values())}" for node in cluster.nodes]
+    members = [f"--member={node}={','.join(cluster.addresses(node).values())}" for node in cluster.nodes]
     with stage.holders.staying() as job:
         for node in cluster:
             node.kill()
+        stage.history.wipes.append(time.monotonic())
         cluster.remove_data()
         cluster.start()
         _operate(stage, "backup", "restore", "last.raftbackup", *members, "--yes")
@@ -167,6 +170,7 @@ OF_NODES: dict[str, Callable[[Stage], None]] = {
     "rebuild the leader": partial(rebuild, _leader),
     "rebuild a follower": partial(rebuild, _follower),
     "restore a backup": restore,
+    "renew the credentials": lambda stage: stage.cluster.renew_credentials(),
 }
 
 # -- holders ---------------------------------------------------------------------------------------
@@ -194,23 +198,40 @@ def _frozen(pid: int) -> Iterator[None]:
 
 @contextmanager
 def _cut_off_holder(stage: Stage, job: Job, *, requests_arrive: bool = False) -> Iterator[None]:
-    replies = [(node, job.holder.number) for node in stage.cluster.nodes]
-    stage.client_links.cut(replies if requests_arrive else [*replies, *(way[::-1] for way in replies)])
-    yield
-    stage.client_links.heal()
+    replies, routes = (job.holder.route, NO_NODE), stage.cluster.routes
+    routes.cut([replies] if requests_arrive else [replies, replies[::-1]])
+    try:
+        yield
+    finally:
+        routes.heal()
+
+
+def _killed_guard(_stage: Stage, job: Job) -> AbstractContextManager[None]:
+    job.turn.clean_up_s = 0.0
+    return _killed(job.guard)
 
 
 @contextmanager
 def _cut_off_with_frozen_guard(stage: Stage, job: Job) -> Iterator[None]:
+    job.turn.clean_up_s = 0.0
     with _frozen(job.guard), _cut_off_holder(stage, job):
         yield
 
 
-OF_HOLDERS: dict[str, Callable[[Stage, Job], AbstractContextManager[None]]] = {
-    "kill the holder": lambda _stage, job: _killed(job.holder.running.pid),
-    "kill the guard": lambda _stage, job: _killed(job.guard),
-    "freeze the holder": lambda _stage, job: _frozen(job.holder.running.pid),
-    "cut off the holder": _cut_off_holder,
-    "hold back the holder's replies": partial(_cut_off_holder, requests_arrive=True),
-    "cut off the holder and freeze its guard": _cut_off_with_frozen_guard,
+class HolderFault(NamedTuple):
+    """A fault, and the kind of holder that suffers it."""
+
+    inflicted: Callable[[Stage, Job], AbstractContextManager[None]]
+    kind: str = COMMAND
+
+
+OF_HOLDERS = {
+    "kill the holder": HolderFault(lambda _stage, job: _killed(job.holder.running.pid)),
+    "kill the guard": HolderFault(_killed_guard),
+    "freeze the holder": HolderFault(lambda _stage, job: _frozen(job.holder.running.pid)),
+    "cut off the holder": HolderFault(_cut_off_holder),
+    "cut off the holder with threads": HolderFault(_cut_off_holder, THREADS),
+    "cut off the holder with asyncio": HolderFault(_cut_off_holder, ASYNCIO),
+    "hold back the holder's replies": HolderFault(partial(_cut_off_holder, requests_arrive=True)),
+    "cut off the holder and freeze its guard": HolderFault(_cut_off_with_frozen_guard),
 }

@@ -12,11 +12,13 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-DATA, OWNED, LOCK = "data/", "owned/", "jobs/lock"
-"""The prefix of the writers' keys, that of the owners' keys, and the key of the lock."""
+DATA, OWNED, SERVICES, JOBS = PREFIXES = ("data/", "owned/", "services/", "jobs/")
+"""The prefixes of the writers, the owners, the services and the holders."""
+LOCK = f"{JOBS}lock"
+SERVICE_TTL_S = 15.0
 
-Items = dict[str, tuple[str, int]]
-"""The value and the revision of each key."""
+Items = dict[str, tuple[str, int | None]]
+"""The value and the revision of each key. The listing of `follow` has no revisions."""
 
 
 @dataclass
@@ -107,11 +109,14 @@ class Sweep(NamedTuple):
 
 @dataclass
 class Turn:
-    """One run of the command under the lock.
+    """One run of a job under the lock.
 
     Attributes:
         beats: Times at which the command ran, although its guard was not waiting for a processor.
         has_finished: Whether the command came to its own end.
+        clean_up_s: The time that the job is owed after SIGTERM. Only a command with an unharmed guard is owed any.
+        unwarned_at: The last beat before SIGTERM.
+        ended_at: When the job was seen to have ended, if the round has looked.
     """
 
     holder: int
@@ -119,6 +124,31 @@ class Turn:
     begun_at: float
     beats: list[float] = field(default_factory=list)
     has_finished: bool = False
+    clean_up_s: float = 0.0
+    unwarned_at: float = 0.0
+    ended_at: float = 0.0
+
+
+class Span(NamedTuple):
+    """A stretch of time."""
+
+    start: float
+    end: float
+
+
+class Stop(NamedTuple):
+    """A service was stopped, because its lock counted as lost."""
+
+    key: str
+    token: int
+    seen_at: float
+
+
+class Vacancy(NamedTuple):
+    """The lock of a service was free for at least this span, while an instance was waiting for it."""
+
+    key: str
+    span: Span
 
 
 @dataclass
@@ -127,6 +157,8 @@ class History:
 
     Attributes:
         dead: The expiring keys that their owners have abandoned.
+        served: The spans in which every probe was confirmed promptly, in order. All other time is an outage.
+        wipes: For each restore, when the old cluster had been killed.
         restores: For each restore, a revision above those of the old cluster, and below those of the new one.
         errors: The replies and exit codes that the manual does not allow, and the failures of the round itself.
     """
@@ -139,12 +171,26 @@ class History:
     dead: list[str] = field(default_factory=list)
     sweeps: list[Sweep] = field(default_factory=list)
     turns: list[Turn] = field(default_factory=list)
+    served: list[Span] = field(default_factory=list)
+    stops: list[Stop] = field(default_factory=list)
+    vacancies: list[Vacancy] = field(default_factory=list)
+    wipes: list[float] = field(default_factory=list)
     restores: list[int] = field(default_factory=list)
     faults: Counter[str] = field(default_factory=Counter)
     errors: list[str] = field(default_factory=list)
 
     def are_of_one_cluster(self, revision: int, other: int) -> bool:
         return bisect_left(self.restores, revision) == bisect_left(self.restores, other)
+
+    def outage_s(self, span: Span) -> float:
+        """Return the time from the first to the last moment of `span` at which the cluster did not serve."""
+        first = next((one.end for one in self.served if one.start <= span.start <= one.end), span.start)
+        last = next((one.start for one in self.served if one.start <= span.end <= one.end), span.end)
+        return max(0.0, last - first)
+
+    def served_s(self, span: Span) -> float:
+        """Return the longest time within `span` for which the cluster served without a break."""
+        return max([0.0, *(min(one.end, span.end) - max(one.start, span.start) for one in self.served)])
 
     def expiries(self) -> list[Change]:
         """Return each deletion of an owner's key that a watcher has seen. No client deletes those keys."""

@@ -1,7 +1,7 @@
-"""The command that runs under the lock: `job.py DIRECTORY HOLDER SECONDS`. Only SIGKILL stops it.
+"""The program that runs under the lock: `job.py DIRECTORY HOLDER TTL SECONDS GUARD`. Only SIGKILL stops it.
 
-It appends a line to DIRECTORY/beats many times a second. If it finds the file DIRECTORY/stay when its time is up, it
-renames the file to `stay.PID`, and runs for as long as that file exists.
+It appends a line to DIRECTORY/beats many times a second. If it finds the file DIRECTORY/stay-command when its time is up,
+it renames the file to `stay.TOKEN`, and runs for as long as that file exists.
 
 The lock does not protect against a guard that gets no processor. So each beat says whether the guard was waiting for
 one. The job reads the time first, and then the guard's state. A guard that sleeps after its time to kill is at fault,
@@ -50,26 +50,28 @@ class Supervisor:
         return False
 
 
-def main(directory: Path, holder: str, seconds: float) -> None:
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+def main(directory: Path, holder: str, ttl_s: str, seconds: float, guard_pid: int) -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
     token = os.environ["RAFTCTL_LOCK_REVISION"]
-    guard = Supervisor(os.getppid())
+    guard = Supervisor(guard_pid)
     raftctl = Supervisor(int(_fields(guard.path)[1]))
     beats = os.open(directory / "beats", os.O_WRONLY | os.O_APPEND)
 
     def beat(kind: str = "runs") -> None:
         now = time.monotonic()
         is_excused = (raftctl if guard.is_frozen() else guard).is_starved()
-        os.write(beats, f"{os.getpid()} {guard.path.name} {holder} {token} {now} {is_excused:d} {kind}\n".encode())
+        if kind == "runs" and signal.SIGTERM in signal.sigpending():
+            kind = "cleans"
+        os.write(beats, f"{os.getpid()} {guard.path.name} {holder} {ttl_s} {token} {now} {is_excused:d} {kind}\n".encode())
 
     beat()
     ends_at = time.monotonic() + seconds
     while time.monotonic() < ends_at:
         time.sleep(BEAT_S)
         beat()
-    stay = directory / f"stay.{os.getpid()}"
+    stay = directory / f"stay.{token}"
     with suppress(FileNotFoundError):
-        (directory / "stay").rename(stay)
+        (directory / "stay-command").rename(stay)
     while stay.exists():
         beat()
         time.sleep(BEAT_S)
@@ -77,4 +79,4 @@ def main(directory: Path, holder: str, seconds: float) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2], float(sys.argv[3]))
+    main(Path(sys.argv[1]), sys.argv[2], sys.argv[3], float(sys.argv[4]), int(sys.argv[5]))

@@ -1,6 +1,7 @@
 """Judges the history of a round. Each oracle yields a sentence for each broken promise.
 
-No oracle asks how long something took. A slow machine can hide a bug from an oracle, but cannot make it report one.
+A slow machine can hide a bug from an oracle, but must not make it report one. So the oracles of progress count only the
+time in which a probe was served promptly, and no other oracle has an upper limit for a duration.
 """
 
 from __future__ import annotations
@@ -11,9 +12,16 @@ from collections.abc import Iterator
 from itertools import accumulate, combinations, pairwise
 from operator import attrgetter
 
-from tests.campaigns.coordination.history import DATA, Copy, History, Reading, Selection
+from tests.campaigns.coordination.history import DATA, SERVICE_TTL_S, Copy, History, Reading, Selection, Span, Turn
 
 Values = dict[str, str | None]
+
+SOON_S = 20.0
+"""A waiter may have to sit out one long poll at a node that hangs."""
+_RETRY_S = 1.5
+"""After an outage, a holder needs time for a pause, a new connection and a renewal."""
+_TIMER_S = 0.3
+"""A guard may still sleep for a moment after its timer is due."""
 
 # -- watchers --------------------------------------------------------------------------------------
 
@@ -86,7 +94,8 @@ def copies_equal_the_store(history: History) -> Iterator[str]:
             elif revision <= reading.latest:
                 states[key].append(state)
         for key in sorted(states.keys() | filter(copy.selection.has, reading.items)):
-            if (stored := reading.items.get(key)) not in states[key]:
+            stored = reading.items.get(key)
+            if stored not in states[key] and not (stored and (stored[0], None) in states[key]):
                 yield f"{copy.watcher} has {states[key]} for {key} near revision {reading.latest}, but the store {stored}"
 
 
@@ -146,11 +155,41 @@ def holders_take_turns(history: History) -> Iterator[str]:
             yield f"the holders of {lower.token} and {higher.token} overlap by {lower.beats[-1] - higher.begun_at:.3f} s"
 
 
+def stopped_jobs_get_their_time(history: History) -> Iterator[str]:
+    """A guard that slept while the job had no SIGTERM still owed the job all its time."""
+    for turn in _killed(history):
+        if (given_s := turn.ended_at - turn.unwarned_at) < turn.clean_up_s - _TIMER_S:
+            yield f"the job of {turn.token} got at most {given_s:.3f} s of its {turn.clean_up_s:g} s after SIGTERM"
+
+
+def _killed(history: History) -> list[Turn]:
+    return [turn for turn in history.turns if turn.clean_up_s and turn.ended_at and not turn.has_finished]
+
+
+# -- progress --------------------------------------------------------------------------------------
+
+
+def holders_outlast_short_outages(history: History) -> Iterator[str]:
+    """All outages in the ttl before a stop count as one, because a holder may have missed the time between them."""
+    for key, token, seen_at in history.stops:
+        is_wiped = bisect_left(history.wipes, seen_at) > bisect_left(history.restores, token)
+        outage_s = history.outage_s(Span(seen_at - SERVICE_TTL_S, seen_at))
+        if outage_s + _RETRY_S < SERVICE_TTL_S / 2 and not is_wiped:
+            yield f"the holder of {key} was stopped at {seen_at:.3f}, after an outage of only {outage_s:.1f} s"
+
+
+def free_locks_are_taken(history: History) -> Iterator[str]:
+    for key, span in history.vacancies:
+        if (served_s := history.served_s(span)) > SOON_S:
+            yield f"a waiter left {key} free, although the cluster served for {served_s:.1f} s"
+
+
 # -- the whole round -------------------------------------------------------------------------------
 
 ORACLES = (
     *(changes_come_once_and_in_order, no_confirmed_write_is_skipped, no_change_is_invented, watchers_agree),
     *(no_empty_reply_is_stale, copies_equal_the_store, no_key_goes_early, dead_owners_keys_go, holders_take_turns),
+    *(stopped_jobs_get_their_time, holders_outlast_short_outages, free_locks_are_taken),
 )
 
 
@@ -166,7 +205,9 @@ def counts(history: History) -> dict[str, int]:
         "expiries": len({(one.revision, one.key) for one in history.expiries()}),
         "dead owners": len({key for sweep in history.sweeps for key in sweep.dead}),
         "handovers": sum(one.holder != following.holder for one, following in pairwise(turns)),
-        "stopped commands": sum(not one.has_finished for one in turns[:-1]),
+        "stopped commands": len(_killed(history)),
+        "takeovers": len(history.vacancies),
+        "spans without an outage": len(history.served),
     }
 
 

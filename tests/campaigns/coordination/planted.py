@@ -12,6 +12,15 @@ from pathlib import Path
 from tests.simulation.known_bugs import Edit, Mutant, bug
 from tests.simulation.mutants import ROOT, changed, source_file
 
+
+def _insisting_on_the_leader(when: str) -> tuple[Edit, ...]:
+    """Return the edits with which some requests name the first leader that the client has heard of."""
+    heard, sent = "        self.endpoints.note_answer(url)\n", "        headers |= request.headers\n"
+    remember = '        self.leader = getattr(self, "leader", None) or reply.headers.get("x-raft-leader", "").lstrip("0")\n'
+    insist = f'        if getattr(self, "leader", None) and {when}:\n            headers["x-raft-node"] = self.leader\n'
+    return Edit("raftctl.keys.calls", heard, heard + remember), Edit("raftctl.keys.calls", sent, sent + insist)
+
+
 _BUGS = (
     bug(
         "skips_a_change",
@@ -51,8 +60,45 @@ _BUGS = (
         (Edit("raftctl.actions.lock_guard", "KILL_AT: Final = 0.9", "KILL_AT: Final = 900"),),
         "holders_take_turns",
     ),
+    Mutant(
+        "script_gets_no_time",
+        "when a script dies of SIGTERM, its program is killed before it can clean up",
+        (Edit("raftctl.actions.lock_guard", "_Deadlines(kill_at=now() + self._clean_up_s)", "_Deadlines(kill_at=0.0)"),),
+        "stopped_jobs_get_their_time",
+    ),
+    Mutant(
+        "holder_insists_on_the_leader",
+        "behind a balancer, a dead leader costs the lock",
+        _insisting_on_the_leader('request.method == "PATCH"'),
+        "holders_outlast_short_outages",
+    ),
+    Mutant(
+        "waiter_insists_on_the_leader",
+        "behind a balancer, a dead leader keeps a waiter from a free lock",
+        _insisting_on_the_leader('request.wait_s and request.path.startswith("/v1/kv/")'),
+        "free_locks_are_taken",
+    ),
+    Mutant(
+        "keeps_its_certificate",
+        "a holder does not use its new certificate, and loses the lock with the old one",
+        (Edit("raftctl.client.access", "        self.tls.refresh()\n", ""),),
+        "holders_outlast_short_outages",
+    ),
+    Mutant(
+        "keeps_its_token",
+        "a holder does not use its new token, and loses the lock with the old one",
+        (Edit("raftctl.client.access", "        self.token.refresh()\n", ""),),
+        "holders_outlast_short_outages",
+    ),
 )
 BUGS = {one.name: one for one in _BUGS}
+NEEDED_FAULT = {
+    "holder_insists_on_the_leader": "kill the leader",
+    "waiter_insists_on_the_leader": "kill the leader",
+    "keeps_its_certificate": "renew the credentials",
+    "keeps_its_token": "renew the credentials",
+}
+"""The fault that shows a bug, if the short round does not."""
 
 
 def tree_with(mutant: Mutant, directory: Path) -> Path:

@@ -47,10 +47,12 @@ def play(
         with stage.running():
             stage.compare()
             for step in steps:
+                stage.await_services()
                 announce(step)
                 _take(stage, step)
                 history.faults.update(filter(None, step))
                 stage.cluster.healthy()
+                stage.try_services()
                 stage.compare()
             stage.sweep()
     except AssertionError:
@@ -62,6 +64,7 @@ def _take(stage: Stage, step: Step) -> None:
     if step.of_holder is None:
         OF_NODES[step.of_nodes](stage)
         return
-    with stage.holders.staying() as job, OF_HOLDERS[step.of_holder](stage, job):
+    fault = OF_HOLDERS[step.of_holder]
+    with stage.holders.staying(fault.kind) as job, fault.inflicted(stage, job):
         OF_NODES[step.of_nodes](stage)
         stage.holders.await_successor(job)

@@ -1,33 +1,33 @@
-"""Three real nodes, their links and their clients, and the events that a round waits for."""
+"""The deployment with all its clients, and the events that a round waits for."""
 
 from __future__ import annotations
 
 import random
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from tests.acceptance.cluster import CALM, ROOT, Cluster
-from tests.acceptance.peer_links import Linked, PeerLinks
-from tests.campaigns.coordination.clients import KEYS, TTLS_S, CommandWatcher, HttpActor, Owner, Watcher, Writer, once
-from tests.campaigns.coordination.history import DATA, OWNED, History, Selection, Sweep
-from tests.campaigns.coordination.holders import ClientLinks, Holders
+from raft_engine.common.ttl_keys import record_key
+from raftctl.keys import AsyncKeys, Keys
+from tests.acceptance.cluster import ROOT
+from tests.campaigns.coordination.actors import HttpActor, once
+from tests.campaigns.coordination.clients import (
+    KEYS,
+    TTLS_S,
+    CommandWatcher,
+    Follower,
+    HttpWriter,
+    LibraryWriter,
+    Owner,
+    Watcher,
+)
+from tests.campaigns.coordination.deployment import Deployment
+from tests.campaigns.coordination.history import DATA, OWNED, SERVICES, History, Selection, Span, Sweep, Vacancy
+from tests.campaigns.coordination.holders import Holders
+from tests.campaigns.coordination.oracles import SOON_S, free_locks_are_taken, holders_outlast_short_outages
+from tests.campaigns.coordination.services import Probe, Registrant, instances
 from tests.polling import DEADLINE_S, NotSoError, wait_until
-
-
-class SourceCluster(Cluster):
-    """A cluster whose nodes, holders and watchers run the programs of the tree `source`."""
-
-    def __init__(self, directory: Path, source: Path) -> None:
-        super().__init__(directory, **CALM)
-        self._source = source
-        self.fork_nodes()
-        for node in self:
-            node.source = source
-
-    def environment(self, **more: str) -> dict[str, str]:
-        return super().environment(PYTHONPATH=str(self._source), **more)
 
 
 class Inspector(HttpActor):
@@ -42,6 +42,11 @@ class Inspector(HttpActor):
             raise NotSoError(f"no node has served a request for {DEADLINE_S:g} s")
         return reply
 
+    def is_renewed(self, key: str, after: int) -> bool:
+        """Return whether an expiring key was written or renewed after this revision."""
+        records = self.read("/v1/kv", prefix=record_key(key.encode()).decode()).json()["items"]
+        return any(record["revision"] > after for record in records)
+
 
 class Stage:
     """What the faults act on."""
@@ -49,53 +54,37 @@ class Stage:
     def __init__(self, directory: Path, history: History, seed: int, source: Path = ROOT) -> None:
         self.history = history
         self.dice = random.Random(f"{seed} faults")
-        self.cluster = cluster = SourceCluster(directory, source)
-        self.holders = Holders(cluster, history, seed)
-        self.peers = Linked(cluster, PeerLinks({node.node_id: node.raft_port for node in cluster}))
-        self.client_links = ClientLinks(cluster, self.holders)
-        common = (cluster, history, seed)
-        self._inspector = Inspector("inspector", *common)
-        self.watcher_at = {
-            node: Watcher(f"the watcher at node {node}", *common, selection=Selection(""), nodes=[node])
-            for node in cluster.nodes
-        }
+        self.cluster = cluster = Deployment(directory, source)
+        self.peers = cluster.peers
+        common, nodes = (cluster, history, seed), list(cluster.nodes)
+        self.holders = Holders(*common)
+        self._inspector = Inspector("inspector", *common, nodes=nodes)
+        self._instances = instances(*common)
+        self._registrants = [
+            Registrant(f"the registrant with {form.__name__}", *common, form=form) for form in (Keys, AsyncKeys)
+        ]
         self._watchers = [
-            *self.watcher_at.values(),
-            Watcher("the watcher of the owners", *common, selection=Selection(OWNED)),
-            Watcher("the watcher of a prefix", *common, selection=Selection(f"{DATA}a/")),
-            Watcher("the watcher of a key", *common, selection=Selection(KEYS[-1], is_prefix=False)),
+            *(Watcher(f"the watcher at node {node}", *common, selection=Selection(""), nodes=[node]) for node in nodes),
+            Watcher("the watcher of a key", *common, selection=Selection(KEYS[-1], is_prefix=False), nodes=nodes),
+            Follower("the follower with Keys", *common, prefix=OWNED, form=Keys),
+            Follower("the follower with AsyncKeys", *common, prefix=f"{DATA}a/", form=AsyncKeys),
             CommandWatcher("kv watch", *common),
         ]
         self._actors = [
-            *self._watchers,
-            *self.holders.by_number.values(),
-            *(Writer(f"writer {number}", *common) for number in range(2)),
+            *(*self._watchers, *self.holders.by_route.values(), *self._instances, *self._registrants),
+            *(LibraryWriter(f"the writer with {form.__name__}", *common, form=form) for form in (Keys, AsyncKeys)),
+            HttpWriter("the writer over HTTP", *common, nodes=nodes),
             *(Owner(f"owner {number}", *common) for number in range(5)),
+            Probe("the probe", *common),
         ]
-
-    def addresses(self, node: int) -> dict[str, str]:
-        """Return the addresses of a node's proxies."""
-        return {
-            "raft": f"127.0.0.1:{self.peers.links.ports[node]}",
-            "management": f"http://127.0.0.1:{self.client_links.ports[node]}",
-        }
 
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run the nodes and the clients. When the block has ended, no process is left and the history is complete."""
-        cluster = self.cluster
-        context = cluster.config.read_text("utf-8")
-        for node in cluster:
-            context = context.replace(node.url, self.addresses(node.node_id)["management"])
-        cluster.config.write_text(context, "utf-8")
-        with ExitStack() as stack:
+        with self.cluster.running(), ExitStack() as stack:
             stack.callback(self.holders.turns)
             for actor in (self._inspector, *self._actors):
                 stack.callback(actor.join)
-            stack.enter_context(closing(self.peers.links))
-            stack.enter_context(closing(self.client_links))
-            stack.callback(cluster.end)
-            cluster.begin({str(node): self.addresses(node) for node in cluster.nodes})
             for actor in self._actors:
                 stack.callback(actor.end)
                 actor.start()
@@ -103,8 +92,12 @@ class Stage:
 
     def wait_until(self, attempt: Callable[[], object], what: str) -> None:
         """Wait for the clients, unless one of them has failed."""
-        wait_until(lambda: self.history.errors or attempt(), what, pause_max_s=0.1)
-        assert not self.history.errors, f"a client has failed before {what}"
+        wait_until(lambda: self._has_failed() or attempt(), what, pause_max_s=0.1)
+        assert not self._has_failed(), f"a client has failed before {what}"
+
+    def _has_failed(self) -> bool:
+        history = self.history
+        return any([*history.errors, *holders_outlast_short_outages(history), *free_locks_are_taken(history)])
 
     def await_progress(self) -> None:
         """Wait until writes that begin from now on are confirmed, and another key has expired."""
@@ -112,6 +105,51 @@ class Stage:
         first_write, expired = len(history.writes), {one.key for one in history.expiries()}
         self.wait_until(lambda: sum(bool(one.revision) for one in history.writes[first_write:]) >= 10, "writes succeed")
         self.wait_until(lambda: {one.key for one in history.expiries()} - expired, "a key expires")
+
+    def await_services(self) -> None:
+        self.wait_until(lambda: all(one.has_started for one in self._instances), "each instance runs or waits")
+
+    def try_services(self) -> None:
+        """Wait until each running service has renewed or lost its lock, and then let its other instance take over."""
+        inspector = self._inspector
+        revision = inspector.revision()
+        for one in self._instances:
+            wait_until(
+                lambda one=one: not one.token or inspector.is_renewed(one.key, revision),
+                f"{one.key} is renewed or lost",
+                pause_max_s=0.2,
+            )
+        for one in self._registrants:
+            self.wait_until(lambda one=one: inspector.is_renewed(one.key, revision), f"{one.key} is registered")
+        self.await_services()
+        resigning = {one.key: one for one in self._instances if one.token}.values()
+        for one in resigning:
+            one.resign()
+        self._await_takeovers()
+        self.wait_until(lambda: not any(one.token for one in resigning), "the former holders have ended")
+        for one in resigning:
+            one.is_off_duty = False
+
+    def _await_takeovers(self) -> None:
+        """Record for how long each lock is seen to be free, until its service runs again or the time is up."""
+        pending = {one.key for one in self._instances}
+        free_since: dict[str, float] = {}
+
+        def are_decided() -> bool:
+            asked_at, present = time.monotonic(), self._inspector.items(Selection(SERVICES))
+            running = {one.key for one in self._instances if one.token and not one.is_off_duty}
+            for key in sorted(pending):
+                if key in present:
+                    free_since.pop(key, None)
+                else:
+                    free_since.setdefault(key, time.monotonic())
+                span = Span(free_since.get(key, asked_at), asked_at)
+                if key in running or self.history.served_s(span) > SOON_S:
+                    self.history.vacancies.append(Vacancy(key, span))
+                    pending.remove(key)
+            return not pending
+
+        self.wait_until(are_decided, "the waiting instances take over")
 
     def compare(self) -> None:
         """Read the whole store, at a time when each watcher has a copy that can be compared with it."""
