@@ -130,7 +130,17 @@ class ClusterIdentity:
         at_former_addresses = {url: status for url, status in statuses.items() if host_and_port(url) in former_node_at}
         if not at_former_addresses:
             return False
-        return all(status.node_id == former_node_at[host_and_port(url)] for url, status in at_former_addresses.items())
+
+        def is_former_node(url: str, status: NodeStatus) -> bool:
+            if status.node_id == former_node_at[host_and_port(url)]:
+                return True
+            # A balancer leads to any node, so a restored node is also known by the address that it advertises.
+            own = status.membership.nodes.get(status.node_id)
+            if own is None or not own.management or not has_predecessor(status.term):
+                return False
+            return status.node_id == former_node_at.get(host_and_port(own.management))
+
+        return all(is_former_node(url, status) for url, status in at_former_addresses.items())
 
     def _remember(self, statuses: Mapping[str, NodeStatus], *, is_sure: bool) -> None:
         """Remember the cluster with all its members, because any member may be the only one to survive."""

@@ -5,8 +5,12 @@ from __future__ import annotations
 import threading
 
 import httpx
+import msgspec
 import pytest
 
+from raft_engine.common.start_position import TERMS_AHEAD
+from raftctl.client.cluster_identity import ClusterIdentity
+from raftctl.cluster.models import NodeStatus
 from raftctl.config.known_clusters import KnownCluster, remember
 from tests.messages import mentions
 from tests.raftctl.endpoints import endpoints
@@ -262,6 +266,21 @@ def test_a_restored_cluster_has_kept_its_data(cluster, raftctl):
     raftctl("status")
     recover(cluster, 1, 2, 3)
     assert "data-kept" not in fixes(raftctl)
+
+
+@pytest.mark.parametrize(
+    ("term", "address_of", "is_followed"),
+    [(TERMS_AHEAD, 2, True), (TERMS_AHEAD, 8, False), (2, 2, False)],
+    ids=["restored", "restored on other machines", "formed afresh"],
+)
+def test_a_restored_cluster_is_known_at_any_node_behind_a_balancer(cluster, term, address_of, is_followed):
+    identity, balancer = ClusterIdentity(), url(9)
+    identity.learn({balancer: msgspec.json.decode(msgspec.json.encode(cluster.nodes[1]), type=NodeStatus)})
+    cluster.moved[2] = cluster.address(address_of)
+    cluster.lead(1, term)
+    cluster.nodes[2]["cluster_id"] = "d" * 32
+    identity.learn({balancer: msgspec.json.decode(msgspec.json.encode(cluster.nodes[2]), type=NodeStatus)})
+    assert identity.id == ("d" if is_followed else "c") * 32
 
 
 def test_a_change_that_a_deposed_leader_never_committed_hides_no_member(cluster, raftctl):
